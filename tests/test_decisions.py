@@ -1,11 +1,13 @@
-"""Each case of a changed program is come to, and docs/changes.md has the table of them.
+"""Each case of a changed program is reached, and docs/changes.md has the tables of them.
 
-``python tests/test_decisions.py`` writes it there.
+``python tests/test_decisions.py`` writes them there.
 """
 
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,7 +17,7 @@ from released_data import FIRST
 from source import ROOT
 from test_released_directories import Released
 
-from pyboinc.reuse.decisions import CASES_AFTER_CALLS, CASES_BEFORE_CALLS, Case
+from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES, Case
 
 PAGE = ROOT / "docs/changes.md"
 _TABLE = re.compile(r"(?s)(<!-- the cases begin -->\n).*(<!-- the cases end -->)")
@@ -53,9 +55,9 @@ Change = Callable[[Place], object]
 def program(numbers: str, top: str = "", end: str = "") -> Change:
     """Return what writes the program and runs it."""
 
-    def run(place: Place) -> None:
+    def run(place: Place) -> object:
         (place / "app_master.py").write_text(PROGRAM.format(numbers=numbers, top=top, end=end))
-        place.run()
+        return place.run()
 
     return run
 
@@ -65,79 +67,103 @@ def again(*flags: str) -> Change:
     return lambda place: place.run(*flags)
 
 
+def slave(text: str) -> Change:
+    """Return what writes another slave."""
+    return lambda place: (place / "app_slave.py").write_text(text)
+
+
+def at_the_prompt(place: Place) -> None:
+    """Run the program as in a notebook: it has no file."""
+    typed = PROGRAM.format(numbers=TEN, top="", end="")
+    command = [sys.executable, "-i"]
+    subprocess.run(command, input=typed, text=True, cwd=place / "", capture_output=True, check=True)
+
+
 TEN = "range(10)"
 SKIPS = "[number for number in range(3) if str(number ** 2) not in os.listdir('done')]"
+CUBE = SQUARE.replace("** 2", "** 3")
+SAVES = "os.listdir('kept')"
 
-COME_TO: dict[str, list[Change]] = {
-    "the calls of now are wanted": [program(TEN), again("--keep-results")],
-    "something differs": [program(TEN), program("range(11)")],
+STEPS: dict[str, list[Change]] = {
+    "slave in a notebook": [at_the_prompt, slave(CUBE), at_the_prompt],
+    "no result at stake": [program(TEN), again()],
+    "changed slave accepted": [program(TEN), slave(CUBE), again("--accept-changes")],
+    "changed slave after failures": [
+        slave(SQUARE.replace("** 2", "/ 0")),
+        program("[1]"),
+        slave(SQUARE),
+        again(),
+    ],
+    "changed slave": [program(TEN), slave(CUBE), again()],
+    "new calls are wanted": [program(TEN), again("--keep-results")],
+    "something changed": [program(TEN), program("range(11)")],
     "not comparable": [
         program("map(int, subprocess.check_output(['echo', '3']).split())"),
         again(),
     ],
-    "may begin later": [program(TEN, "os.listdir('kept')", KILLED), again()],
-    "nothing differs": [program(TEN), again()],
-    "the same calls": [program(TEN, "os.listdir('kept')", KILLED), again()],
-    "no calls": [program(SKIPS, "os.listdir('kept')", KILLED), again()],
-    "another phase": [
-        program("[level]", "level = len(os.listdir('kept'))", KILLED),
+    "may begin elsewhere": [program(TEN, SAVES, KILLED), again()],
+    "nothing changed": [program(TEN), again()],
+    "the same calls": [program(TEN, SAVES, KILLED), again()],
+    "no calls": [program(SKIPS, SAVES, KILLED), again()],
+    "another phase": [program("[level]", f"level = len({SAVES})", KILLED), again()],
+    "other inputs were drawn": [
+        program("[draw()]", f"{SAVES}; draw = random.Random().random", KILLED),
         again(),
     ],
-    "others were drawn": [
-        program("[draw()]", "os.listdir('kept'); draw = random.Random().random", KILLED),
-        again(),
-    ],
-    "some were made before": [program(TEN), program("range(11)")],
-    "the calls of before are wanted": [program("[1]"), program("[2]"), again("--accept-changes")],
-    "none was made before": [program("[1]"), program("[2]")],
+    "some results fit": [program(TEN), program("range(11)")],
+    "recorded calls are wanted": [program("[1]"), program("[2]"), again("--accept-changes")],
+    "no result fits": [program("[1]"), program("[2]")],
 }
-"""What is done to come to each case."""
+"""What is done to reach each case.  The last step is the run in which it applies."""
 
 BY_FIRST_RELEASE = {
-    "made by the first release": "range(12)",
-    "more than the first release had": "range(14)",
-    "fewer than the first release had": "range(3, 15)",
+    "recorded by the first release": "range(12)",
+    "more than the first release recorded": "range(14)",
+    "fewer than the first release recorded": "range(3, 15)",
 }
 """The numbers for which a program calls now that had 12 with the first release."""
 
 
 @pytest.mark.parametrize(
-    "case", [*CASES_BEFORE_CALLS, *CASES_AFTER_CALLS], ids=lambda case: case.name
+    "case", [*SLAVE_CASES, *PROGRAM_CASES, *CALL_CASES], ids=lambda case: case.name
 )
-def test_each_case_is_come_to(tmp_path: Path, case: Case) -> None:
-    """Changed programs: the log tells which row of the table has decided."""
+def test_each_case_is_reached(tmp_path: Path, case: Case) -> None:
+    """Changed programs: the log names the row that has decided, and the user reads its message."""
     if case.name in BY_FIRST_RELEASE:
         released = Released(FIRST, "killed_before_jobs", tmp_path)
         released.had({"range(12)": BY_FIRST_RELEASE[case.name]})
-        released.run()
-        path = released.path
+        last_run, path = released.run(), released.path
     else:
-        place = Place(tmp_path / "job", {"app_slave.py": SQUARE})
-        for change in COME_TO[case.name]:
-            change(place)
-        path = tmp_path / "job"
-    log = (path / ".pyboinc/log").read_text()
-    assert f"earlier calls: {case.name}, so {case.decision.name}" in log, log[-3000:]
-    assert "AssertionError" not in log, log[-3000:]
+        place, path = Place(tmp_path / "job", {"app_slave.py": SQUARE}), tmp_path / "job"
+        *_, last_run = [step(place) for step in STEPS[case.name]]
+    log = (path / ".pyboinc/log").read_text().rpartition("begins phase 1")[2]
+    assert f"earlier results: {case.name}, so {case.decision.name}" in log, log
+    assert "AssertionError" not in log, log
+    for words in filter(None, re.split(r"\{.*?\}", case.message)):
+        assert words in last_run.stderr
 
 
 def test_who_wants_the_calls_of_now_gets_them(tmp_path: Path) -> None:
     """Also if the program draws them, and else goes on with those of before."""
     place = Place(tmp_path, {"app_slave.py": SQUARE})
-    draw, _ = COME_TO["others were drawn"]
+    draw, _ = STEPS["other inputs were drawn"]
     draw(place)
     place.run("--keep-results")
-    assert "some were made before, so TAKE" in (tmp_path / ".pyboinc/log").read_text()
+    assert "some results fit, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
 
 
 def table() -> str:
     """Return the cases as the page has them."""
-    lines = ["| what has changed | the next run |", "| --- | --- |"]
-    lines += [f"| {case.difference} | {case.description} |" for case in CASES_BEFORE_CALLS]
-    lines += ["", "When `make_calls` was called again, the first line that fits holds:", ""]
-    lines += ["| the calls of now | the run |", "| --- | --- |"]
-    lines += [f"| {case.difference} | {case.description} |" for case in CASES_AFTER_CALLS]
-    return "\n".join(lines) + "\n"
+    lines = []
+    for question, subject, cases in (
+        ("Do the results hold for the slave?", "the slave", SLAVE_CASES),
+        ("Is `make_calls` called again?", "the program", PROGRAM_CASES),
+        ("If it is, which calls count?", "the program", CALL_CASES),
+    ):
+        lines += ["", f"**{question}**", ""]
+        lines += [f"| {subject} | the run | in the log |", "| --- | --- | --- |"]
+        lines += [f"| {case.when} | {case.then} | {case.name} |" for case in cases]
+    return "\n".join(lines) + "\n\n"
 
 
 def test_the_page_has_the_table() -> None:

@@ -1,7 +1,6 @@
-"""Asks the user which results are to count if a slave was changed since they came.
+"""Finds out whether a slave was changed since its results came, and does what follows from it.
 
-:mod:`pyboinc.master.changes` finds the changes.  If there is no result that could be lost, the jobs
-simply run the slave that is here now.
+:mod:`pyboinc.master.changes` finds the changes, and :mod:`pyboinc.reuse.decisions` has the cases.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import ERROR, JobDirectory
 from pyboinc.jobdir.compact import as_ranges, jobs_in
-from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.master.caller import pseudo_file_name
 from pyboinc.master.calls import Calls
 from pyboinc.master.changes import (
@@ -33,53 +31,51 @@ from pyboinc.master.next_command import (
     with_settings,
 )
 from pyboinc.printed import pluralize, shorten_list
+from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
 from pyboinc.reuse.slave_versions import Versions
 
 
 def check_slaves(
     directory: JobDirectory, calls: Calls, settings: Settings, program: Path | None, phase: int
 ) -> str:
-    """Raise if results here came from another version of a slave, unless the user accepts them.
-
-    Otherwise let the jobs that are left run the slave that is here now.  Return a note if the user
-    should know which results are kept, or that failed jobs are tried again.
+    """Let the jobs that are left run the slaves of now, or raise; return a note for the user.
 
     The slaves of *phase* are compared with those of the same phase before, because the program may
-    write a file that the slaves of the next phase need.  ``EarlierCalls`` compares files that the
-    program writes before its calls.
+    write a file that the slaves of the next phase need.  Files that the program itself writes are
+    no change of a slave: ``earlier_calls.py`` compares these.
     """
-    record = directory.record
-    if record is None:
-        return ""
-    if program is None and not pseudo_file_name() and not settings.accept_changes:
-        return ""  # in a notebook a slave is edited all day
+    record = directory.run_record
     origin = record.origins.get(str(directory.journal.edition), {})
     own_changes = change_phrases(origin.get("written", ())) | handler_change_phrases(directory)
-    note = ""
-    if not settings.accept_changes:
-        changes = sorted({*find_relevant_slave_changes(directory, phase)} - own_changes)
-        changes_text = shorten_list(changes, MAX_CHANGES_SHOWN, "; ")
-        if changes and phase == 1 and _retry_failed_jobs(directory, record):
-            note = f"{changes_text}: no job was done before, so all are tried again"
-        elif changes:
-            directory.save(record)  # the command that is advised need not repeat limits
-            other_changes = find_program_changes(directory, program) if phase == 1 else []
-            command = master_command(directory, program)
-            raise _slave_changed_error(
-                directory,
-                record,
-                command,
-                changes_text,
-                shorten_list(other_changes, MAX_CHANGES_SHOWN),
-            )
-    elif phase == 1 and {*find_relevant_slave_changes(directory, phase)} - own_changes:
-        count = sum(outcome.kind != ERROR for outcome in outcomes_in_use(directory))
-        if count:
-            results = pluralize(count, "result")
-            command = command_for_new_batch(master_command(directory, program), record)
-            note = f"keeps {results} of the slave before its change; to do them anew: {command}"
-    _use_current_slaves(directory, calls, settings.accept_changes, phase, own_changes)
-    return note
+    changes = sorted({*find_relevant_slave_changes(directory, phase)} - own_changes)
+    outputs = sum(outcome.kind != ERROR for outcome in outcomes_in_use(directory)) if changes else 0
+    facts = SlaveFacts(
+        is_notebook=program is None and not pseudo_file_name(),
+        accepts_changes=settings.accept_changes,
+        changed_since_outcomes=bool(changes),
+        has_outputs=outputs > 0,
+        has_only_failures=bool(changes) and _has_only_failures(directory),
+    )
+    case = decide(SLAVE_CASES, facts)
+    changes_text = shorten_list(changes, MAX_CHANGES_SHOWN, "; ")
+    command = master_command(directory, program)
+    if case.decision is Decision.ASK:
+        directory.save(record)  # the command that is advised need not repeat limits
+        other_changes = find_program_changes(directory, program) if phase == 1 else []
+        if other_changes:
+            others_text = shorten_list(other_changes, MAX_CHANGES_SHOWN)
+            changes_text += f". Inputs may be others, too: {others_text}"
+        choices = _describe_choices(directory, command, inputs_may_differ=bool(other_changes))
+        raise CheckpointMismatch(case.message.format(changes=changes_text, choices=choices))
+    if case.decision is Decision.RETRY_FAILED:
+        _retry_failed_jobs(directory)
+    if case.decision is not Decision.TREAT_AS_NEW:
+        _use_current_slaves(directory, calls, settings.accept_changes, phase, own_changes)
+    return case.message.format(
+        changes=changes_text,
+        results=pluralize(outputs, "result"),
+        fresh_command=command_for_new_batch(command, record),
+    )
 
 
 def _use_current_slaves(
@@ -108,45 +104,41 @@ def _use_current_slaves(
                 versions.replace(archive, current)
 
 
-def _slave_changed_error(
-    directory: JobDirectory, record: RunRecord, command: str, changes: str, other_changes: str
-) -> CheckpointMismatch:
-    """Return the error that asks the user which slave's results are to count.
-
-    *other_changes* are those of the program and its data, which may call for other inputs now.
-    """
-    settings = {"accept_changes": True, **({"keep_results": True} if other_changes else {})}
-    effect = "keep the results that are here; the changed slave does what is not done yet"
-    if other_changes:
-        effect = "keep the results of inputs that are the same; the changed slave does all others"
-        changes = f"{changes}. Inputs may be others, too: {other_changes}"
-    return CheckpointMismatch(
-        f"the slave is not the one that the results here came from: {changes}. Choose:\n"
-        f"{_advice_on_failed(directory)}"
-        f"  {with_settings(command, settings)}\n"
-        f"      {effect}\n"
-        f"  {command_for_new_batch(command, record)}\n"
-        "      set all results aside; the changed slave does every job\n"
-        "  or put the files back as they were, and run the same command"
+def _has_only_failures(directory: JobDirectory) -> bool:
+    """Whether no job has an output, and neither a handler nor a later phase has made calls."""
+    journal = directory.journal
+    return (
+        len(journal.phases) <= 1
+        and all(outcome.kind == ERROR for outcome in directory.outcomes())
+        and not any(outcome.calls_made for outcome in journal.handled)
     )
 
 
-def _retry_failed_jobs(directory: JobDirectory, record: RunRecord) -> bool:
-    """Let failed jobs be done again, if no job has an output; return False if that is not so.
-
-    Also return False if a handler of a failure has made calls, because these would stay.
-    """
-    outcomes, journal = directory.outcomes(), directory.journal
-    if len(journal.phases) > 1 or any(outcome.kind != ERROR for outcome in outcomes):
-        return False
-    if any(outcome.calls_made for outcome in journal.handled):
-        return False
+def _retry_failed_jobs(directory: JobDirectory) -> None:
+    """Let all jobs that have ended be done again."""
+    record = directory.run_record
+    failed = {outcome.sequence for outcome in directory.outcomes()}
     # The journal comes first, so that the next run comes here again after a crash in between.
-    failed = {outcome.sequence for outcome in outcomes}
-    journal.forget(failed)
+    directory.journal.forget(failed)
     record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
     directory.save(record)
-    return True
+
+
+def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: bool) -> str:
+    """Return what the user may type if a slave was changed since its results came."""
+    settings = {"accept_changes": True}
+    effect = "keep the results that are here; the changed slave does what is not done yet"
+    if inputs_may_differ:
+        settings["keep_results"] = True
+        effect = "keep the results of inputs that are the same; the changed slave does all others"
+    return (
+        f"{_advice_on_failed(directory)}"
+        f"  {with_settings(command, settings)}\n"
+        f"      {effect}\n"
+        f"  {command_for_new_batch(command, directory.run_record)}\n"
+        "      set all results aside; the changed slave does every job\n"
+        "  or put the files back as they were, and run the same command"
+    )
 
 
 def _advice_on_failed(directory: JobDirectory) -> str:

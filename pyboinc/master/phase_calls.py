@@ -6,12 +6,24 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from pyboinc.config import Settings
+from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.compact import ProgramCalls
 from pyboinc.master.calls import Calls
-from pyboinc.master.earlier_calls import EarlierCalls
+from pyboinc.master.earlier_calls import Comparison
+from pyboinc.master.origin_of_calls import OriginOfCalls
 from pyboinc.master.random_start import record_first_states
 from pyboinc.master.variables import ProgramVariables
+from pyboinc.reuse import decisions
+from pyboinc.reuse.decisions import (
+    CALL_CASES,
+    PROGRAM_CASES,
+    CallFacts,
+    Decision,
+    ProgramFacts,
+    decide,
+)
 
 MakeCalls = Callable[[], object]
 
@@ -25,8 +37,9 @@ class PhaseCalls:
     """
 
     directory: JobDirectory
+    settings: Settings
     calls: Calls
-    earlier: EarlierCalls
+    origin: OriginOfCalls
     variables: ProgramVariables
     call_make_calls: Callable[[MakeCalls], None]
     tell: Callable[[str], None]
@@ -39,10 +52,31 @@ class PhaseCalls:
         """
         if phase not in self.directory.journal.phases:
             self._make_calls(phase, make_calls)
-        elif phase == 1 and self.earlier.must_call_again():
-            self._make_calls_again(make_calls)
-        else:
+        elif phase > 1:
             self._keep_calls(phase, make_calls)
+        else:
+            self._go_on_with_first_phase(make_calls)
+
+    def _go_on_with_first_phase(self, make_calls: MakeCalls) -> None:
+        """Keep the recorded calls of the first phase or replace them, as the tables decide."""
+        comparison = Comparison.make(self.directory, self.origin)
+        facts = comparison.program_facts(self.settings)
+        results_may_differ = comparison.results_may_differ()
+        must_call_anew = results_may_differ or comparison.handlers_may_differ()
+        skips = decide(PROGRAM_CASES, facts).decision is Decision.SKIP_MAKE_CALLS
+        if skips:
+            self._keep_calls(1, make_calls)
+        elif (kept := self._make_calls_again(make_calls, comparison, facts)) is None:
+            return
+        elif not kept.makes_same_calls:
+            for note in self.variables.undo(phase=1):
+                self.tell(note)
+        elif not self.variables.are_as_recorded(phase=1):
+            must_call_anew = True
+        elif not must_call_anew:
+            self._record_origin(1, self.directory.journal.edition)
+        if must_call_anew:
+            self._let_handlers_call_anew(results_may_differ, skipped_make_calls=skips)
 
     def _make_calls(self, phase: int, make_calls: MakeCalls) -> None:
         """Call *make_calls*, and commit all its calls with one line of the journal (M3, M4)."""
@@ -56,31 +90,35 @@ class PhaseCalls:
             raise
         self._commit(phase)
 
-    def _make_calls_again(self, make_calls: MakeCalls) -> None:
-        """Call *make_calls* of a changed program; a call that fits an earlier job gets its result.
+    def _make_calls_again(
+        self, make_calls: MakeCalls, comparison: Comparison, known: ProgramFacts
+    ) -> CallFacts | None:
+        """Call *make_calls* again; return None if its calls replace the recorded ones.
 
-        The recorded calls hold until the new ones are committed, so an error or a crash on the way
-        changes nothing.  They also hold if the program makes them again, or if the user wants it.
+        If the recorded calls are kept, return what is known of the new ones.  The recorded calls
+        hold until new ones are committed, so an error or a crash on the way changes nothing.
         """
-        earlier, record = self.earlier, self.directory.run_record
+        record, program = self.directory.run_record, self.origin.program
         with self._setting_recorded_aside(phase=1) as recorded:
-            self.variables.remember_values(make_calls, may_undo=earlier.may_keep_recorded)
+            self.variables.remember_values(make_calls, decisions.may_discard_new_calls(known))
             self.call_make_calls(make_calls)
-            if earlier.replaces_recorded(recorded, self.calls.describe_first_difference):
-                self.tell(earlier.summary())
-                record.slaves, record.preload = [], []
-                self._commit(1, anew=True)
-                return
-        self.tell(earlier.note_on_accepted())
-        if not earlier.repeats_recorded_calls:
-            for note in self.variables.undo(phase=1):
-                self.tell(note)
-        elif not self.variables.are_as_recorded(phase=1):
-            earlier.later_calls_may_differ = True
-        if earlier.later_calls_may_differ:
-            self._let_handlers_call_anew()
-        elif earlier.repeats_recorded_calls:
-            self._record_origin(1, self.directory.journal.edition)
+            facts = comparison.call_facts(known, recorded)
+            case = decide(CALL_CASES, facts)
+            if case.decision is Decision.ASK:
+                assert program is not None, "a notebook loses no result"
+                raise CheckpointMismatch(
+                    comparison.fill_in(
+                        case.message,
+                        first_difference=self.calls.describe_first_difference(recorded),
+                        choices=comparison.describe_choices(program),
+                    )
+                )
+            self.tell(comparison.fill_in(case.message))
+            if case.decision is Decision.KEEP_RECORDED:
+                return facts
+            record.slaves, record.preload = [], []
+            self._commit(1, anew=True)
+            return None
 
     def _keep_calls(self, phase: int, make_calls: MakeCalls) -> None:
         """Keep the recorded calls, and give variables the values that *make_calls* gave them then.
@@ -98,8 +136,6 @@ class PhaseCalls:
                 makes_the_same_calls = calls_now == recorded.jobs(first, last)
         for note in self.variables.restore(make_calls, phase, makes_the_same_calls):
             self.tell(note)
-        if phase == 1 and self.earlier.later_calls_may_differ:
-            self._let_handlers_call_anew()
 
     @contextmanager
     def _setting_recorded_aside(self, phase: int) -> Iterator[ProgramCalls]:
@@ -118,7 +154,7 @@ class PhaseCalls:
                 journal.program = recorded
                 self.calls.drop_from(len(recorded))
 
-    def _let_handlers_call_anew(self) -> None:
+    def _let_handlers_call_anew(self, results_may_differ: bool, skipped_make_calls: bool) -> None:
         """Keep the calls of ``make_calls``, and let changed handlers make other calls than before.
 
         If such a call has the slave and input of an earlier job, it gets the result of that job.
@@ -129,22 +165,23 @@ class PhaseCalls:
             self._record_origin(1, journal.edition)
             return
         reason = "what handles results was changed, and makes its calls anew"
-        if self.earlier.results_may_differ:
+        if results_may_differ:
             reason = "jobs are done again, and calls that followed from results are made anew"
         if len(recorded) > made:
             self.tell(f"{reason}; those with an earlier input keep their result")
         journal.program = recorded.first_calls(made)
         self.calls.continue_at(1, made)
-        self._commit(1, anew=True)
+        self._record_origin(1, journal.edition + 1, skipped_make_calls)
+        self.calls.commit(anew=True)
 
     def _commit(self, phase: int, anew: bool = False) -> None:
         """Commit the calls that the program has made, and record what they depend on."""
         self._record_origin(phase, self.directory.journal.edition + anew)
         self.calls.commit(anew)
 
-    def _record_origin(self, phase: int, edition: int) -> None:
+    def _record_origin(self, phase: int, edition: int, skipped_make_calls: bool = False) -> None:
         """Record what the calls of this *edition* depend on, and what *phase* has set."""
-        self.earlier.record_origin(edition)
+        self.origin.record(edition, skipped_make_calls)
         self.variables.record_changes(edition, phase)
         record_first_states(self.directory.state)
         self.calls.record_slaves()

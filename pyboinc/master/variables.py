@@ -91,7 +91,7 @@ class ProgramVariables:
         make_calls, self._make_calls = self._make_calls, None  # so that keep() changes no record
         if make_calls is None:
             return []
-        assert self._snapshot is not None, "EarlierCalls.may_keep_recorded lacks this case"
+        assert self._snapshot is not None, "remember_values was not told that it may be undone"
         refused = self._snapshot.restore(_all_variables(make_calls))
         return [
             f"make_calls was called for other inputs than before, and has changed {name}, which "

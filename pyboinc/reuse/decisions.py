@@ -1,228 +1,315 @@
-"""The table that decides, when a program is run again, whether its earlier calls or new ones count.
+"""Decides, when a program is run again, which earlier results it gets and what is computed anew.
 
-Each case has facts.  The first case whose facts are all true applies, and says what is done.  To
-add a case, write a row, and the fact that it needs into :class:`Facts`.  The test needs a program
-for which the case applies, and writes the table into docs/changes.md (``tests/test_decisions.py``).
+A result belongs to its slave's code and its input.  So each run asks three questions, in turn:
 
-Whether the results of a changed slave count is decided before that (``master/changed_slaves.py``).
+1. ``SLAVE_CASES``: do the results that are here hold for the slave of now?
+2. ``PROGRAM_CASES``: do the recorded calls hold, or is ``make_calls`` called again?
+3. ``CALL_CASES``, if it was called again: do the recorded calls count, or the new ones?
+
+In each table the first case that applies decides, and ``.pyboinc/log`` names it.  When new calls
+count, each gets the result of an earlier job with the same slave and an equal input, or else
+becomes a job (``known_jobs.py``).  A pool has no ``make_calls``, and looks up each of its calls
+(``executor/earlier_results.py``).
+
+To add a case, write its row.  If it needs a new fact, add a field below; mypy then names the place
+that has to find it out.  In ``tests/test_decisions.py`` add a program that reaches the row, and run
+that file with Python: it writes the tables into docs/changes.md.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, fields
 from enum import Enum, auto
-from typing import NamedTuple, Protocol
+from itertools import product
+from typing import Generic, TypeVar
 
 from pyboinc.log import log
 
+Facts = TypeVar("Facts")
+
 
 class Decision(Enum):
-    """What is done."""
+    """What a run does."""
 
-    GO_ON = auto()  # go on with the recorded calls, and don't call make_calls
-    CALL_AGAIN = auto()  # call make_calls, and then decide by the cases in CASES_AFTER_CALLS
-    KEEP = auto()  # keep the recorded calls, although make_calls was called
-    TAKE = auto()  # take the calls that were just made; those with an earlier input keep its result
-    ASK = auto()  # ask the user, by a message and exit code 4
-
-
-class Facts(Protocol):
-    """What is known of a run.
-
-    The facts from ``makes_the_same_calls`` on are known when ``make_calls`` was called again.
-    """
-
-    def program_differs(self) -> bool:
-        """Whether the program has changed, or its arguments, or what it has read.
-
-        Code that only handles results, such as the label of a plot, does not count.
-        """
-
-    def program_or_slave_differs(self) -> bool:
-        """Whether the program differs as above, or a slave has changed."""
-
-    def was_begun_by_first_release(self) -> bool:
-        """Whether the first release of PyBOINC has made the recorded calls.
-
-        It recorded the program's files, but not its arguments, nor what else it read.
-        """
-
-    def reads_incomparable_data(self) -> bool:
-        """Whether the program reads from a server, another program or a pipe."""
-
-    def may_begin_with_later_phase(self) -> bool:
-        """Whether the program may skip its first phases, or has a new phase before them."""
-
-    def wants_new_calls(self) -> bool:
-        """Whether the user has typed ``--keep-results``."""
-
-    def wants_recorded_calls(self) -> bool:
-        """Whether the user has typed ``--accept-changes``, and this is not another program."""
-
-    def makes_the_same_calls(self) -> bool:
-        """Whether the calls are the recorded ones, in the same order."""
-
-    def makes_no_calls(self) -> bool:
-        """Whether the program makes no calls now."""
-
-    def begins_with_later_phase(self) -> bool:
-        """Whether the calls are surely those of another phase, and not drawn at random."""
-
-    def has_looked_for_earlier_answers(self) -> bool:
-        """Whether the program has looked for a file that it writes between its phases."""
-
-    def has_all_recorded_calls(self) -> bool:
-        """Whether each recorded call is among those of now."""
-
-    def loses_no_result(self) -> bool:
-        """Whether a result fits a call, or there is no result that could be lost.
-
-        With ``--keep-results`` and in a notebook no result is lost.
-        """
+    USE_SLAVE = auto()  # keep the results, and let the slave of now do the other jobs
+    RETRY_FAILED = auto()  # let the slave of now do all jobs, also those that have failed
+    TREAT_AS_NEW = auto()  # take the changed slave for another one, whose calls are new jobs
+    SKIP_MAKE_CALLS = auto()  # go on with the recorded calls
+    CALL_MAKE_CALLS = auto()  # call it again, and then decide by CALL_CASES
+    KEEP_RECORDED = auto()  # go on with the recorded calls, although make_calls was called
+    TAKE_NEW = auto()  # replace the recorded calls by those that were just made
+    ASK = auto()  # end with the message, and exit code 4
 
 
-class Case(NamedTuple):
-    """A row of the table.  *difference* and *description* are its text in docs/changes.md."""
+@dataclass(frozen=True, kw_only=True)
+class Case(Generic[Facts]):
+    """A row of a table.  *when* and *then* are its text in docs/changes.md."""
 
     name: str
-    """What the log calls it."""
-    difference: str
-    facts: tuple[str, ...]
-    """The names of methods of :class:`Facts`.  If "not" is in front, the fact has to be false."""
+    when: str
+    applies: Callable[[Facts], bool]
     decision: Decision
-    description: str
+    then: str
+    message: str = ""
+    """What the user is told; the caller of :func:`decide` fills in the braces."""
 
 
-CASES_BEFORE_CALLS = (
-    Case(
-        "the calls of now are wanted",
-        "you want the calls of now (`--keep-results`)",
-        ("wants_new_calls",),
-        Decision.CALL_AGAIN,
-        "calls `make_calls` again",
-    ),
-    Case(
-        "something differs",
-        "arguments, a file that the program reads or asks for, an environment variable, the master "
-        "itself",
-        ("program_or_slave_differs",),
-        Decision.CALL_AGAIN,
-        "calls `make_calls` again",
-    ),
-    Case(
-        "made by the first release",
-        "the first release of PyBOINC has made the calls",
-        ("was_begun_by_first_release",),
-        Decision.CALL_AGAIN,
-        "calls `make_calls` again",
-    ),
-    Case(
-        "not comparable",
-        "what can't be compared: the answer of a server or of another program",
-        ("reads_incomparable_data",),
-        Decision.CALL_AGAIN,
-        "calls `make_calls` again",
-    ),
-    Case(
-        "may begin later",
-        "the program finds the answer of a phase in a file of its own, or has a new first phase",
-        ("may_begin_with_later_phase",),
-        Decision.CALL_AGAIN,
-        "calls `make_calls` again",
-    ),
-    Case(
-        "nothing differs",
-        "nothing, or only how results are handled",
-        (),
-        Decision.GO_ON,
-        "goes on, and does not call `make_calls` again: inputs drawn at random stay what they were",
-    ),
-)
-"""Looked at before ``make_calls`` is called, in this order."""
+@dataclass(frozen=True, kw_only=True)
+class SlaveFacts:
+    """What is known of the slaves of a phase (found by ``master/changed_slaves.py``)."""
 
-CASES_AFTER_CALLS = (
+    is_notebook: bool
+    accepts_changes: bool
+    """The user has typed ``--accept-changes``."""
+    changed_since_outcomes: bool
+    """There are outputs or failures of a slave whose code or files are others now."""
+    has_outputs: bool
+    has_only_failures: bool
+    """All jobs that have ended have failed, and no later call has followed from that."""
+
+
+SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
     Case(
-        "the same calls",
-        "it makes the same calls",
-        ("makes_the_same_calls", "not program_differs"),
-        Decision.KEEP,
-        "goes on",
+        name="slave in a notebook",
+        when="it is called in a notebook or at Python's prompt, without `accept_changes=True`",
+        applies=lambda run: run.is_notebook and not run.accepts_changes,
+        decision=Decision.TREAT_AS_NEW,
+        then="asks nothing: a changed slave is another one, and its jobs are new",
     ),
     Case(
-        "no calls",
-        "it makes none, as it finds in a file what handlers have kept there",
-        ("may_begin_with_later_phase", "makes_no_calls", "not program_or_slave_differs"),
-        Decision.KEEP,
-        "goes on with the calls of before, so that handlers get all results",
-    ),
-    Case(
-        "another phase",
-        "it begins with another phase",
-        ("may_begin_with_later_phase", "begins_with_later_phase"),
-        Decision.TAKE,
-        "each phase finds its own results",
-    ),
-    Case(
-        "others were drawn",
-        "it draws other inputs, or takes them from the clock",
-        (
-            "may_begin_with_later_phase",
-            "not program_or_slave_differs",
-            "not has_looked_for_earlier_answers",
-            "not wants_new_calls",
+        name="no result at stake",
+        when="it is the same, or there is no result to lose",
+        applies=lambda run: (
+            not run.changed_since_outcomes or (run.accepts_changes and not run.has_outputs)
         ),
-        Decision.KEEP,
-        "goes on with the calls of before",
+        decision=Decision.USE_SLAVE,
+        then="goes on with the slave of now",
     ),
     Case(
-        "more than the first release had",
-        "the first release of PyBOINC has made the calls, and these are among those of now",
-        ("was_begun_by_first_release", "not program_differs", "has_all_recorded_calls"),
-        Decision.TAKE,
-        "the others are new jobs",
+        name="changed slave accepted",
+        when="it was changed, and you type `--accept-changes`",
+        applies=lambda run: run.accepts_changes,
+        decision=Decision.USE_SLAVE,
+        then="keeps the earlier results for good; the slave of now does the other jobs",
+        message="keeps {results} of the slave before its change; to do them anew: {fresh_command}",
     ),
     Case(
-        "fewer than the first release had",
-        "the first release has made the calls, and some are not made now",
-        ("was_begun_by_first_release", "not program_differs", "not wants_new_calls"),
-        Decision.KEEP,
-        "goes on with the calls of before, and a line says so",
+        name="changed slave after failures",
+        when="it was changed, and all jobs so far have failed",
+        applies=lambda run: run.has_only_failures,
+        decision=Decision.RETRY_FAILED,
+        then="tries them again",
+        message="{changes}: no job was done before, so all are tried again",
     ),
     Case(
-        "some were made before",
-        "some calls have an earlier input, or there is no result to lose",
-        ("loses_no_result",),
-        Decision.TAKE,
-        "calls with an earlier input keep their result, the others are new jobs, and a line says "
-        "how many, and why",
-    ),
-    Case(
-        "the calls of before are wanted",
-        "not one earlier result fits, and you want the calls of before (`--accept-changes`)",
-        ("wants_recorded_calls",),
-        Decision.KEEP,
-        "goes on with the calls of before, and the variables that they came with",
-    ),
-    Case(
-        "none was made before",
-        "not one earlier result fits",
-        (),
-        Decision.ASK,
-        "asks first (exit code 4): `--keep-results` does all calls, and keeps the earlier results "
-        "for a run that calls for them again; `--fresh` does all of them, and sets the earlier "
-        "results aside; `--accept-changes` goes on with the calls of before",
+        name="changed slave",
+        when="it was changed",
+        applies=lambda run: True,
+        decision=Decision.ASK,
+        then="asks first (exit code 4): `--accept-changes` keeps the results, `--fresh` does every "
+        "job anew, and `pyboinc rerun --failed` only those that have failed",
+        message="the slave is not the one that the results here came from: {changes}. Choose:\n"
+        "{choices}",
     ),
 )
-"""Looked at when ``make_calls`` was called again, in this order."""
 
 
-def decide(cases: Iterable[Case], facts: Facts) -> Case:
-    """Return the first of the *cases* that applies."""
-    applying = next(case for case in cases if all(_is_true(name, facts) for name in case.facts))
-    log.info("earlier calls: %s, so %s", applying.name, applying.decision.name)
-    return applying
+@dataclass(frozen=True, kw_only=True)
+class ProgramFacts:
+    """What is known before ``make_calls`` is called (found by ``master/earlier_calls.py``)."""
+
+    wants_new_calls: bool
+    """The user has typed ``--keep-results``."""
+    wants_recorded_calls: bool
+    """The user has typed ``--accept-changes``, and the recorded calls are not another program's."""
+    program_changed: bool
+    """Its code, arguments or what it reads.  Code that only handles results does not count."""
+    slave_changed: bool
+    is_of_first_release: bool
+    """The first release has recorded the calls, with the program's files but nothing else."""
+    reads_incomparable_data: bool
+    """The program reads from a server, another program or a pipe."""
+    may_begin_elsewhere: bool
+    """The program may skip phases whose answers it has saved, or has a new first phase."""
+
+    @property
+    def anything_changed(self) -> bool:
+        return self.program_changed or self.slave_changed
 
 
-def _is_true(name: str, facts: Facts) -> bool:
-    fact: Callable[[], bool] = getattr(facts, name.removeprefix("not "))
-    return fact() != name.startswith("not ")
+PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
+    Case(
+        name="new calls are wanted",
+        when="you want the calls of now (`--keep-results`)",
+        applies=lambda run: run.wants_new_calls,
+        decision=Decision.CALL_MAKE_CALLS,
+        then="calls `make_calls` again",
+    ),
+    Case(
+        name="something changed",
+        when="the master, its arguments, a file or environment variable that it reads, or a slave "
+        "was changed",
+        applies=lambda run: run.anything_changed,
+        decision=Decision.CALL_MAKE_CALLS,
+        then="calls `make_calls` again",
+    ),
+    Case(
+        name="recorded by the first release",
+        when="the first release of PyBOINC has recorded the calls",
+        applies=lambda run: run.is_of_first_release,
+        decision=Decision.CALL_MAKE_CALLS,
+        then="calls `make_calls` again",
+    ),
+    Case(
+        name="not comparable",
+        when="it reads what can't be compared: the answer of a server or of another program",
+        applies=lambda run: run.reads_incomparable_data,
+        decision=Decision.CALL_MAKE_CALLS,
+        then="calls `make_calls` again",
+    ),
+    Case(
+        name="may begin elsewhere",
+        when="it finds the answer of a phase in a file of its own, or has a new first phase",
+        applies=lambda run: run.may_begin_elsewhere,
+        decision=Decision.CALL_MAKE_CALLS,
+        then="calls `make_calls` again",
+    ),
+    Case(
+        name="nothing changed",
+        when="nothing was changed, or only how results are handled",
+        applies=lambda run: True,
+        decision=Decision.SKIP_MAKE_CALLS,
+        then="goes on with the recorded calls: inputs drawn at random stay what they were",
+    ),
+)
+
+
+@dataclass(frozen=True, kw_only=True)
+class CallFacts(ProgramFacts):
+    """What is known as well when ``make_calls`` was called again (found in the same file)."""
+
+    makes_same_calls: bool
+    """They are the recorded ones, in the same order."""
+    makes_no_calls: bool
+    makes_all_recorded_calls: bool
+    begins_with_other_phase: bool
+    """The calls are surely those of another phase, and not just drawn at random."""
+    looked_for_saved_answers: bool
+    """The program has looked for a file that it writes between its phases."""
+    loses_no_result: bool
+    """A result fits a new call, or there is none to lose, or the user has said that all stay."""
+
+
+_COUNTS = "{changes}: {earlier:,} of {total:,} calls were made before, {new}"
+
+CALL_CASES: tuple[Case[CallFacts], ...] = (
+    Case(
+        name="the same calls",
+        when="it is unchanged, and makes the same calls",
+        applies=lambda run: run.makes_same_calls and not run.program_changed,
+        decision=Decision.KEEP_RECORDED,
+        then="goes on",
+    ),
+    Case(
+        name="no calls",
+        when="it is unchanged and makes none, as it finds the answers in a file",
+        applies=lambda run: (
+            run.may_begin_elsewhere and run.makes_no_calls and not run.anything_changed
+        ),
+        decision=Decision.KEEP_RECORDED,
+        then="goes on with the recorded calls, so that handlers get all results",
+    ),
+    Case(
+        name="another phase",
+        when="it begins with another phase",
+        applies=lambda run: run.may_begin_elsewhere and run.begins_with_other_phase,
+        decision=Decision.TAKE_NEW,
+        then="lets each phase find its own results",
+        message=_COUNTS,
+    ),
+    Case(
+        name="other inputs were drawn",
+        when="it is unchanged, but draws other inputs, or takes them from the clock",
+        applies=lambda run: (
+            run.may_begin_elsewhere
+            and not (run.anything_changed or run.looked_for_saved_answers or run.wants_new_calls)
+        ),
+        decision=Decision.KEEP_RECORDED,
+        then="goes on with the recorded calls",
+    ),
+    Case(
+        name="more than the first release recorded",
+        when="it makes all calls that the first release has recorded, and more",
+        applies=lambda run: (
+            run.is_of_first_release and run.makes_all_recorded_calls and not run.program_changed
+        ),
+        decision=Decision.TAKE_NEW,
+        then="makes jobs of the others",
+        message=_COUNTS,
+    ),
+    Case(
+        name="fewer than the first release recorded",
+        when="it leaves out calls that the first release has recorded",
+        applies=lambda run: (
+            run.is_of_first_release and not (run.program_changed or run.wants_new_calls)
+        ),
+        decision=Decision.KEEP_RECORDED,
+        then="goes on with the recorded calls, and says so",
+        message="going on with the calls that an earlier PyBOINC has recorded, although make_calls "
+        "makes others now; for these: {fresh_command}",
+    ),
+    Case(
+        name="some results fit",
+        when="some calls have an earlier input, or there is no result to lose",
+        applies=lambda run: run.loses_no_result,
+        decision=Decision.TAKE_NEW,
+        then="gives these their results, makes jobs of the others, and says how many and why",
+        message=_COUNTS,
+    ),
+    Case(
+        name="recorded calls are wanted",
+        when="not one earlier result fits, and you type `--accept-changes`",
+        applies=lambda run: run.wants_recorded_calls,
+        decision=Decision.KEEP_RECORDED,
+        then="goes on with the recorded calls, and the variables that they came with",
+        message="{changes}: going on with the calls that were made before, as you want it; to do "
+        "those of now, add --keep-results",
+    ),
+    Case(
+        name="no result fits",
+        when="not one earlier result fits",
+        applies=lambda run: True,
+        decision=Decision.ASK,
+        then="asks first (exit code 4): `--keep-results` does all calls, and keeps the earlier "
+        "results for a run that calls for them again; `--fresh` does all of them, and sets the "
+        "earlier results aside; `--accept-changes` goes on with the recorded calls",
+        message="none of the {total:,} calls that the program makes now fits a result that is "
+        "here: {changes}{first_difference}. Choose:\n{choices}",
+    ),
+)
+
+
+def decide(cases: Iterable[Case[Facts]], facts: Facts) -> Case[Facts]:
+    """Return the first of the *cases* that applies, and name it in the log."""
+    case = _first_applying(cases, facts)
+    log.info("earlier results: %s, so %s", case.name, case.decision.name)
+    return case
+
+
+def may_discard_new_calls(known: ProgramFacts) -> bool:
+    """Whether the recorded calls may be kept although ``make_calls`` makes others.
+
+    Then what it does to variables has to be undone, which has to be prepared before it is called.
+    """
+    unknown = [field.name for field in fields(CallFacts) if field.name not in vars(known)]
+    for values in product((False, True), repeat=len(unknown)):
+        facts = CallFacts(**vars(known), **dict(zip(unknown, values, strict=True)))
+        is_kept = _first_applying(CALL_CASES, facts).decision is Decision.KEEP_RECORDED
+        if is_kept and not facts.makes_same_calls:
+            return True
+    return False
+
+
+def _first_applying(cases: Iterable[Case[Facts]], facts: Facts) -> Case[Facts]:
+    return next(case for case in cases if case.applies(facts))
