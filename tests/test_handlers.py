@@ -317,6 +317,48 @@ def test_a_handler_that_adds_up_in_a_database(
     assert ("sums.db may have results twice now" in again.stderr) == (total == 40)
 
 
+STORES = """
+import sqlite3, time
+database = sqlite3.connect("results.db")
+database.execute("pragma {pragma}")
+database.execute("create table if not exists results (id integer primary key, value {key}, time)")
+
+def handle_result(output):
+    row = output.value, time.time_ns().to_bytes(8).hex()
+    database.execute({verb!r} + " into results (value, time) values (?, ?)", row)
+    {commit}
+
+pyboinc_master(make_calls, handle_result, lambda failure: None)
+database.commit()
+print(*database.execute("select count(*) from results").fetchone())
+"""
+
+
+@pytest.mark.parametrize(
+    ("pragma", "key", "verb", "commit", "rows"),
+    [
+        pytest.param("journal_mode = delete", "", "insert", "", 6, id="commits last"),
+        pytest.param("journal_mode = wal", "", "insert", "database.commit()", 6, id="wal"),
+        pytest.param("locking_mode = exclusive", "", "insert", "database.commit()", 6, id="locks"),
+        pytest.param("journal_mode = wal", "unique", "replace", "", 3, id="other ids and times"),
+    ],
+)
+def test_the_rows_tell_whether_a_database_has_results_twice(
+    tmp_path: Path, pragma: str, key: str, verb: str, commit: str, rows: int
+) -> None:
+    """Handlers: it is said once, whatever the SQL looks like, and never because of new results."""
+    program = STORES.format(pragma=pragma, key=key, verb=verb, commit=commit)
+    there = place(tmp_path, program)
+    assert "twice" not in there.run().stderr
+    again = there.run()
+    assert (again.code, again.stdout) == (0, f"{rows}\n"), again
+    assert again.stderr.count("results.db may have results twice now") == (rows == 6)
+    if key:
+        (there / "app_master.py").write_text(PROGRAM.replace("range(5)", "range(7)") + program)
+        more = there.run()
+        assert (more.stdout, "twice" in more.stderr) == ("5\n", False), more
+
+
 def test_notes_on_a_slave_of_several_phases(tmp_path: Path) -> None:
     """Notes: which files a slave takes along is said once, not in each phase."""
     phases = "for _ in range(3):\n    pyboinc_master(make_calls, print, lambda failure: None)\n"

@@ -15,6 +15,7 @@ import pytest
 from masters import Place
 
 from pyboinc.app import file_contents
+from pyboinc.reuse.database_rows import committed_rows
 from pyboinc.reuse.own_changes import HandlerLog
 
 WAYS = {
@@ -141,8 +142,11 @@ def test_a_database_keeps_its_lock(tmp_path: Path) -> None:
     path = tmp_path / "done.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         database.execute("create table done (number)")
+        database.execute("insert into done values (1)")
         database.execute("begin immediate")
+        database.execute("insert into done values (2)")
         assert file_contents.key_of_content(str(path)) == sha256(path_bytes(path)).hexdigest()
+        assert committed_rows(str(path))["done"].total() == 1
         write = (
             "import sqlite3; sqlite3.connect('done.db', 0).execute('insert into done values (1)')"
         )

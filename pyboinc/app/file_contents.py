@@ -63,21 +63,28 @@ def _digest_of(path: str, status: os.stat_result) -> str:
 
 
 def _compute_digest(path: str, status: os.stat_result) -> str:
-    """Return the digest of a file.
+    number = open_descriptor(status)
+    if number is None:
+        with open(path, "rb") as file:
+            return file_digest(file, "sha256").hexdigest()
+    digest, offset = sha256(), 0
+    while data := os.pread(number, 1 << 20, offset):
+        digest.update(data)
+        offset += len(data)
+    return digest.hexdigest()
 
-    If the program has the file open, as a database may be, we read it by the same descriptor.  If
-    we opened and closed another one, the program would lose its locks on the file.
+
+def open_descriptor(status: os.stat_result) -> int | None:
+    """Return a descriptor by which this process can read the file with this *status*, if any.
+
+    If we opened and closed another one, the program would lose its locks on the file.
     """
     for number in map(int, os.listdir("/dev/fd")):
         with suppress(OSError):  # the list has its own descriptor, which is closed now
             if os.path.samestat(os.fstat(number), status):
-                digest, offset = sha256(), 0
-                while data := os.pread(number, 1 << 20, offset):
-                    digest.update(data)
-                    offset += len(data)
-                return digest.hexdigest()
-    with open(path, "rb") as file:
-        return file_digest(file, "sha256").hexdigest()
+                os.pread(number, 1, 0)  # fails if it is open only for writing
+                return number
+    return None
 
 
 def are_dates_reliable(status: os.stat_result) -> bool:

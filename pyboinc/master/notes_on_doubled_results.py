@@ -7,32 +7,18 @@ should begin with an empty file or table.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from types import CodeType
 
 from pyboinc.app.file_contents import key_of_content
 from pyboinc.master.next_command import path_from_here
 from pyboinc.printed import shorten_list
+from pyboinc.reuse.database_rows import Rows, committed_rows
 from pyboinc.reuse.reading import READING
-from pyboinc.reuse.uses import Dependencies
 from pyboinc.users_files import LOG_FILE_NAME
 
 _MAX_FILES_SHOWN = 3
 """How many files are named, because a handler may have a file for each result."""
-
-# What SQL in a program may do:
-_SQL_INSERT = re.compile(r"\binsert\s+into\b", re.IGNORECASE)
-_SQL_SELECT = re.compile(r"\bselect\b", re.IGNORECASE)
-_SQL_EXPECTING_ROWS = re.compile(r"\bon\s+conflict\b|\bselect\b|\bdelete\s+from\b", re.IGNORECASE)
-_SQL_EMPTYING_TABLE = re.compile(
-    rb"\bdelete\s+from\b|\bdrop\s+table\b|\bset\s+\w+\s*=\s*0(?![\w.])", re.IGNORECASE
-)
-_SQL_ADDING_UP = re.compile(  # set total = total + ?, or the other way round
-    r"\bupdate\b.*\bset\b.*\b(\w+)\s*=(?:\s*(?:\w+\.)?\1\s*(?:[-+*]|\|\|)|[^,]*[+*]\s*(?:\w+\.)?\1\b)",
-    re.IGNORECASE | re.DOTALL,
-)
 
 
 class NotesOnFiles:
@@ -81,45 +67,29 @@ def note_on_rewritten_files() -> str:
     )
 
 
-def note_on_databases(handle_result: Callable[..., object], program: Path | None) -> str:
-    """Return a note on the databases that *handle_result* of *program* adds to, if there is one."""
-    filled, READING.databases_with_rows = READING.databases_with_rows, []
-    if not (filled and program and _adds_rows_again(handle_result, program.read_bytes())):
+def note_on_databases() -> str:
+    """Return a note on the databases in which a table has rows that it had not, if there are any.
+
+    It must be called when no other results than the earlier ones were handled.  If the program has
+    only replaced these, or has emptied the table first, it is then the same as before.
+    """
+    earlier = READING.earlier_rows or {}
+    changed = [name for name, rows in earlier.items() if rows and _has_other_rows(name, rows)]
+    if not changed:
         return ""
+    for name in changed:
+        earlier[name] = {}  # it is said once
+    names = [path_from_here(Path(name)) for name in changed]
     return (
-        f"{', '.join(path_from_here(Path(name)) for name in filled)} may have results twice now: a "
-        "master that is run again gets the earlier results again, and adds them. Give the table a "
-        "key, and write 'insert or replace', or empty it in the beginning"
+        f"{shorten_list(names, _MAX_FILES_SHOWN)} may have results twice now: a master that is "
+        "run again gets the earlier results again, and adds them. Give the table a key, and write "
+        "'insert or replace', or empty it in the beginning"
     )
 
 
-def _adds_rows_again(handler: Callable[..., object], program: bytes) -> bool:
-    """Whether *handler* only inserts or adds up, and its *program* empties no table.
-
-    A handler with ``insert or replace``, or one that reads the table first, is made for results
-    that come again.
-    """
-    if _SQL_EMPTYING_TABLE.search(program):
-        return False
-    dependencies = Dependencies(handler)
-    texts = [text for function in dependencies.functions for text in _texts_in(function.__code__)]
-    texts += [
-        variable.value
-        for variable in dependencies.variables.values()
-        if isinstance(variable.value, str)
-    ]
-    if any(map(_SQL_ADDING_UP.search, texts)):
-        return not any(map(_SQL_SELECT.search, texts))
-    appends_by_pandas = "to_sql" in texts and "append" in texts
-    inserts = appends_by_pandas or any(map(_SQL_INSERT.search, texts))
-    return inserts and not any(map(_SQL_EXPECTING_ROWS.search, texts))
-
-
-def _texts_in(code: CodeType) -> Iterator[str]:
-    """Yield the texts in *code*, and the names that it uses."""
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, str):
-            yield constant
-        elif isinstance(constant, CodeType):
-            yield from _texts_in(constant)
+def _has_other_rows(database: str, earlier: Rows) -> bool:
+    return any(
+        rows - earlier[table]
+        for table, rows in committed_rows(database).items()
+        if table in earlier and not LOG_FILE_NAME.search(table)
+    )

@@ -4,6 +4,7 @@ Python has no audit events for these.  So ``os.environ``, which ``os.getenv`` re
 dictionary that reports each name.  And two functions are replaced by others that report each path:
 ``os.stat``, which programs call to find out whether a file is there, how large it is or how old,
 often by ``os.path.exists`` or ``Path.is_file``; and ``os.readlink``, which ``Path.resolve`` calls.
+The file below ``sys.stdin`` gets methods that report that it is read.
 """
 
 from __future__ import annotations
@@ -12,13 +13,15 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterator
-from enum import Enum, auto
+from contextlib import suppress
+from fcntl import ioctl
 from functools import wraps
 from hashlib import blake2b
-from types import FrameType
+from termios import FIONREAD
 from typing import Any, Protocol, cast
 
-from pyboinc.users_files import is_of_python, is_users_file
+STANDARD_INPUT = "/dev/stdin"
+"""The name by which standard input counts among the files that a program reads."""
 
 ALL_VARIABLES = "*"
 """Stands for the names of all variables, when a program lists them."""
@@ -37,23 +40,6 @@ If a program reads all variables in turn, it is not these that it looks for.
 """
 
 _PYBOINC_VARIABLES = re.compile(r"(PY)?BOINC_.*")
-
-_INTERMEDIATE_MODULES = {
-    "os",
-    "collections.abc",
-    "collections",
-    "posixpath",
-    "string",
-    "configparser",
-}
-_INTERMEDIATE_MODULES |= {
-    "genericpath",
-    "pathlib",
-    "pathlib._local",
-    "pathlib._abc",
-    "pathlib.types",
-}
-"""Modules of Python that ask on behalf of their caller."""
 
 
 class ReportingEnvironment(dict[bytes, bytes]):
@@ -101,6 +87,9 @@ class Listener(Protocol):
     def on_link_read(self, path: Any) -> None:
         """Handle that the program asks where a link leads."""
 
+    def on_standard_input_read(self) -> None:
+        """Handle that the program reads from ``sys.stdin``."""
+
 
 _listeners: list[Listener] = []
 """Only the last one is told."""
@@ -130,6 +119,28 @@ def report_to(listener: Listener) -> None:
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
         functions.update(new for new in (stat, readlink) if new.__wrapped__ in functions)
     os.stat, os.readlink = stat, readlink
+    with suppress(AttributeError):  # there is no standard input
+        raw = cast("Any", sys.__stdin__).buffer.raw
+        for method in ("read", "readall", "readinto"):  # its buffer looks them up by name
+            setattr(raw, method, _reporting_input(getattr(raw, method)))
+
+
+def _reporting_input(read: Callable[..., Any]) -> Callable[..., Any]:
+    def report_and_read(*arguments: Any) -> Any:
+        _listeners[-1].on_standard_input_read()
+        return read(*arguments)
+
+    return report_and_read
+
+
+def position_of_standard_input() -> int:
+    """Return a number that grows when standard input is read, also by ``os.read`` or in C."""
+    with suppress(OSError):
+        if os.path.isfile(STANDARD_INPUT):
+            return os.lseek(0, 0, os.SEEK_CUR)
+        if not os.isatty(0):  # what waits there may be meant for the shell
+            return -int.from_bytes(ioctl(0, FIONREAD, bytes(4)), sys.byteorder)
+    return 0
 
 
 def variable_value(name: str) -> str | None:
@@ -149,55 +160,3 @@ def short_digest(value: str | None) -> str:
     """Return a digest that tells values apart, but is too short to find out a password."""
     data = b"not set" if value is None else b"=" + os.fsencode(value)
     return blake2b(data, digest_size=4).hexdigest()
-
-
-class Asker(Enum):
-    """Who asks for something."""
-
-    PROGRAM = auto()
-    PACKAGE = auto()  # a function of a package that the program has called
-    NOBODY = auto()  # Python itself, or a package while it is imported
-
-
-def who_asks() -> Asker:
-    """Return who asks for something now, as the functions on the stack show.
-
-    Python's library asks for a proxy, for example, or a folder for temporary files.  So does a
-    package while it is imported.  This has nothing to do with the program.
-    """
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_filename.startswith(_THIS_PACKAGE):
-        frame = frame.f_back
-    is_direct = True
-    while frame is not None:
-        file = frame.f_code.co_filename
-        if file.startswith("<frozen importlib") or (is_direct and file.startswith(_PYBOINC)):
-            return Asker.NOBODY
-        if not is_of_python(file):
-            if file.startswith("<") or is_users_file(os.path.abspath(file)):
-                return Asker.PROGRAM if is_direct else Asker.PACKAGE
-            is_direct = False
-        elif is_direct and frame.f_globals.get("__name__") not in _INTERMEDIATE_MODULES:
-            return Asker.NOBODY
-        frame = frame.f_back
-    return Asker.PROGRAM if is_direct else Asker.PACKAGE
-
-
-def is_existence_test() -> bool:
-    """Whether the program asks by ``exists``, ``is_dir`` or the like, and not for a file's size."""
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_filename.startswith(_THIS_PACKAGE):
-        frame = frame.f_back
-    while frame is not None and frame.f_globals.get("__name__") in _INTERMEDIATE_MODULES:
-        if frame.f_code.co_name in _EXISTENCE_TESTS:
-            return True
-        frame = frame.f_back
-    return False
-
-
-_EXISTENCE_TESTS = frozenset(
-    ["exists", "isfile", "isdir", "is_file", "is_dir", "makedirs", "mkdir"]
-)
-
-_THIS_PACKAGE = os.path.join(os.path.dirname(__file__), "")
-_PYBOINC = os.path.join(os.path.dirname(os.path.dirname(__file__)), "")

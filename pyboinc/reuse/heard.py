@@ -19,7 +19,7 @@ from typing import Any
 from pyboinc.app.file_contents import load_digests, save_digests
 from pyboinc.reuse import asked
 from pyboinc.reuse.contents import Contents
-from pyboinc.reuse.reading import READING, Reading, may_be_data
+from pyboinc.reuse.reading import READING, STREAMS, Reading, may_be_data
 from pyboinc.users_files import LOG_FILE_NAME, is_users_file
 from pyboinc.worker.open_files import files_open
 from pyboinc.worker.overlays import as_programs_see
@@ -54,6 +54,7 @@ class Hearing(Reading):
     def __init__(self, home: str, own_files: OwnFiles | None) -> None:
         super().__init__()
         READING.is_recording = False  # this process has it from the program
+        self.earlier_rows = None
         self._own_files = own_files
         self._actions_by_event |= {
             "mmap.__new__": self._record_mapping,
@@ -108,6 +109,9 @@ class Hearing(Reading):
         super()._record_open(path, mode, flags)
         if not isinstance(path, int) and not os.path.isabs(path):
             self._note_folder(os.path.abspath(os.fsdecode(path)))
+
+    def _record_stream(self, name: str) -> None:
+        """Note nothing: no shell opens anything for a call."""
 
     def _note_folder(self, path: str) -> None:
         """Note where the program stands, as the name of this file begins there."""
@@ -185,7 +189,7 @@ def read_by_program(home: str) -> Reads:
     """
     opened = (file.path for file in files_open(os.O_RDONLY, os.O_RDWR))
     files = {*READING.files, *filter(_counts, opened)} - READING.written - READING.databases()
-    names = [name.removeprefix(f"{home}/") for name in files]
+    names = [name.removeprefix(f"{home}/") for name in files if not name.startswith(STREAMS)]
     names += [_VARIABLE + name for name in READING.variables]
     state = Path(home, ".pyboinc")
     load_digests(state)

@@ -13,19 +13,18 @@ import re
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
-from hashlib import file_digest
 from pathlib import Path
 from typing import Any
 
 from pyboinc.app.code_keys import key_of_file
 from pyboinc.app.file_contents import load_digests, save_digests
-from pyboinc.reuse.asked import ALL_VARIABLES, short_digest, variable_value
+from pyboinc.reuse.asked import ALL_VARIABLES, STANDARD_INPUT, short_digest, variable_value
 from pyboinc.reuse.contents import Contents
 from pyboinc.reuse.reading import READING
 from pyboinc.reuse.without_handlers import key_of_calls
 from pyboinc.users_files import users_file
 
-_READS_STANDARD_INPUT = re.compile(rb"\bstdin\b|\bfileinput\b|\bopen\(\s*0\s*[,)]")
+_SHA_256 = re.compile("[0-9a-f]{64}")
 
 _STARTUP_MODULES = ("/sitecustomize.py", "/usercustomize.py")
 """Modules that Python imports at its start, whatever it runs."""
@@ -76,6 +75,9 @@ class Origin:
         if data is None:
             return None
         origin = cls(**{"has_digests": False, **data})
+        if origin.typed and _SHA_256.fullmatch(origin.typed[-1]):  # as an earlier version had it
+            origin.files = {**origin.files, STANDARD_INPUT: origin.typed[-1]}
+            origin.typed = origin.typed[:-1]
         if not origin.has_digests:  # an earlier version recorded the values themselves
             origin.arguments = [*map(short_digest, origin.arguments)]
             origin.typed = [*map(short_digest, origin.typed)]
@@ -93,7 +95,7 @@ class Origin:
         if self.arguments != now.arguments:
             phrases.append("it has other arguments")
         if self.typed != now.typed:
-            phrases.append("something else was typed, or came through standard input")
+            phrases.append("something else was typed")
         for name, value in now.variables.items():
             if self.variables.get(name, value) != value:
                 difference = (
@@ -140,7 +142,7 @@ def find_origin(
     contents = Contents(root, existed_before)
     load_digests(root / ".pyboinc")
     sources = _source_files(program, [*sys.modules.values()], READING.code)
-    texts = {path: path.read_bytes() for path in sources}
+    READING.note_unheard_input()
     earlier = then or Origin()
     origin = Origin(
         program=contents.name_of(str(program)) if program else "",
@@ -151,8 +153,8 @@ def find_origin(
             for name in {**earlier.variables, **READING.variables}
         },
         code={
-            contents.name_of(str(path)): key_of_file(path.name, text)
-            for path, text in texts.items()
+            contents.name_of(str(path)): key_of_file(path.name, path.read_bytes())
+            for path in sources
         },
         files=contents.keys("files", sorted(READING.files), earlier.files),
         dates=contents.keys("dates", READING.dates, earlier.dates),
@@ -172,8 +174,6 @@ def find_origin(
         origin.making = earlier.making
     elif program is not None:
         origin.making = key_of_calls(program.read_bytes())
-    if any(map(_READS_STANDARD_INPUT.search, texts.values())):
-        _add_standard_input(origin)
     return origin
 
 
@@ -196,21 +196,3 @@ def _source_files(
     names |= {name for name in map(users_file, modules) if name.endswith(".py")}
     names = {name for name in names if not name.endswith(_STARTUP_MODULES)}
     return [Path(name) for name in sorted(names) if os.path.isfile(name)]
-
-
-def _add_standard_input(origin: Origin) -> None:
-    """Add what standard input has: the digest of a file, or a pipe, which can't be compared."""
-    from stat import S_ISFIFO, S_ISREG
-
-    try:
-        mode = os.fstat(0).st_mode
-        if S_ISREG(mode):
-            with open(os.dup(0), "rb") as file:
-                position = os.lseek(0, 0, os.SEEK_CUR)
-                os.lseek(0, 0, os.SEEK_SET)
-                origin.typed.append(file_digest(file, "sha256").hexdigest())
-                os.lseek(0, position, os.SEEK_SET)
-        elif S_ISFIFO(mode):
-            origin.others.append("what standard input says")
-    except OSError:
-        pass  # it is closed: nothing was read

@@ -11,23 +11,27 @@ import os
 import sys
 from _thread import get_ident
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from glob import escape
 from importlib.util import source_from_cache
 from pathlib import Path
-from types import FrameType
 from typing import Any, Protocol
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import unquote, urlsplit
 
 from pyboinc.app.file_contents import key_of_content
 from pyboinc.jobdir.ownership import is_left_by_runs
 from pyboinc.reuse import asked
-from pyboinc.reuse.asked import Asker
-from pyboinc.users_files import is_of_python, is_users_file, users_file
+from pyboinc.reuse.asked import STANDARD_INPUT
+from pyboinc.reuse.askers import Asker, present_question
+from pyboinc.reuse.database_rows import Rows, committed_rows
+from pyboinc.users_files import is_users_file, users_file
 from pyboinc.worker.files_opened import FilesOpened
 
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
+
+STREAMS = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
+"""Begin the names of what the shell has opened for the program."""
 
 
 class Recorder(Protocol):
@@ -70,7 +74,8 @@ class Reading:
     The user is warned of files that may have results twice.  These are ``appended_files``: files
     that an earlier run has begun, and that handlers append to; ``rewritten_files``: files that were
     read before a handler wrote them anew, with a key of their earlier content; and
-    ``databases_with_rows``: databases that had rows when the program first opened them.
+    ``earlier_rows``: what databases had when the program first opened them; None if that is not
+    wanted any more.
     """
 
     def __init__(self) -> None:
@@ -122,7 +127,8 @@ class Reading:
         self.written: set[str] = set()
         self.appended_files: list[str] = []
         self.rewritten_files: dict[str, str | None] = {}
-        self.databases_with_rows: list[str] = []
+        self.earlier_rows: dict[str, Rows] | None = {}
+        self._input_position = asked.position_of_standard_input()
         self._begun_files: set[str] = set()  # written from their beginning by this run
         self._read_files: set[str] = set()
         self._opened_to_append: set[str] = set()  # files of earlier runs
@@ -191,7 +197,7 @@ class Reading:
     def on_variable_read(self, name: str) -> None:
         """Record that an environment variable is asked for."""
         with self._event_of_program() as is_program:
-            if is_program and asked.who_asks() != Asker.NOBODY:
+            if is_program and present_question().asker != Asker.NOBODY:
                 self._recorder.note_read("variables", name)
 
     def on_file_asked_about(self, path: Any) -> None:
@@ -203,13 +209,14 @@ class Reading:
             if name is None or name in self.written or not may_be_data(name):
                 return
             self.look_beside(name)
-            asker = asked.who_asks()
+            question = present_question()
+            asker = question.asker
             if asker == Asker.NOBODY:
                 return
             if asker == Asker.PACKAGE and os.path.isfile(name):
                 # A package goes on to read it, perhaps in C.
                 self._recorder.note_read("files", name)
-            elif os.path.isdir(name) or asked.is_existence_test():
+            elif os.path.isdir(name) or question.is_existence_test:
                 self._recorder.note_read("patterns", escape(name))
             else:
                 self._recorder.note_read("dates", name)
@@ -222,6 +229,17 @@ class Reading:
             name = _absolute_path(path) if is_program else None
             if name and may_be_data(name) and not f"{os.getcwd()}/".startswith(f"{name}/"):
                 self._recorder.note_read("links", name)
+
+    def on_standard_input_read(self) -> None:
+        """Record that standard input is read."""
+        with self._event_of_program() as is_program:
+            if is_program:
+                self._record_stream(STANDARD_INPUT)
+
+    def note_unheard_input(self) -> None:
+        """Record standard input if something was taken from it, by whatever means."""
+        if asked.position_of_standard_input() > self._input_position:
+            self._record_stream(STANDARD_INPUT)
 
     def paused(self) -> AbstractContextManager[None]:
         """Record nothing in this context, because PyBOINC itself is at work."""
@@ -350,18 +368,21 @@ class Reading:
         """Record nothing, because a later run sees by itself that the file is gone."""
 
     def _record_open(self, path: Any, mode: str | None, flags: int) -> None:
-        name = _absolute_path(path)
+        name = STANDARD_INPUT if path == 0 else _absolute_path(path)
         if name is None:
             return
         writes = _may_write(mode, flags)
+        if name.startswith(STREAMS) and not writes:
+            self._record_stream(name)
+            return
         if name.endswith((".py", ".pyc")) and not writes:
             source = source_from_cache(name) if name.endswith("c") else name
             if is_users_file(source):
                 self._recorder.note_read("code", source)
             return
-        if _is_importing():
-            return
         if writes:
+            if present_question().is_import:
+                return
             if not flags & (os.O_WRONLY | os.O_CREAT):  # mode "r+", which numpy.memmap uses
                 self._read_files.add(name)
                 if self._recorder is self and may_be_data(name):
@@ -372,6 +393,12 @@ class Reading:
         elif name not in self.written and may_be_data(name) and _is_for_program(name):
             self._read_files.add(name)
             self._recorder.note_read("files", name)
+
+    def _record_stream(self, name: str) -> None:
+        if os.path.isfile(name):
+            self._recorder.note_read("files", name)
+        else:
+            self.incomparable_sources[f"what comes through {name}"] = None
 
     def _record_rename(self, _: Any, target: Any, *__: Any) -> None:
         name = _absolute_path(target) or ""
@@ -403,12 +430,7 @@ class Reading:
         name = _absolute_path("." if path is None else path)
         self.look_beside(name or "")
         # If a glob lists the folder, only its pattern counts, and not the other files there.
-        code = getattr(_calling_frame(), "f_code", None)
-        by_glob = code is not None and (
-            code.co_filename.endswith(f"{os.sep}glob.py")
-            or (f"{os.sep}pathlib" in code.co_filename and code.co_name != "iterdir")
-        )
-        if name is not None and not (by_glob or _is_importing()) and may_be_data(name):
+        if name is not None and may_be_data(name) and not present_question().is_search:
             self._recorder.note_read("folders", name)
 
     def _record_glob(self, pattern: Any, folder: Any) -> None:
@@ -428,13 +450,14 @@ class Reading:
         if name is None or not may_be_data(name):
             return
         name = os.path.realpath(name)
+        is_first = name not in self._states_at_phase_end
         self._states_at_phase_end.setdefault(name, None)
         if os.path.isfile(name):
             self._recorder.note_database(name)
             if name not in self._database_states:
                 self._database_states[name] = _state_of_database(name)
-                if _has_rows(name):
-                    self.databases_with_rows.append(name)
+                if self.earlier_rows is not None and is_first:
+                    self.earlier_rows[name] = committed_rows(name)
         # `open_files` finds databases that are made before the calls.
         elif self._recorder is not self:
             self._recorder.note_change(name)
@@ -444,10 +467,7 @@ class Reading:
             self.incomparable_sources[f"what {address[0]}:{address[1]} says"] = None
 
     def _record_subprocess(self, program: Any, *_: Any) -> None:
-        frame = _calling_frame()
-        while frame is not None and is_of_python(frame.f_code.co_filename):
-            frame = frame.f_back
-        if frame is not None and is_users_file(frame.f_code.co_filename):
+        if present_question().caller == Asker.PROGRAM:
             self.incomparable_sources[f"what {os.path.basename(os.fsdecode(program))} says"] = None
 
 
@@ -485,16 +505,6 @@ def _state_of_database(name: str) -> list[tuple[int, int]]:
     return state
 
 
-def _has_rows(database: str) -> bool:
-    """Whether a table in the SQLite file *database* has any rows."""
-    import sqlite3  # costs nothing, because the program has imported it
-
-    with closing(sqlite3.connect(f"file:{quote(database)}?mode=ro", timeout=0, uri=True)) as file:
-        tables = file.execute("select name from sqlite_master where type = 'table'").fetchall()
-        names = [name.replace('"', '""') for (name,) in tables if not name.startswith("sqlite_")]
-        return any(file.execute(f'select 1 from "{name}" limit 1').fetchone() for name in names)
-
-
 def _absolute_path(path_or_descriptor: Any) -> str | None:
     """Return the absolute path of *path_or_descriptor*; None for a descriptor or ``:memory:``."""
     if isinstance(path_or_descriptor, int) or path_or_descriptor == ":memory:":
@@ -509,20 +519,7 @@ def may_be_data(name: str) -> bool:
 
 def _is_for_program(name: str) -> bool:
     """Whether a file is read for the program; a hidden one may be a package's cache or settings."""
-    return "/." not in name or asked.who_asks() != Asker.NOBODY
-
-
-def _calling_frame() -> FrameType | None:
-    """Return the frame that has caused an event, which is the first outside this file."""
-    frame: FrameType | None = sys._getframe(1)
-    while frame is not None and frame.f_code.co_filename == __file__:
-        frame = frame.f_back
-    return frame
-
-
-def _is_importing() -> bool:
-    frame = _calling_frame()
-    return frame is not None and frame.f_code.co_filename.startswith("<frozen importlib")
+    return "/." not in name or present_question().asker != Asker.NOBODY
 
 
 READING = Reading()

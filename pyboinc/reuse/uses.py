@@ -56,20 +56,16 @@ class Dependencies:
     """The ``variables`` that *function*, and what it calls, can read and change, by their names.
 
     The attributes of the user's objects are variables of their own, as in ``study.calls``.
-    ``functions`` are *function* itself and the user's functions that it calls.
     """
 
     def __init__(self, function: Callable[..., object]) -> None:
         self.variables: dict[str, Variable] = {}
-        self.functions: list[FunctionType] = []
         self._pending: list[Any] = [function]
         self._seen: dict[int, Any] = {}  # has the objects, so that no other gets the id of one
         while self._pending:
             item = self._pending.pop()
             if id(item) not in self._seen and is_users(item):
                 self._seen[id(item)] = item
-                if type(item) is FunctionType:
-                    self.functions.append(item)
                 self._pending += _callees_of(item)
                 for name, variable in _variables_of(item):
                     self._add(name, variable)

@@ -1,0 +1,90 @@
+"""Standard input counts for the calls of a program if the program reads it, and only then."""
+
+from __future__ import annotations
+
+import json
+import sys
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+from masters import Place
+
+pytestmark = pytest.mark.unmeasured
+
+PROGRAM = """
+import os, sys
+{early}
+from app_types import Input
+from pyboinc import pyboinc_call, pyboinc_master
+
+def make_calls():
+    print("called")
+    for number in (1, int({read})):
+        pyboinc_call("app_slave.py", Input(number))
+
+seen = []
+pyboinc_master(make_calls, lambda output: seen.append(output.value))
+print(max(seen))
+"""
+
+FROM_FILE, FROM_PIPE = "echo {} > given; {} < given", "echo {} | {}"
+
+
+def place_that_reads(path: Path, read: str, early: str = "") -> Place:
+    """A program that prints the square of the number which the expression *read* gives."""
+    return Place(path, {"app_master.py": PROGRAM.format(read=read, early=early)})
+
+
+def printed(place: Place, line: str, number: int) -> str:
+    """Run the program by a *line* of the shell that gives it a *number*."""
+    ran = place.run(command=("sh", "-c", line.format(number, f"{sys.executable} app_master.py")))
+    assert ran.code == 0, ran.stderr
+    return " ".join(ran.stdout.split())
+
+
+@pytest.mark.parametrize("read", ["input()", "open('/dev/stdin').read()", "os.read(0, 9)"])
+def test_a_redirected_file_counts_by_its_content(tmp_path: Path, read: str) -> None:
+    """It is compared before the next run has read it."""
+    place = place_that_reads(tmp_path, read)
+    runs = [printed(place, FROM_FILE, number) for number in (5, 5, 6)]
+    assert runs == ["called 25", "25", "called 36"]
+
+
+@pytest.mark.parametrize("read", ["input()", "sys.stdin.read()", "open(0).read()", "os.read(0, 9)"])
+def test_a_pipe_can_not_be_compared(tmp_path: Path, read: str) -> None:
+    """So the calls are made in each run."""
+    place = place_that_reads(tmp_path, read)
+    assert [printed(place, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
+
+
+def test_a_pipe_that_an_argument_names(tmp_path: Path) -> None:
+    """As the shell gives it for ``<(echo 5)``."""
+    place = place_that_reads(tmp_path, "open(sys.argv[1]).read()")
+    line = "echo {} | {} /dev/fd/7 7<&0 < /dev/null"
+    assert [printed(place, line, number) for number in (5, 6)] == ["called 25", "called 36"]
+
+
+def test_a_pipe_that_is_read_before_pyboinc_is_imported(tmp_path: Path) -> None:
+    """Nobody hears that, but the variable is compared."""
+    place = place_that_reads(tmp_path, "given", early="given = sys.stdin.read()")
+    assert [printed(place, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
+
+
+def test_what_nobody_reads_counts_for_nothing(tmp_path: Path) -> None:
+    """Though the program has the word in its text."""
+    place = place_that_reads(tmp_path, "3 + sys.stdin.isatty()")
+    runs = [printed(place, *run) for run in ((FROM_FILE, 5), (FROM_FILE, 6), (FROM_PIPE, 7))]
+    assert runs == ["called 9", "9", "9"]
+
+
+def test_a_digest_that_an_earlier_version_has_recorded(tmp_path: Path) -> None:
+    """It is the last of what was typed."""
+    place = place_that_reads(tmp_path, "sys.stdin.read()")
+    printed(place, FROM_FILE, 5)
+    path = place / ".pyboinc/run.json"
+    record = json.loads(path.read_text())
+    for origin in record["origins"].values():
+        origin.update(files={}, typed=[sha256(b"5\n").hexdigest()])
+    path.write_text(json.dumps(record))
+    assert [printed(place, FROM_FILE, number) for number in (5, 6)] == ["25", "called 36"]
