@@ -110,6 +110,7 @@ STEPS: dict[str, list[Change]] = {
         program("[draw()]", f"{SAVES}; draw = random.Random().random", KILLED),
         again(),
     ],
+    "fewer calls": [program(TEN), program("range(5)")],
     "some results fit": [program(TEN), program("range(11)")],
     "recorded calls are wanted": [program("[1]"), program("[2]"), again("--accept-changes")],
     "no result fits": [program("[1]"), program("[2]")],
@@ -150,6 +151,19 @@ def test_who_wants_the_calls_of_now_gets_them(tmp_path: Path) -> None:
     draw(place)
     place.run("--keep-results")
     assert "some results fit, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
+
+
+def test_fewer_calls_keep_the_other_results(tmp_path: Path) -> None:
+    """Changed programs: the results that are said to be kept are there for a later run."""
+    place = Place(tmp_path, {"app_slave.py": SQUARE})
+    program(TEN)(place)
+    kept = "; the other results are kept for a run that calls for them again"
+    for numbers, line in (
+        ("range(5)", f"5 of 5 calls were made before, 0 are new jobs{kept}"),
+        (TEN, "10 of 10 calls were made before, 0 are new jobs"),
+        ("[1, 20]", "1 of 2 calls were made before, 1 is a new job"),
+    ):
+        assert f"app_master.py changed: {line}\n" in program(numbers)(place).stderr
 
 
 def table() -> str:

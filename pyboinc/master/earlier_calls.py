@@ -86,6 +86,8 @@ class Comparison:
             makes_same_calls=jobs == recorded_jobs,
             makes_no_calls=not jobs,
             makes_all_recorded_calls=all(calls.call_of(job) is not None for job in recorded_jobs),
+            makes_only_earlier_calls=bool(jobs) and self._count_earlier_jobs() == len(jobs),
+            makes_fewer_calls=len(jobs) < len(recorded_jobs),
             begins_with_other_phase=self._begins_with_other_phase(),
             looked_for_saved_answers=open_handler_log(directory).changed_between_phases(
                 READING.patterns

@@ -193,6 +193,10 @@ class CallFacts(ProgramFacts):
     """They are the recorded ones, in the same order."""
     makes_no_calls: bool
     makes_all_recorded_calls: bool
+    makes_only_earlier_calls: bool
+    """It makes calls, and each is a job of an earlier run, not only of the last one."""
+    makes_fewer_calls: bool
+    """There are fewer of them than are recorded."""
     begins_with_other_phase: bool
     """The calls are surely those of another phase, and not just drawn at random."""
     looked_for_saved_answers: bool
@@ -258,6 +262,19 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         then="goes on with the recorded calls, and says so",
         message="going on with the calls that an earlier PyBOINC has recorded, although make_calls "
         "makes others now; for these: {fresh_command}",
+    ),
+    Case(
+        name="fewer calls",
+        when="it was changed, and makes only calls that were made before, but fewer",
+        applies=lambda run: (
+            run.program_changed
+            and run.makes_only_earlier_calls
+            and run.makes_fewer_calls
+            and run.loses_no_result
+        ),
+        decision=Decision.TAKE_NEW,
+        then="gives these their results, and keeps the others for a run that calls for them again",
+        message=_COUNTS + "; the other results are kept for a run that calls for them again",
     ),
     Case(
         name="some results fit",
