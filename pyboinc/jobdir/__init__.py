@@ -9,6 +9,7 @@
     .pyboinc/spool         the calls, with their inputs
     .pyboinc/journal       what is committed, and the order in which results were handled
     .pyboinc/changed_by_handlers  users' files that handlers have written
+    .pyboinc/read_by_slaves/  digests of users' files that slaves have read outside their slots
     .pyboinc/variables/    the variables that make_calls has set in each phase
     .pyboinc/bundles/      the slaves' files, an archive for each version of a slave
     .pyboinc/quarantine/   files that were refused, each with its reason

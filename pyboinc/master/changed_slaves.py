@@ -32,6 +32,7 @@ from pyboinc.master.next_command import (
 )
 from pyboinc.printed import pluralize, shorten_list
 from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
+from pyboinc.reuse.read_by_slaves import go_on_with_changed_reads
 from pyboinc.reuse.slave_versions import Versions
 
 
@@ -87,6 +88,7 @@ def _use_current_slaves(
     jobs of later phases that are to be done again.  The program's *own_changes* don't count: those
     of files that it has written itself.
     """
+    go_on_with_changed_reads(directory, accept)
     versions = Versions(directory)
     chosen_again = chain.from_iterable(map(jobs_in, directory.run_record.again.values()))
     due_phases = {phase, *(map(directory.program.phase_of, chosen_again) if accept else ())}

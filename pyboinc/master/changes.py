@@ -14,6 +14,7 @@ from pyboinc.master.caller import program_arguments
 from pyboinc.master.files_to_include import is_safe_relative_path
 from pyboinc.reuse.own_changes import HandlerLog
 from pyboinc.reuse.program_changes import Origin, find_origin
+from pyboinc.reuse.read_by_slaves import find_changed_reads
 from pyboinc.reuse.slave_versions import Versions
 
 MAX_CHANGES_SHOWN = 3
@@ -33,13 +34,14 @@ def find_slave_changes(directory: JobDirectory, phase: int | None = None) -> lis
     """Return a phrase for each file of a slave that differs from its archive of *phase*.
 
     Without a *phase* a file may be as in any phase.  Files that handlers have written don't count.
+    Files that slaves have read outside their slots count in each phase.
     Nothing on disk is changed.
     """
     record = directory.run_record
+    changes = find_changed_reads(directory)
     if find_changes_since_format_1(directory.path, record) == []:
-        return []
+        return sorted(changes)
     versions = Versions(directory)
-    changes: set[str] = set()
     for slave, phases in archives_in_use(directory).items():
         if phase is not None and phase not in phases:
             continue

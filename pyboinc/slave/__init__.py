@@ -50,6 +50,9 @@ It is beside the folder with all slots.
 VARIABLE_NOTES = "variables"
 """The file beside it in which the first of them writes what its modules have."""
 
+READ_BY_SLAVES = "read_by_slaves"
+"""The folder in ``.pyboinc`` where they all record the user's files that they read."""
+
 _MAX_SEED_NOTES_BYTES = 1024
 FILES_FOLDER = "files"
 """The folder of a slot that is the slave's working directory; BOINC's own files are not there."""
@@ -163,6 +166,10 @@ class Instance:
         if self.on_input_read is not None:
             on_input_read, self.on_input_read = self.on_input_read, None
             on_input_read()
+        return self._input
+
+    def input_if_read(self) -> Any:
+        """Return the input object, or None if the slave has not asked for it."""
         return self._input
 
     def _read_input(self) -> bytes:

@@ -31,6 +31,7 @@ from pyboinc.slave.stdout import send_to_stderr
 from pyboinc.worker import processes, slave_faults
 from pyboinc.worker.channel import Receiver, pack
 from pyboinc.worker.processes import LIFELINE
+from pyboinc.worker.read_by_slaves import SlaveReads
 from pyboinc.worker.run_request import RunRequest
 
 TYPE_CHECKING = False
@@ -166,9 +167,7 @@ class _ForkingStarter:
             self._programs[key] = Program(request.program_folder, request.slave)
         program = self._programs[key]
         self._hide_namesakes(program)
-        if os.path.exists(
-            f"{request.slot}/../../{slave.SEED_NOTES}"
-        ):  # a slot of an emulated project
+        if _is_of_emulated_project(request.slot):
             import pyboinc.slave.seeds  # noqa: F401  # otherwise each slave would import it
         if is_new:
             program.prepare()
@@ -198,19 +197,28 @@ def _be_forked_slave(
         closerange(3, LIFELINE)
         for reset in resets:
             reset()
-        status = (
-            _run_with_fault(program, request.fault, request.salt)
-            if request.fault
-            else run_slave(program)
-        )
+        status = _run(program, request.fault, request.salt)
     except BaseException as error:  # noqa: BLE001  # nothing may return into the server
         sys.excepthook(type(error), error, error.__traceback__)
     finally:
         _exit(status)
 
 
-def _run_with_fault(program: Program, fault: str | None, salt: int) -> int:
-    return slave_faults.run(partial(run_slave, program), fault, salt)
+def _run(program: Program, fault: str | None, salt: int) -> int:
+    """Run the slave, with a *fault* if there is one, and record what it reads outside its slot."""
+    instance = slave.current()
+    is_of_pool = program.slave.endswith(".call.py")  # pools hear for themselves what a call reads
+    is_heard = not is_of_pool and _is_of_emulated_project(instance.slot)
+    reads = SlaveReads(instance.slot) if is_heard else None
+    run = partial(run_slave, program)
+    status = slave_faults.run(run, fault, salt) if fault else run()
+    if reads is not None:
+        reads.finish(instance.input_if_read())
+    return status
+
+
+def _is_of_emulated_project(slot: str) -> bool:
+    return os.path.exists(f"{slot}/../../{slave.SEED_NOTES}")
 
 
 def _resets_after_fork() -> list[Callable[[], object]]:
@@ -259,4 +267,4 @@ def run_spawned_slave(arguments: list[str]) -> int:
     instance.max_output = int(max_output)
     slave.begin(instance)
     send_to_stderr()
-    return _run_with_fault(program, fault, int(salt))
+    return _run(program, fault, int(salt))

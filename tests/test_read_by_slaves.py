@@ -1,0 +1,185 @@
+"""A result belongs to the user's files that its slave has read, however it came by their names."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from masters import Place
+
+from pyboinc.app.file_contents import key_of_content
+from pyboinc.worker import read_by_slaves
+
+MASTER = """
+import os, pathlib, shutil
+from pyboinc import *
+folder = {folder!r}
+data = os.path.join(folder, "da" + "ta")
+{before}
+def make_calls():
+    for number in range(3):
+        pyboinc_call("app_slave.py", [number, {given}])
+seen = []
+def handle_result(output):
+    seen.append(output)
+    if len(seen) == 3:
+        {at_last_result}
+pyboinc_master(make_calls, handle_result)
+print(*sorted(seen))
+"""
+
+SLAVE = """
+import os, shutil, sqlite3, subprocess
+from pyboinc import *
+number, given = pyboinc_get_input()
+factor = 3
+{}
+pyboinc_return_output(number * factor)
+"""
+
+READS = "factor = int(open(given).read())"
+READS_IN_FOLDER = "factor = int(open(os.path.join(given, 'da' + 'ta')).read())"
+
+
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    """A file outside the job directory, with the factor 3."""
+    (tmp_path / "shared").mkdir()
+    (tmp_path / "shared" / "data").write_text("3")
+    return tmp_path / "shared" / "data"
+
+
+def finished(
+    data: Path, slave: str, given: str = "data", before: str = "", at_last_result: str = "pass"
+) -> Place:
+    """Run a program whose *slave* is *given* something, and return its job directory."""
+    master = MASTER.format(
+        folder=str(data.parent), given=given, before=before, at_last_result=at_last_result
+    )
+    files = {"app_master.py": master, "app_slave.py": SLAVE.format(slave)}
+    place = Place(data.parent.parent / "job", files)
+    assert_goes_on(place)
+    return place
+
+
+def assert_goes_on(place: Place, *flags: str) -> None:
+    run = place.run(*flags)
+    assert (run.code, run.stdout) == (0, "0 3 6\n"), run.stderr
+
+
+def assert_asks(place: Place, change: str) -> None:
+    run = place.run()
+    assert (run.code, run.stdout) == (4, "")
+    assert f"came from: {change}. " in run.stderr
+
+
+@pytest.mark.parametrize(
+    ("slave", "given"),
+    [
+        (READS_IN_FOLDER, "folder"),
+        (
+            "factor = int(subprocess.check_output(['cat', given['file']]))",
+            "{'file': pathlib.Path(data)}",
+        ),
+    ],
+    ids=["heard", "named"],
+)
+def test_a_changed_file_is_a_changed_slave(data: Path, slave: str, given: str) -> None:
+    place = finished(data, slave, given)
+    data.write_text("5")
+    assert_asks(place, f"{data} changed")
+    assert place.run("--fresh").stdout == "0 5 10\n"
+    assert place.run().stdout == "0 5 10\n"
+
+
+def test_an_accepted_change_is_not_asked_about_again_but_the_next_one_is(data: Path) -> None:
+    place = finished(data, READS)
+    data.write_text("5")
+    assert_goes_on(place, "--accept-changes")
+    assert_goes_on(place)
+    data.unlink()
+    assert_asks(place, f"{data} is gone")
+    data.write_text("3")
+    assert_goes_on(place)
+
+
+def test_a_link_that_leads_elsewhere_is_a_change(data: Path) -> None:
+    data.symlink_to(data.rename(data.with_name("first")))
+    place = finished(data, READS_IN_FOLDER, "folder")
+    data.with_name("second").write_text("5")
+    data.unlink()
+    data.symlink_to("second")
+    assert_asks(place, f"{data} changed")
+
+
+def test_a_file_of_the_job_directory_is_compared_where_that_is_now(data: Path) -> None:
+    (data.parent.parent / "job").mkdir()
+    data.rename(data.parent.parent / "job" / "data")
+    place = finished(data, READS, "os.path.abspath('da' + 'ta')")
+    place.path = place.path.rename(place.path.with_name("moved"))
+    assert_goes_on(place)
+    (place / "data").write_text("5")
+    assert_asks(place, "data changed")
+
+
+@pytest.mark.parametrize(
+    "slave",
+    [
+        "open(given).read(); open(given, 'a').write('more')",
+        "subprocess.run(f'echo {number} >> {given}', shell=True); open(given).read()",
+        "if number: subprocess.run(f'echo {number} >> {given}', shell=True)",
+        "if number == 0: open(given).read(); shutil.rmtree(os.path.dirname(given))",
+    ],
+)
+def test_what_slaves_write_is_no_change(data: Path, slave: str) -> None:
+    assert_goes_on(finished(data, slave))
+
+
+def test_a_database_counts_until_a_slave_is_killed_that_may_write_to_it(data: Path) -> None:
+    data.write_text("")
+    place = finished(data, "sqlite3.connect(given + '/da' + 'ta').execute('select 1')", "folder")
+    data.write_text("5")
+    assert_asks(place, f"{data} changed")
+    data.write_text("")
+    (place / "app_slave.py").write_text(
+        SLAVE.format(
+            "base = sqlite3.connect(given + '/da' + 'ta')\n"
+            "if number == 2 and not base.execute('select * from sqlite_master').fetchall():\n"
+            "    base.execute('create table runs (number)'); os.kill(os.getpid(), 9)"
+        )
+    )
+    assert_goes_on(place, "--fresh", "--workers", "1")
+    assert_goes_on(place)
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        {"at_last_result": "os.path.exists(data) and os.rename(data, data + '.done')"},
+        {"at_last_result": "shutil.rmtree(folder, ignore_errors=True)"},
+        {"at_last_result": "open(data, 'w').write('5')"},
+        {"before": "open(data, 'a').write(' ')"},
+        {"before": "import atexit; atexit.register(shutil.rmtree, folder, True)"},
+        {"before": "import atexit; atexit.register(os.rename, data, data + '.done')"},
+    ],
+)
+def test_what_the_program_writes_or_moves_is_no_change(data: Path, program: dict[str, str]) -> None:
+    place = finished(data, READS, **program)
+    assert_goes_on(place, "--keep-results")
+    assert_goes_on(place)
+
+
+def test_only_digests_are_kept_where_nobody_else_can_read_them(data: Path) -> None:
+    data.write_text("my password")
+    place = finished(data, "open(given).read(); open(os.__file__).read()")
+    folder = place / ".pyboinc" / "read_by_slaves"
+    assert [entry.read_text() for entry in folder.iterdir()] == [
+        f"{data}\0{key_of_content(str(data))}\0"
+    ]
+    assert folder.stat().st_mode & 0o077 == 0
+
+
+def test_slaves_and_master_have_the_same_key_for_a_large_file(data: Path) -> None:
+    os.truncate(data, 256_000_001)
+    assert read_by_slaves.key_of_content(str(data)) == key_of_content(str(data))
