@@ -86,7 +86,7 @@ SAVES = "os.listdir('kept')"
 
 STEPS: dict[str, list[Change]] = {
     "slave in a notebook": [at_the_prompt, slave(CUBE), at_the_prompt],
-    "no result at stake": [program(TEN), again()],
+    "slave unchanged, or no result yet": [program(TEN), again()],
     "changed slave accepted": [program(TEN), slave(CUBE), again("--accept-changes")],
     "changed slave after failures": [
         slave(SQUARE.replace("** 2", "/ 0")),
@@ -102,6 +102,12 @@ STEPS: dict[str, list[Change]] = {
         again(),
     ],
     "may begin elsewhere": [program(TEN, SAVES, KILLED), again()],
+    "recorded calls were accepted": [
+        program("[1]"),
+        program("[2]"),
+        again("--accept-changes"),
+        again(),
+    ],
     "nothing changed": [program(TEN), again()],
     "the same calls": [program(TEN, SAVES, KILLED), again()],
     "no calls": [program(SKIPS, SAVES, KILLED), again()],
@@ -111,7 +117,7 @@ STEPS: dict[str, list[Change]] = {
         again(),
     ],
     "fewer calls": [program(TEN), program("range(5)")],
-    "some results fit": [program(TEN), program("range(11)")],
+    "some results fit, or none has to": [program(TEN), program("range(11)")],
     "recorded calls are wanted": [program("[1]"), program("[2]"), again("--accept-changes")],
     "no result fits": [program("[1]"), program("[2]")],
 }
@@ -150,7 +156,9 @@ def test_who_wants_the_calls_of_now_gets_them(tmp_path: Path) -> None:
     draw, _ = STEPS["other inputs were drawn"]
     draw(place)
     place.run("--keep-results")
-    assert "some results fit, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
+    assert (
+        "some results fit, or none has to, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
+    )
 
 
 def test_fewer_calls_keep_the_other_results(tmp_path: Path) -> None:

@@ -70,6 +70,7 @@ class Comparison:
         return ProgramFacts(
             wants_new_calls=settings.keep_results,
             wants_recorded_calls=settings.accept_changes and not self._other_program_exists(),
+            has_accepted_before=self.then is not None and self.then.is_accepted,
             program_changed=bool(self.program_changes),
             slave_changed=bool(self.slave_changes),
             is_of_first_release=self.then is None,
@@ -81,8 +82,9 @@ class Comparison:
         """Return what decides whether the calls that were just made replace the *recorded* ones."""
         directory, calls = self.directory, self.directory.program
         jobs, recorded_jobs = calls.jobs(), recorded.jobs(0, directory.journal.phases[1])
+        done = [outcome.sequence for outcome in directory.outcomes() if outcome.kind == OUTPUT]
         return CallFacts(
-            **vars(known),
+            before=known,
             makes_same_calls=jobs == recorded_jobs,
             makes_no_calls=not jobs,
             makes_all_recorded_calls=all(calls.call_of(job) is not None for job in recorded_jobs),
@@ -92,13 +94,12 @@ class Comparison:
             looked_for_saved_answers=open_handler_log(directory).changed_between_phases(
                 READING.patterns
             ),
+            some_result_fits=any(calls.call_of(job) is not None for job in done),
             # Later phases and executors find their results again, and so does a notebook's cell.
-            loses_no_result=(
-                known.wants_new_calls
-                or not jobs
+            needs_no_question=(
+                not (done and jobs)
                 or self.origin.program is None
                 or self._is_of_later_phase()
-                or self._has_fitting_result()
                 or self._is_of_executor(recorded)
             ),
         )
@@ -153,11 +154,6 @@ class Comparison:
         spool = self.directory.spool
         return any(spool.call(job).slave.endswith(FUNCTION_SUFFIX) for job in calls.jobs(0, 1))
 
-    def _has_fitting_result(self) -> bool:
-        """Whether a result that is here fits a call, or no result is here at all."""
-        done = [outcome.sequence for outcome in self.directory.outcomes() if outcome.kind == OUTPUT]
-        return not done or any(self.directory.program.call_of(job) is not None for job in done)
-
     def _count_earlier_jobs(self) -> int:
         """Return how many of the calls that were just made are jobs of an earlier run."""
         committed = self.directory.journal.jobs
@@ -186,7 +182,9 @@ class Comparison:
             changes=self._describe_changes(),
             total=total,
             earlier=earlier,
-            new="1 is a new job" if total - earlier == 1 else f"{total - earlier:,} are new jobs",
+            new_jobs="1 is a new job"
+            if total - earlier == 1
+            else f"{total - earlier:,} are new jobs",
             fresh_command=command_for_new_batch(command, self.directory.run_record),
             **more,
         )

@@ -31,6 +31,8 @@ class OriginOfCalls:
     ) -> None:
         self.program = program
         self.follows_executors = follows_executors
+        self.is_accepted = False
+        """Whether the calls that count are kept by the user's wish, and not those of now."""
         self._directory = directory
         self._function_name = getattr(make_calls, "__qualname__", "")
         # These keys are made now, because make_calls may change the variables that it reads.
@@ -61,6 +63,7 @@ class OriginOfCalls:
         record, current = self._directory.run_record, self._directory.journal.edition
         has_earlier = skipped_make_calls or edition == current
         origin = self.find(self.recorded(current) if has_earlier else None, edition)
+        origin.is_accepted = self.is_accepted
         if self.follows_executors:
             origin.others.append(LATER_PHASE)
         # A crash before the journal has the new edition brings the next run back to the current.

@@ -63,12 +63,16 @@ class PhaseCalls:
         facts = comparison.program_facts(self.settings)
         results_may_differ = comparison.results_may_differ()
         must_call_anew = results_may_differ or comparison.handlers_may_differ()
-        skips = decide(PROGRAM_CASES, facts).decision is Decision.SKIP_MAKE_CALLS
-        if skips:
+        case = decide(PROGRAM_CASES, facts)
+        self.tell(comparison.fill_in(case.message))
+        if skips := case.decision is Decision.SKIP_MAKE_CALLS:
+            self.origin.is_accepted = facts.has_accepted_before
             self._keep_calls(1, make_calls)
         elif (kept := self._make_calls_again(make_calls, comparison, facts)) is None:
             return
         elif not kept.makes_same_calls:
+            is_chosen = facts.wants_recorded_calls and facts.program_changed
+            self.origin.is_accepted = is_chosen or facts.has_accepted_before
             for note in self.variables.undo(phase=1):
                 self.tell(note)
         elif not self.variables.are_as_recorded(phase=1):

@@ -11,9 +11,12 @@ count, each gets the result of an earlier job with the same slave and an equal i
 becomes a job (``known_jobs.py``).  A pool has no ``make_calls``, and looks up each of its calls
 (``executor/earlier_results.py``).
 
-To add a case, write its row.  If it needs a new fact, add a field below; mypy then names the place
-that has to find it out.  In ``tests/test_decisions.py`` add a program that reaches the row, and run
-that file with Python: it writes the tables into docs/changes.md.
+*Recorded* calls are those with which the last run went on; *earlier* jobs and results are those of
+any run.  A *phase* is one ``pyboinc_master``.  The *first release* is PyBOINC 320ff60.
+
+To add a case, write its row above those that it is an exception to.  If it needs a new fact, add a
+field; mypy then names the place that has to find it out.  In ``tests/test_decisions.py`` add a
+program that reaches the row, and run that file with Python: it writes docs/changes.md.
 """
 
 from __future__ import annotations
@@ -52,12 +55,15 @@ class Case(Generic[Facts]):
     decision: Decision
     then: str
     message: str = ""
-    """What the user is told; the caller of :func:`decide` fills in the braces."""
+    """What the user is told.  The docstring of the facts lists what may stand in braces."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SlaveFacts:
-    """What is known of the slaves of a phase (found by ``master/changed_slaves.py``)."""
+    """What is known of the slaves of a phase; ``master/changed_slaves.py`` finds it out.
+
+    Messages may have the texts ``changes``, ``results``, ``fresh_command`` and ``choices``.
+    """
 
     is_notebook: bool
     accepts_changes: bool
@@ -78,8 +84,8 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
         then="asks nothing: a changed slave is another one, and its jobs are new",
     ),
     Case(
-        name="no result at stake",
-        when="it is the same, or there is no result to lose",
+        name="slave unchanged, or no result yet",
+        when="it is unchanged, or there is no result to lose",
         applies=lambda run: (
             not run.changed_since_outcomes or (run.accepts_changes and not run.has_outputs)
         ),
@@ -117,14 +123,20 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
 
 @dataclass(frozen=True, kw_only=True)
 class ProgramFacts:
-    """What is known before ``make_calls`` is called (found by ``master/earlier_calls.py``)."""
+    """What is known before ``make_calls`` is called; ``master/earlier_calls.py`` finds it out.
+
+    Messages may have the texts ``changes``, ``new_jobs`` and ``fresh_command``, and the numbers of
+    calls ``total`` and ``earlier``.
+    """
 
     wants_new_calls: bool
-    """The user has typed ``--keep-results``."""
+    """The user has typed ``--keep-results``: do the new calls, and keep old results aside."""
     wants_recorded_calls: bool
     """The user has typed ``--accept-changes``, and the recorded calls are not another program's."""
+    has_accepted_before: bool
+    """An earlier run has kept the recorded calls for that reason, instead of other ones."""
     program_changed: bool
-    """Its code, arguments or what it reads.  Code that only handles results does not count."""
+    """Its code, arguments or what it reads.  Handlers and what follows the phase don't count."""
     slave_changed: bool
     is_of_first_release: bool
     """The first release has recorded the calls, with the program's files but nothing else."""
@@ -176,6 +188,15 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
         then="calls `make_calls` again",
     ),
     Case(
+        name="recorded calls were accepted",
+        when="nothing was changed since you chose the recorded calls by `--accept-changes`",
+        applies=lambda run: run.has_accepted_before,
+        decision=Decision.SKIP_MAKE_CALLS,
+        then="goes on with them, and reminds you",
+        message="going on with the calls that you have chosen by --accept-changes, although "
+        "make_calls makes others now; to do those, add --keep-results",
+    ),
+    Case(
         name="nothing changed",
         when="nothing was changed, or only how results are handled",
         applies=lambda run: True,
@@ -186,9 +207,13 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
 
 
 @dataclass(frozen=True, kw_only=True)
-class CallFacts(ProgramFacts):
-    """What is known as well when ``make_calls`` was called again (found in the same file)."""
+class CallFacts:
+    """What is known when ``make_calls`` was called again; ``master/earlier_calls.py``, too.
 
+    A message that asks may also have ``first_difference`` and ``choices``.
+    """
+
+    before: ProgramFacts
     makes_same_calls: bool
     """They are the recorded ones, in the same order."""
     makes_no_calls: bool
@@ -201,17 +226,19 @@ class CallFacts(ProgramFacts):
     """The calls are surely those of another phase, and not just drawn at random."""
     looked_for_saved_answers: bool
     """The program has looked for a file that it writes between its phases."""
-    loses_no_result: bool
-    """A result fits a new call, or there is none to lose, or the user has said that all stay."""
+    some_result_fits: bool
+    """A new call has the slave and the input of a job with an output."""
+    needs_no_question: bool
+    """There is no output or no call, or phases, pools or a notebook's cells take turns here."""
 
 
-_COUNTS = "{changes}: {earlier:,} of {total:,} calls were made before, {new}"
+_COUNTS = "{changes}: {earlier:,} of {total:,} calls were made before, {new_jobs}"
 
 CALL_CASES: tuple[Case[CallFacts], ...] = (
     Case(
         name="the same calls",
         when="it is unchanged, and makes the same calls",
-        applies=lambda run: run.makes_same_calls and not run.program_changed,
+        applies=lambda run: run.makes_same_calls and not run.before.program_changed,
         decision=Decision.KEEP_RECORDED,
         then="goes on",
     ),
@@ -219,7 +246,9 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="no calls",
         when="it is unchanged and makes none, as it finds the answers in a file",
         applies=lambda run: (
-            run.may_begin_elsewhere and run.makes_no_calls and not run.anything_changed
+            run.before.may_begin_elsewhere
+            and run.makes_no_calls
+            and not run.before.anything_changed
         ),
         decision=Decision.KEEP_RECORDED,
         then="goes on with the recorded calls, so that handlers get all results",
@@ -227,7 +256,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
     Case(
         name="another phase",
         when="it begins with another phase",
-        applies=lambda run: run.may_begin_elsewhere and run.begins_with_other_phase,
+        applies=lambda run: run.before.may_begin_elsewhere and run.begins_with_other_phase,
         decision=Decision.TAKE_NEW,
         then="lets each phase find its own results",
         message=_COUNTS,
@@ -236,8 +265,12 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="other inputs were drawn",
         when="it is unchanged, but draws other inputs, or takes them from the clock",
         applies=lambda run: (
-            run.may_begin_elsewhere
-            and not (run.anything_changed or run.looked_for_saved_answers or run.wants_new_calls)
+            run.before.may_begin_elsewhere
+            and not (
+                run.before.anything_changed
+                or run.looked_for_saved_answers
+                or run.before.wants_new_calls
+            )
         ),
         decision=Decision.KEEP_RECORDED,
         then="goes on with the recorded calls",
@@ -246,7 +279,9 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="more than the first release recorded",
         when="it makes all calls that the first release has recorded, and more",
         applies=lambda run: (
-            run.is_of_first_release and run.makes_all_recorded_calls and not run.program_changed
+            run.before.is_of_first_release
+            and run.makes_all_recorded_calls
+            and not run.before.program_changed
         ),
         decision=Decision.TAKE_NEW,
         then="makes jobs of the others",
@@ -256,7 +291,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="fewer than the first release recorded",
         when="it leaves out calls that the first release has recorded",
         applies=lambda run: (
-            run.is_of_first_release and not (run.program_changed or run.wants_new_calls)
+            run.before.is_of_first_release
+            and not (run.before.program_changed or run.before.wants_new_calls)
         ),
         decision=Decision.KEEP_RECORDED,
         then="goes on with the recorded calls, and says so",
@@ -267,19 +303,18 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="fewer calls",
         when="it was changed, and makes only calls that were made before, but fewer",
         applies=lambda run: (
-            run.program_changed
-            and run.makes_only_earlier_calls
-            and run.makes_fewer_calls
-            and run.loses_no_result
+            run.before.program_changed and run.makes_only_earlier_calls and run.makes_fewer_calls
         ),
         decision=Decision.TAKE_NEW,
         then="gives these their results, and keeps the others for a run that calls for them again",
         message=_COUNTS + "; the other results are kept for a run that calls for them again",
     ),
     Case(
-        name="some results fit",
-        when="some calls have an earlier input, or there is no result to lose",
-        applies=lambda run: run.loses_no_result,
+        name="some results fit, or none has to",
+        when="some calls have an earlier input, there is no result, or you type `--keep-results`",
+        applies=lambda run: (
+            run.some_result_fits or run.needs_no_question or run.before.wants_new_calls
+        ),
         decision=Decision.TAKE_NEW,
         then="gives these their results, makes jobs of the others, and says how many and why",
         message=_COUNTS,
@@ -287,9 +322,10 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
     Case(
         name="recorded calls are wanted",
         when="not one earlier result fits, and you type `--accept-changes`",
-        applies=lambda run: run.wants_recorded_calls,
+        applies=lambda run: run.before.wants_recorded_calls,
         decision=Decision.KEEP_RECORDED,
-        then="goes on with the recorded calls, and the variables that they came with",
+        then="goes on with the recorded calls and the variables that they came with, also in later "
+        "runs",
         message="{changes}: going on with the calls that were made before, as you want it; to do "
         "those of now, add --keep-results",
     ),
@@ -319,9 +355,9 @@ def may_discard_new_calls(known: ProgramFacts) -> bool:
 
     Then what it does to variables has to be undone, which has to be prepared before it is called.
     """
-    unknown = [field.name for field in fields(CallFacts) if field.name not in vars(known)]
+    unknown = [field.name for field in fields(CallFacts) if field.name != "before"]
     for values in product((False, True), repeat=len(unknown)):
-        facts = CallFacts(**vars(known), **dict(zip(unknown, values, strict=True)))
+        facts = CallFacts(before=known, **dict(zip(unknown, values, strict=True)))
         is_kept = _first_applying(CALL_CASES, facts).decision is Decision.KEEP_RECORDED
         if is_kept and not facts.makes_same_calls:
             return True

@@ -63,6 +63,8 @@ class Origin:
     """Variables that were set before PyBOINC began to record what is read."""
     others: list[str] = field(default_factory=list)
     """Sources that can't be compared."""
+    is_accepted: bool = False
+    """Whether the user has chosen to keep these calls, although the program makes others."""
     has_digests: bool = True
 
     def as_data(self) -> dict[str, Any]:
