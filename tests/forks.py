@@ -140,7 +140,7 @@ def program(command: Sequence[str]) -> Callable[[], object]:
     """What Python does when it is called by *command*: a program's file, or ``-m`` and a module."""
     from pyboinc import config
     from pyboinc.master.random_start import begin_as_before
-    from pyboinc.reuse.reading import READING
+    from pyboinc.reuse.listener import LISTENER
 
     sys.modules["__main__"] = main = ModuleType("__main__")
     if command[1] == "-m":
@@ -157,7 +157,7 @@ def program(command: Sequence[str]) -> Callable[[], object]:
             # As the import of the master's half does, which has been done.
             begin_as_before()
             config.take_flags()
-            READING.look_into(os.path.dirname(path))
+            LISTENER.look_into(os.path.dirname(path))
         exec(compile(source, path, "exec", dont_inherit=True), main.__dict__)
 
     return run

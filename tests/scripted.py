@@ -22,6 +22,7 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.master import exits, functions
 from pyboinc.master.caller import Caller, find_caller
 from pyboinc.reuse import program_changes
+from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.reading import READING
 
 
@@ -143,7 +144,7 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr(functions, "_masters", {})
     monkeypatch.setattr(functions, "find_caller", _caller)
     READING.forget()  # what other tests of this process have read
-    monkeypatch.setattr(READING, "_files_opened", None)  # other processes open files here, too
+    monkeypatch.setattr(LISTENER, "_files_opened", None)  # other processes open files here, too
     # Nor does a program import the modules of all tests, to be compared from run to run.
     monkeypatch.setattr(program_changes, "users_file", lambda module: "")
     return project
@@ -195,5 +196,5 @@ def run(
 
 def names(directory: Path) -> list[str]:
     """The names in a directory, sorted; a test looks at them, and no program of a user's."""
-    with READING.paused():
+    with LISTENER.paused():
         return sorted(os.listdir(directory))

@@ -36,7 +36,7 @@ from pyboinc.executor.pickles import (
 )
 from pyboinc.master.caller import arguments_if_running
 from pyboinc.reuse.function_keys import function_name, reach
-from pyboinc.reuse.heard import Hearing, Reads, read_by_program
+from pyboinc.reuse.heard import CallRecorder, Reads, read_by_program
 from pyboinc.reuse.object_keys import Reached, digest, key_of, text_of
 from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
 from pyboinc.slave.calls.jobs import KEY_BYTES, CallInstance, calls_and_attachments
@@ -323,7 +323,7 @@ class ProgramFunction:
         if own_files:
             own_files.begin()
         keys, job_input = job.get_input()
-        hearing = Hearing(os.path.dirname(self.state_folder), own_files)
+        recorder = CallRecorder(os.path.dirname(self.state_folder), own_files)
         calls, _ = calls_and_attachments(job_input)
         if self.initializer is not None:
             self.initializer()
@@ -333,10 +333,10 @@ class ProgramFunction:
             slave.begin(CallInstance(job, number, len(calls)))
             key = keys[KEY_BYTES * number : KEY_BYTES * (number + 1)]
             self.streams.begin(key)
-            kind, value = self._do_call(content, key, hearing, on_error)
+            kind, value = self._do_call(content, key, recorder, on_error)
             printed = _take_printed() if on_error is None else ("", "")
             logged = own_files.ends.take() if own_files else {}
-            reads, drawn = hearing.take(), self.streams.drawn()
+            reads, drawn = recorder.take(), self.streams.drawn()
             records.append(CallRecord(kind, value, reads, drawn, printed, logged))
             output_bytes += len(value) if type(value) is bytes else 9
             output_bytes += sum(map(len, logged.values()))
@@ -355,7 +355,7 @@ class ProgramFunction:
         self,
         content: Any,
         key: bytes,
-        hearing: Hearing,
+        recorder: CallRecorder,
         on_error: Callable[[BaseException], object] | None,
     ) -> tuple[str, Any]:
         """Do a call; return the kind and the value for its record."""
@@ -370,7 +370,7 @@ class ProgramFunction:
                 for generator, state in zip(generators, states, strict=True):
                     seed_for_call(generator, state, key)
             if self.counts_named_files_as_read:
-                hearing.note_named([*arguments, *keywords.values()])
+                recorder.note_named([*arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             return ("plain", result) if is_plain(result) else ("result", _pickle_result(result))
         except BaseException as error:  # noqa: BLE001  # as a pool's worker does: it is the answer

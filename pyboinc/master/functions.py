@@ -18,6 +18,7 @@ from pyboinc.master.calls import current_calls
 from pyboinc.master.exits import show_errors_briefly
 from pyboinc.master.handlers import check_functions
 from pyboinc.master.master import Handler, Master
+from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.reading import READING
 
 _masters: dict[Path, Master] = {}
@@ -44,7 +45,7 @@ def pyboinc_call(slave: str, input: Any, **limits: Any) -> int:
             "call it in the functions that you give to pyboinc_master, and give these by name: "
             "make_calls, not make_calls()"
         )
-    with READING.paused():
+    with LISTENER.paused():
         return calls.record_call(slave, input, limits)
 
 
@@ -75,7 +76,7 @@ def pyboinc_master(
     phase, and a restart replays all phases in order.  In a notebook each call is a run of its own.
     """
     check_master_may_start()
-    with READING.paused():
+    with LISTENER.paused():
         _run(make_calls, handle_result, handle_error, directory, settings)
 
 

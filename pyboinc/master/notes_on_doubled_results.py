@@ -29,8 +29,8 @@ class NotesOnFiles:
 
     def take_notes(self) -> Iterator[str]:
         """Yield a note for each file that was opened since the last call, but only for a few."""
-        while READING.appended_files:
-            name = path_from_here(Path(READING.appended_files.pop()))
+        while READING.earlier.appended_files:
+            name = path_from_here(Path(READING.earlier.appended_files.pop()))
             if LOG_FILE_NAME.search(name):
                 continue
             self._files_noted += 1
@@ -51,7 +51,7 @@ def note_on_rewritten_files() -> str:
     replaced these results in a file, it is then the same as before.  If they have added the results
     to what was there, it is not.
     """
-    rewritten, READING.rewritten_files = READING.rewritten_files, {}
+    rewritten, READING.earlier.rewritten_files = READING.earlier.rewritten_files, {}
     changed = [
         path_from_here(Path(name))
         for name, key in rewritten.items()
@@ -73,7 +73,7 @@ def note_on_databases() -> str:
     It must be called when no other results than the earlier ones were handled.  If the program has
     only replaced these, or has emptied the table first, it is then the same as before.
     """
-    earlier = READING.earlier_rows or {}
+    earlier = READING.earlier.rows or {}
     changed = [name for name, rows in earlier.items() if rows and _has_other_rows(name, rows)]
     if not changed:
         return ""

@@ -18,7 +18,11 @@ from fcntl import ioctl
 from functools import wraps
 from hashlib import blake2b
 from termios import FIONREAD
-from typing import Any, Protocol, cast
+from typing import Any, cast
+
+# The names of the events that are reported.
+VARIABLE_READ, INPUT_READ = "pyboinc.environ", "pyboinc.stdin"
+FILE_ASKED_ABOUT, LINK_READ = "pyboinc.stat", "pyboinc.readlink"
 
 STANDARD_INPUT = "/dev/stdin"
 """The name by which standard input counts among the files that a program reads."""
@@ -75,45 +79,29 @@ class ReportingEnvironment(dict[bytes, bytes]):
         return iter(names)
 
 
-class Listener(Protocol):
-    """Is told what a program asks the system for."""
-
-    def on_variable_read(self, name: str) -> None:
-        """Handle that the program reads the environment variable *name*."""
-
-    def on_file_asked_about(self, path: Any) -> None:
-        """Handle that the program asks whether a file exists, or for its size or time."""
-
-    def on_link_read(self, path: Any) -> None:
-        """Handle that the program asks where a link leads."""
-
-    def on_standard_input_read(self) -> None:
-        """Handle that the program reads from ``sys.stdin``."""
-
-
-_listeners: list[Listener] = []
+_listeners: list[Callable[[str, tuple[Any, ...]], None]] = []
 """Only the last one is told."""
 
 
-def report_to(listener: Listener) -> None:
-    """Tell *listener* what the program asks for from now on, instead of an earlier listener."""
+def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
+    """Call *listener* from now on, as an audit hook is called, instead of an earlier listener."""
     _listeners.append(listener)
     if len(_listeners) > 1:
         return
     environ, in_bytes = cast("Any", os.environ), cast("Any", os.environb)
     environ._data = in_bytes._data = ReportingEnvironment(
-        environ._data, lambda name: _listeners[-1].on_variable_read(name)
+        environ._data, lambda name: _listeners[-1](VARIABLE_READ, (name,))
     )
     real_stat, real_readlink = os.stat, os.readlink
 
     @wraps(real_stat)
     def stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> Any:
-        _listeners[-1].on_file_asked_about(path)
+        _listeners[-1](FILE_ASKED_ABOUT, (path,))
         return real_stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
 
     @wraps(real_readlink)
     def readlink(path: Any, *, dir_fd: int | None = None) -> Any:
-        _listeners[-1].on_link_read(path)
+        _listeners[-1](LINK_READ, (path,))
         return real_readlink(path, dir_fd=dir_fd)
 
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
@@ -127,7 +115,7 @@ def report_to(listener: Listener) -> None:
 
 def _reporting_input(read: Callable[..., Any]) -> Callable[..., Any]:
     def report_and_read(*arguments: Any) -> Any:
-        _listeners[-1].on_standard_input_read()
+        _listeners[-1](INPUT_READ, ())
         return read(*arguments)
 
     return report_and_read

@@ -1,7 +1,6 @@
-"""Hears what a call reads, so that its result holds as long as that is as it was.
+"""Records what a call reads, so that its result holds as long as that is as it was.
 
-That is heard as what a master reads (:mod:`pyboinc.reuse.reading`).  Values are kept as digests:
-they may be secret.
+``listener.py`` hears it, as it does for a master.  Values are kept as digests: they may be secret.
 """
 
 from __future__ import annotations
@@ -19,7 +18,8 @@ from typing import Any
 from pyboinc.app.file_contents import load_digests, save_digests
 from pyboinc.reuse import asked
 from pyboinc.reuse.contents import Contents
-from pyboinc.reuse.reading import READING, STREAMS, Reading, may_be_data
+from pyboinc.reuse.listener import LISTENER, STREAMS, Listener, Recorder, may_be_data
+from pyboinc.reuse.reading import READING
 from pyboinc.users_files import LOG_FILE_NAME, is_users_file
 from pyboinc.worker.open_files import files_open
 from pyboinc.worker.overlays import as_programs_see
@@ -44,7 +44,7 @@ _UNKNOWN = "?"
 _CHANGED_MEANWHILE = "changed while the call may have read it"
 
 
-class Hearing(Reading):
+class CallRecorder(Recorder):
     """What this process reads from now on; names are relative ones within the folder *home*.
 
     What it writes has to be there as well, as the program may read it, unless that comes back with
@@ -52,14 +52,15 @@ class Hearing(Reading):
     """
 
     def __init__(self, home: str, own_files: OwnFiles | None) -> None:
-        super().__init__()
-        READING.is_recording = False  # this process has it from the program
-        self.earlier_rows = None
+        LISTENER.recorder = None  # this process has it from the program
         self._own_files = own_files
-        self._actions_by_event |= {
-            "mmap.__new__": self._record_mapping,
-            "os.system": lambda command: self._record_subprocess("sh", [command]),
-            "os.posix_spawn": lambda path, words, _: self._record_subprocess(path, words),
+        self.written = set()
+        self.actions = {
+            "socket.connect": self._note_server,
+            "subprocess.Popen": self._note_subprocess,
+            "mmap.__new__": self._note_mapping,
+            "os.system": lambda command: self._note_subprocess("sh", [command]),
+            "os.posix_spawn": lambda path, words, _: self._note_subprocess(path, words),
         }
         self._home = os.path.join(home, "")
         self._begins_in = state_of(_FOLDER, self._home)  # a call may go elsewhere
@@ -67,10 +68,9 @@ class Hearing(Reading):
         self._changed: dict[str, None] = {}
         self._named: dict[str, object] = {}
         self._call_began = time.time_ns()
-        self.is_recording = True
-        sys.addaudithook(self.on_audit_event)
         sys.argv = _Arguments(sys.argv, self._heard)
-        asked.report_to(self)
+        self._listener = Listener(self)
+        self._listener.install()
 
     def note_read(self, kind: str, name: str) -> None:
         """Note how a file, a folder or the files of a pattern are before the call reads them."""
@@ -88,43 +88,40 @@ class Hearing(Reading):
 
     def note_database(self, name: str) -> None:
         """Note a database: whether the call changes it, its dates will tell."""
-        name = as_programs_see(name)  # it is changed in place, and a link leads there
-        self._named[name] = _dates(name)
+        if os.path.isfile(name):
+            name = as_programs_see(name)  # it is changed in place, and a link leads there
+            self._named[name] = _dates(name)
 
     def note_change(self, name: str) -> None:
         """Note a file that the call is about to write."""
-        super().note_change(name)
+        self.written.add(name)
         if may_be_data(name) and not LOG_FILE_NAME.search(name.removeprefix(self._home)):
             self._changed[name] = None
 
     def note_named(self, values: Iterable[Any]) -> None:
         """Note files that arguments name: nobody tells who asks for a size, nor a library in C."""
-        with self.paused_here():
+        with self._listener.paused_here():
             for value in values:
                 path = os.path.abspath(value) if _may_be_file(value) else ""
                 if path and _counts(path) and path not in self.written:
                     self._named.setdefault(path, _dates(path))
 
-    def _record_open(self, path: Any, mode: str | None, flags: int) -> None:
-        super()._record_open(path, mode, flags)
-        if not isinstance(path, int) and not os.path.isabs(path):
-            self._note_folder(os.path.abspath(os.fsdecode(path)))
-
-    def _record_stream(self, name: str) -> None:
-        """Note nothing: no shell opens anything for a call."""
-
-    def _note_folder(self, path: str) -> None:
+    def note_relative_name(self, name: str) -> None:
         """Note where the program stands, as the name of this file begins there."""
-        if may_be_data(path):
+        if may_be_data(name):
             self._heard.setdefault(_FOLDER, self._begins_in)
 
-    def _record_mapping(self, descriptor: int, *_: Any) -> None:
+    def _note_server(self, connection: Any, address: Any) -> None:
+        if isinstance(address, tuple):
+            self._heard[f"what {address[0]}:{address[1]} says"] = _UNKNOWN
+
+    def _note_mapping(self, descriptor: int, *_: Any) -> None:
         """Note memory that the call has found by a name: next time its content may differ."""
         folder, name = os.path.split(os.readlink(f"/proc/self/fd/{descriptor}"))
         if folder == "/dev/shm":
             self._heard[f"the shared memory {name}"] = _CHANGED_MEANWHILE
 
-    def _record_subprocess(
+    def _note_subprocess(
         self, program: Any, arguments: Any = (), folder: Any = None, variables: Any = None
     ) -> None:
         """Note what a started program is given: files, also in a command, and the environment."""
@@ -133,7 +130,7 @@ class Hearing(Reading):
         paths.add(os.fsdecode(program))
         self.note_named(os.path.join(os.fsdecode(folder or ""), each) for each in paths)
         if folder is None:
-            self._note_folder(os.getcwd())
+            self.note_relative_name(os.getcwd())
         if variables is None:
             for name in (
                 asked.ALL_VARIABLES,
@@ -143,7 +140,7 @@ class Hearing(Reading):
 
     def take(self) -> Reads:
         """Return what was read since the last time."""
-        with self.paused_here():
+        with self._listener.paused_here():
             for path in {*self._own_files.opened()} if self._own_files else ():
                 path = source_from_cache(path) if path.endswith(".pyc") else path
                 if _counts(path) and path not in self.written:
@@ -156,8 +153,8 @@ class Hearing(Reading):
             for path in filter(os.path.exists, self._changed):
                 comes_back = self._own_files is not None and self._own_files.has(path)
                 self._note_left(path.removeprefix(self._home), comes_back)
-        reads = self._heard | dict.fromkeys(self.incomparable_sources, _UNKNOWN)
-        for noted in (self._heard, self._changed, self._named, self.incomparable_sources):
+        reads = self._heard.copy()
+        for noted in (self._heard, self._changed, self._named):
             noted.clear()
         self._call_began = time.time_ns()
         return reads
@@ -188,7 +185,7 @@ def read_by_program(home: str) -> Reads:
     What it has written is left out, and databases, into which calls may write.
     """
     opened = (file.path for file in files_open(os.O_RDONLY, os.O_RDWR))
-    files = {*READING.files, *filter(_counts, opened)} - READING.written - READING.databases()
+    files = {*READING.files, *filter(_counts, opened)} - READING.written - {*READING.databases}
     names = [name.removeprefix(f"{home}/") for name in files if not name.startswith(STREAMS)]
     names += [_VARIABLE + name for name in READING.variables]
     state = Path(home, ".pyboinc")

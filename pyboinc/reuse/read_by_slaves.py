@@ -16,8 +16,9 @@ from pyboinc import disk
 from pyboinc.app.file_contents import key_of_content, load_digests
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.contents import Contents
+from pyboinc.reuse.listener import may_be_data
 from pyboinc.reuse.own_changes import HandlerLog
-from pyboinc.reuse.reading import READING, may_be_data
+from pyboinc.reuse.reading import READING
 from pyboinc.slave import READ_BY_SLAVES
 from pyboinc.worker.read_by_slaves import WRITTEN_SUFFIX
 

@@ -1,0 +1,64 @@
+"""Records what the handlers of a program read and change, in its log (``own_changes.py``)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from pyboinc.reuse.listener import LISTENER, Recorder, absolute, may_be_data
+from pyboinc.reuse.own_changes import HandlerLog
+from pyboinc.reuse.reading import READING
+
+
+@contextmanager
+def recording_handler(log: HandlerLog) -> Iterator[None]:
+    """Write into *log* what is read and changed in this context."""
+    for name in READING.old_databases:
+        log.note_database(name)
+    READING.take_changed_databases()  # not by this handler
+    try:
+        with LISTENER.reporting_to(_HandlerRecorder(log)):
+            yield
+    finally:
+        for name in READING.take_changed_databases():
+            log.note_change(name)
+
+
+class _HandlerRecorder(Recorder):
+    def __init__(self, log: HandlerLog) -> None:
+        self._log = log
+        self.written = READING.written
+        self.actions = dict.fromkeys(("os.link", "os.symlink"), self._note_link)
+
+    def note_read(self, kind: str, name: str) -> None:
+        self._log.note_read(kind, name)
+        if kind == "files":
+            READING.earlier.read_files.add(name)
+
+    def note_stream(self, name: str) -> None:
+        self._log.note_read("files", name)
+
+    def note_database(self, name: str) -> None:
+        is_there = READING.watch_database(name)
+        (self._log.note_database if is_there else self._log.note_change)(name)
+
+    def note_change(self, name: str) -> None:
+        if may_be_data(name):
+            self._log.note_change(name)
+
+    def note_write(self, name: str, reads: bool, appends: bool) -> None:
+        if may_be_data(name):
+            self._log.note_change(name)
+            READING.earlier.note_write(name, reads, appends, by_handler=True)
+
+    def note_removal(self, name: str) -> None:
+        if may_be_data(name):
+            self._log.note_removal(name)
+
+    def note_rename(self, source: str, target: str) -> None:
+        self.note_removal(source)
+        self.note_write(target, reads=False, appends=False)
+
+    def _note_link(self, _: Any, link: Any, *__: Any) -> None:
+        self.note_change(absolute(link))
