@@ -325,7 +325,7 @@ database.execute("create table if not exists results (id integer primary key, va
 
 def handle_result(output):
     row = output.value, time.time_ns().to_bytes(8).hex()
-    database.execute({verb!r} + " into results (value, time) values (?, ?)", row)
+    database.execute(" ".join([{verb!r}, "into results (value, time) values (?, ?)"]), row)
     {commit}
 
 pyboinc_master(make_calls, handle_result, lambda failure: None)
