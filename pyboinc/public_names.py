@@ -100,7 +100,7 @@ def _record_reads_of_master() -> None:
     if is_master:
         try:
             import_module("pyboinc.app.namesakes").explain_namesake_errors()
-            import_module("pyboinc.reuse.reading").start_recording()
+            import_module("pyboinc.reuse.program_reads").start_recording()
         except ModuleNotFoundError:  # a volunteer's computer has the slave's half alone
             pass
         except KeyboardInterrupt:

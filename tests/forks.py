@@ -116,7 +116,7 @@ def _start(command: Sequence[str], beside: str) -> None:
     Before that one is, it measures, if it does, and listens to crash_hook.
     """
     from pyboinc import disk
-    from pyboinc.reuse.reading import READING
+    from pyboinc.reuse.program_reads import PROGRAM_READS
 
     sys.orig_argv[:] = [sys.executable, *command[1:]]
     sys.argv[:] = ["-m", *command[3:]] if command[1] == "-m" else command[1:]
@@ -128,7 +128,7 @@ def _start(command: Sequence[str], beside: str) -> None:
     if measured is not None:
         measured.measured.begin_anew()
     disk.before_step = disk._ignore_step
-    READING.forget()  # or each master would look at all that the warm process has read
+    PROGRAM_READS.forget()  # or each master would look at all that the warm process has read
     sys.modules.pop("sitecustomize", None)
     __import__("sitecustomize")
     _forget_modules_in(os.path.dirname(__file__))  # a master would look through their texts
@@ -157,7 +157,7 @@ def program(command: Sequence[str]) -> Callable[[], object]:
             # As the import of the master's half does, which has been done.
             begin_as_before()
             config.take_flags()
-            LISTENER.look_into(os.path.dirname(path))
+            LISTENER.watch_folder(os.path.dirname(path))
         exec(compile(source, path, "exec", dont_inherit=True), main.__dict__)
 
     return run

@@ -21,9 +21,9 @@ from pyboinc.config import Settings
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master import exits, functions
 from pyboinc.master.caller import Caller, find_caller
-from pyboinc.reuse import program_changes
+from pyboinc.reuse import origin
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.program_reads import PROGRAM_READS
 
 
 class Project:
@@ -143,10 +143,10 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr(exits, "_earlier_hook", [])
     monkeypatch.setattr(functions, "_masters", {})
     monkeypatch.setattr(functions, "find_caller", _caller)
-    READING.forget()  # what other tests of this process have read
+    PROGRAM_READS.forget()  # what other tests of this process have read
     monkeypatch.setattr(LISTENER, "_files_opened", None)  # other processes open files here, too
     # Nor does a program import the modules of all tests, to be compared from run to run.
-    monkeypatch.setattr(program_changes, "users_file", lambda module: "")
+    monkeypatch.setattr(origin, "users_file", lambda module: "")
     return project
 
 
@@ -162,7 +162,7 @@ def forget() -> None:
     """End the masters of this process, as the end of the process would."""
     while functions._masters:
         functions._masters.popitem()[1].directory.close()
-    READING.forget()
+    PROGRAM_READS.forget()
 
 
 def place(path: Path, slaves: Sequence[str] = ("app_slave.py",)) -> Path:
@@ -181,7 +181,7 @@ def run(
     **settings: Any,
 ) -> None:
     """One run of a master program that has one phase, from its start to its end."""
-    READING.forget()  # what a test has looked at was read by no program
+    PROGRAM_READS.forget()  # what a test has looked at was read by no program
     try:
         functions.pyboinc_master(
             make_calls,

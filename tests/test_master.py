@@ -30,7 +30,7 @@ from pyboinc.jobdir import JobDirectory, OutcomeFile
 from pyboinc.master import handlers, master
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 from pyboinc.master.progress import Display
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.worker import module_variables
 
 
@@ -303,7 +303,7 @@ def test_a_job_of_an_earlier_phase_is_done_again(project: Project, directory: Pa
 
     def phases(makes: Callable[[], None]) -> list[tuple[int, int]]:
         log.clear()
-        READING.forget()
+        PROGRAM_READS.forget()
         settings = {"backend": "scripted", "directory": directory}
         pyboinc_master(makes, handle_result, lambda failure: None, **settings)
         pyboinc_master(makes, lambda output: log.append((2, output)), directory=directory)

@@ -16,7 +16,7 @@ from masters import Place
 
 from pyboinc.app import file_contents
 from pyboinc.reuse.database_rows import committed_rows
-from pyboinc.reuse.own_changes import HandlerLog
+from pyboinc.reuse.handler_log import HandlerLog
 
 WAYS = {
     "open('a.txt')": "a.txt",
@@ -37,14 +37,14 @@ import glob, os, runpy
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
-from pyboinc.reuse.reading import READING, start_recording
+from pyboinc.reuse.program_reads import PROGRAM_READS, start_recording
 
 def load(name):
     spec = spec_from_file_location("plugin", name)
     spec.loader.exec_module(module_from_spec(spec))
 
 def noted():
-    kinds = READING.code, READING.files, READING.folders, READING.patterns
+    kinds = PROGRAM_READS.code, PROGRAM_READS.files, PROGRAM_READS.folders, PROGRAM_READS.patterns
     return {os.path.relpath(name).removesuffix("/**") for kind in kinds for name in kind}
 
 start_recording()

@@ -26,7 +26,7 @@ from pyboinc.cli.job_directory import Batch
 from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
 from pyboinc.jobdir import copies, locks
-from pyboinc.master.changes import MAX_CHANGES_SHOWN, find_relevant_slave_changes
+from pyboinc.master.changes_since_run import MAX_CHANGES_SHOWN, find_relevant_slave_changes
 from pyboinc.master.next_command import (
     RUN_CELL_AGAIN,
     command_accepting_copy,

@@ -28,7 +28,7 @@ from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN, RunRecord
 from pyboinc.jobdir.spool_and_journal import Journal
 from pyboinc.log import say
 from pyboinc.master.caller import absolute_path
-from pyboinc.master.changes import find_relevant_slave_changes
+from pyboinc.master.changes_since_run import find_relevant_slave_changes
 from pyboinc.master.next_command import (
     MASTERS_COMMAND,
     NAMES_WITHOUT_FILE,

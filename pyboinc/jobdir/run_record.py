@@ -50,7 +50,7 @@ class RunRecord:
     directory: str = ""
     place: str = ""
 
-    # The program that has made the calls (pyboinc.reuse.program_changes), by the journal's edition.
+    # The program that has made the calls (pyboinc.reuse.origin), by the journal's edition.
     # While an edition replaces another one, both are here.
     origins: dict[str, dict[str, Any]] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)  # files of variables, by EDITION.PHASE

@@ -1,6 +1,6 @@
 """Finds out whether a slave was changed since its results came, and does what follows from it.
 
-:mod:`pyboinc.master.changes` finds the changes, and :mod:`pyboinc.reuse.decisions` has the cases.
+``changes_since_run.py`` finds the changes, and :mod:`pyboinc.reuse.decisions` has the cases.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from pyboinc.jobdir import ERROR, JobDirectory
 from pyboinc.jobdir.compact import as_ranges, jobs_in
 from pyboinc.master.caller import pseudo_file_name
 from pyboinc.master.calls import Calls
-from pyboinc.master.changes import (
+from pyboinc.master.changes_since_run import (
     MAX_CHANGES_SHOWN,
     archives_in_use,
     change_phrases,

@@ -13,7 +13,7 @@ from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.config import Settings
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.compact import ProgramCalls
-from pyboinc.master.changes import (
+from pyboinc.master.changes_since_run import (
     MAX_CHANGES_SHOWN,
     find_changes_since_format_1,
     find_relevant_slave_changes,
@@ -24,9 +24,9 @@ from pyboinc.master.next_command import command_for_new_batch, master_command, w
 from pyboinc.master.origin_of_calls import LATER_PHASE, OriginOfCalls
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.decisions import CallFacts, ProgramFacts
-from pyboinc.reuse.program_changes import Origin
-from pyboinc.reuse.reading import READING
-from pyboinc.reuse.variables import random_states
+from pyboinc.reuse.origin import Origin
+from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.random_states import random_states
 
 # The reasons that are given if no file has changed.
 _OTHER_CALLS = "the program makes other calls now"
@@ -92,7 +92,7 @@ class Comparison:
             makes_fewer_calls=len(jobs) < len(recorded_jobs),
             begins_with_other_phase=self._begins_with_other_phase(),
             looked_for_saved_answers=open_handler_log(directory).changed_between_phases(
-                READING.patterns
+                PROGRAM_READS.patterns
             ),
             some_result_fits=any(calls.call_of(job) is not None for job in done),
             # Later phases and executors find their results again, and so does a notebook's cell.
@@ -134,7 +134,7 @@ class Comparison:
             self.then is not None
             and has_ended_phase
             and may_have_more_phases
-            and handler_log.changed_between_phases(READING.patterns_looked_for())
+            and handler_log.changed_between_phases(PROGRAM_READS.patterns_looked_for())
         )
 
     def _begins_with_other_phase(self) -> bool:

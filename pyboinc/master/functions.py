@@ -19,7 +19,7 @@ from pyboinc.master.exits import show_errors_briefly
 from pyboinc.master.handlers import check_functions
 from pyboinc.master.master import Handler, Master
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.program_reads import PROGRAM_READS
 
 _masters: dict[Path, Master] = {}
 """The master of each job directory, which is kept for the next phase of the program."""
@@ -96,7 +96,7 @@ def _run(
     check_functions(make_calls, handle_result, handle_error)
     caller = find_caller()
     if caller.program is None:
-        READING.forget()
+        PROGRAM_READS.forget()
     path = _job_directory(directory, caller)
     master = _open_master(path, settings, caller)
     try:

@@ -14,7 +14,7 @@ from pyboinc.app.file_contents import key_of_content
 from pyboinc.master.next_command import path_from_here
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.database_rows import Rows, committed_rows
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.users_files import LOG_FILE_NAME
 
 _MAX_FILES_SHOWN = 3
@@ -29,8 +29,8 @@ class NotesOnFiles:
 
     def take_notes(self) -> Iterator[str]:
         """Yield a note for each file that was opened since the last call, but only for a few."""
-        while READING.earlier.appended_files:
-            name = path_from_here(Path(READING.earlier.appended_files.pop()))
+        while PROGRAM_READS.earlier.appended_files:
+            name = path_from_here(Path(PROGRAM_READS.earlier.appended_files.pop()))
             if LOG_FILE_NAME.search(name):
                 continue
             self._files_noted += 1
@@ -51,7 +51,7 @@ def note_on_rewritten_files() -> str:
     replaced these results in a file, it is then the same as before.  If they have added the results
     to what was there, it is not.
     """
-    rewritten, READING.earlier.rewritten_files = READING.earlier.rewritten_files, {}
+    rewritten, PROGRAM_READS.earlier.rewritten_files = PROGRAM_READS.earlier.rewritten_files, {}
     changed = [
         path_from_here(Path(name))
         for name, key in rewritten.items()
@@ -73,7 +73,7 @@ def note_on_databases() -> str:
     It must be called when no other results than the earlier ones were handled.  If the program has
     only replaced these, or has emptied the table first, it is then the same as before.
     """
-    earlier = READING.earlier.rows or {}
+    earlier = PROGRAM_READS.earlier.rows or {}
     changed = [name for name, rows in earlier.items() if rows and _has_other_rows(name, rows)]
     if not changed:
         return ""

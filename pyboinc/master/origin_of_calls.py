@@ -6,10 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from pyboinc.jobdir import JobDirectory
-from pyboinc.master.changes import origin_of_program
+from pyboinc.master.changes_since_run import origin_of_program
 from pyboinc.reuse.function_keys import keys_of_function, keys_of_variables
-from pyboinc.reuse.program_changes import Origin
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.origin import Origin
+from pyboinc.reuse.program_reads import PROGRAM_READS
 
 LATER_PHASE = "which phase of the program it is"
 """Marks the origin of calls that were made by a later phase, not by the first one."""
@@ -37,7 +37,7 @@ class OriginOfCalls:
         self._function_name = getattr(make_calls, "__qualname__", "")
         # These keys are made now, because make_calls may change the variables that it reads.
         self._notebook_keys = keys_of_function(make_calls) if program is None else None
-        early = READING.early_variables if program else ()
+        early = PROGRAM_READS.early_variables if program else ()
         self._early_keys = keys_of_variables(make_calls, early) if early else {}
 
     def recorded(self, edition: int) -> Origin | None:

@@ -13,8 +13,8 @@ from pyboinc.jobdir.compact import ProgramCalls
 from pyboinc.master.calls import Calls
 from pyboinc.master.earlier_calls import Comparison
 from pyboinc.master.origin_of_calls import OriginOfCalls
+from pyboinc.master.program_variables import ProgramVariables
 from pyboinc.master.random_start import record_first_states
-from pyboinc.master.variables import ProgramVariables
 from pyboinc.reuse import decisions
 from pyboinc.reuse.decisions import (
     CALL_CASES,

@@ -16,7 +16,7 @@ from typing import Any
 from pyboinc.config import typed_behind_program
 from pyboinc.jobdir.kept_files import write_if_changed
 from pyboinc.jobdir.previous import RANDOM_AT_START
-from pyboinc.reuse.variables import random_states, restore_random_states
+from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.users_files import users_file
 
 _WANT_OTHERS = "--fresh", "--keep-results", "PYBOINC_FRESH", "PYBOINC_KEEP_RESULTS"

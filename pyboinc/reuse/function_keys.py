@@ -11,9 +11,9 @@ from collections.abc import Callable, Container
 from types import MethodType
 from typing import Any
 
+from pyboinc.reuse.dependencies import Dependencies
 from pyboinc.reuse.object_keys import Reached, key_of
 from pyboinc.reuse.process_settings import settings_of
-from pyboinc.reuse.uses import Dependencies
 from pyboinc.slave.calls.random_streams import Streams
 
 

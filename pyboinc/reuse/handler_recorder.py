@@ -1,4 +1,4 @@
-"""Records what the handlers of a program read and change, in its log (``own_changes.py``)."""
+"""Records what the handlers of a program read and change, in its log (``handler_log.py``)."""
 
 from __future__ import annotations
 
@@ -6,41 +6,41 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.listener import LISTENER, Recorder, absolute, may_be_data
-from pyboinc.reuse.own_changes import HandlerLog
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.program_reads import PROGRAM_READS
 
 
 @contextmanager
 def recording_handler(log: HandlerLog) -> Iterator[None]:
     """Write into *log* what is read and changed in this context."""
-    for name in READING.old_databases:
+    for name in PROGRAM_READS.old_databases:
         log.note_database(name)
-    READING.take_changed_databases()  # not by this handler
+    PROGRAM_READS.take_changed_databases()  # not by this handler
     try:
         with LISTENER.reporting_to(_HandlerRecorder(log)):
             yield
     finally:
-        for name in READING.take_changed_databases():
+        for name in PROGRAM_READS.take_changed_databases():
             log.note_change(name)
 
 
 class _HandlerRecorder(Recorder):
     def __init__(self, log: HandlerLog) -> None:
         self._log = log
-        self.written = READING.written
+        self.written = PROGRAM_READS.written
         self.actions = dict.fromkeys(("os.link", "os.symlink"), self._note_link)
 
     def note_read(self, kind: str, name: str) -> None:
         self._log.note_read(kind, name)
         if kind == "files":
-            READING.earlier.read_files.add(name)
+            PROGRAM_READS.earlier.read_files.add(name)
 
     def note_stream(self, name: str) -> None:
         self._log.note_read("files", name)
 
     def note_database(self, name: str) -> None:
-        is_there = READING.watch_database(name)
+        is_there = PROGRAM_READS.watch_database(name)
         (self._log.note_database if is_there else self._log.note_change)(name)
 
     def note_change(self, name: str) -> None:
@@ -50,7 +50,7 @@ class _HandlerRecorder(Recorder):
     def note_write(self, name: str, reads: bool, appends: bool) -> None:
         if may_be_data(name):
             self._log.note_change(name)
-            READING.earlier.note_write(name, reads, appends, by_handler=True)
+            PROGRAM_READS.earlier.note_write(name, reads, appends, by_handler=True)
 
     def note_removal(self, name: str) -> None:
         if may_be_data(name):

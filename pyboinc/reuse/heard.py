@@ -16,10 +16,10 @@ from pathlib import Path, PurePath
 from typing import Any
 
 from pyboinc.app.file_contents import load_digests, save_digests
-from pyboinc.reuse import asked
-from pyboinc.reuse.contents import Contents
+from pyboinc.reuse import os_hooks
 from pyboinc.reuse.listener import LISTENER, STREAMS, Listener, Recorder, may_be_data
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.path_keys import PathKeys
+from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.users_files import LOG_FILE_NAME, is_users_file
 from pyboinc.worker.open_files import files_open
 from pyboinc.worker.overlays import as_programs_see
@@ -100,7 +100,7 @@ class CallRecorder(Recorder):
 
     def note_named(self, values: Iterable[Any]) -> None:
         """Note files that arguments name: nobody tells who asks for a size, nor a library in C."""
-        with self._listener.paused_here():
+        with self._listener.paused_in_this_thread():
             for value in values:
                 path = os.path.abspath(value) if _may_be_file(value) else ""
                 if path and _counts(path) and path not in self.written:
@@ -133,14 +133,14 @@ class CallRecorder(Recorder):
             self.note_relative_name(os.getcwd())
         if variables is None:
             for name in (
-                asked.ALL_VARIABLES,
-                *(asked.variable_value(asked.ALL_VARIABLES) or "").split("\0"),
+                os_hooks.ALL_VARIABLES,
+                *(os_hooks.variable_value(os_hooks.ALL_VARIABLES) or "").split("\0"),
             ):
                 self.note_read("variables", name)
 
     def take(self) -> Reads:
         """Return what was read since the last time."""
-        with self._listener.paused_here():
+        with self._listener.paused_in_this_thread():
             for path in {*self._own_files.opened()} if self._own_files else ():
                 path = source_from_cache(path) if path.endswith(".pyc") else path
                 if _counts(path) and path not in self.written:
@@ -185,9 +185,13 @@ def read_by_program(home: str) -> Reads:
     What it has written is left out, and databases, into which calls may write.
     """
     opened = (file.path for file in files_open(os.O_RDONLY, os.O_RDWR))
-    files = {*READING.files, *filter(_counts, opened)} - READING.written - {*READING.databases}
+    files = (
+        {*PROGRAM_READS.files, *filter(_counts, opened)}
+        - PROGRAM_READS.written
+        - {*PROGRAM_READS.databases}
+    )
     names = [name.removeprefix(f"{home}/") for name in files if not name.startswith(STREAMS)]
-    names += [_VARIABLE + name for name in READING.variables]
+    names += [_VARIABLE + name for name in PROGRAM_READS.variables]
     state = Path(home, ".pyboinc")
     load_digests(state)
     found = {name: state_of(name, home) for name in names}
@@ -246,18 +250,18 @@ def _dates(path: str) -> object:
 def state_of(name: str, home: str) -> str:
     """Return how what has this *name* is now: a digest of its content."""
     if name == ARGUMENTS:
-        return asked.short_digest(repr(list.__getitem__(sys.argv, slice(1, None))))
+        return os_hooks.short_digest(repr(list.__getitem__(sys.argv, slice(1, None))))
     if name == _FOLDER:
-        return asked.short_digest(os.path.relpath(os.getcwd(), home))
+        return os_hooks.short_digest(os.path.relpath(os.getcwd(), home))
     if name.startswith(_VARIABLE):
-        return asked.short_digest(asked.variable_value(name[1:]))
+        return os_hooks.short_digest(os_hooks.variable_value(name[1:]))
     if name.startswith(_WRITTEN):
         return _THERE if os.path.exists(os.path.join(home, name[len(_WRITTEN) :])) else _MISSING
     kind = next((kind for begin, kind in _KINDS.items() if name.startswith(begin)), "files")
     path = os.path.join(home, name.removeprefix(_PATTERN).removeprefix(_LINK))
     if kind == "files" and os.path.isdir(path):
         kind = "folders"
-    return Contents(Path(home or os.sep)).key(kind, path) or _MISSING
+    return PathKeys(Path(home or os.sep)).key(kind, path) or _MISSING
 
 
 def has_asked_server(reads: Reads) -> bool:

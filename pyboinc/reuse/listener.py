@@ -1,9 +1,9 @@
 """Hears what a process reads and changes, and tells a recorder.
 
 Python reports each file that it opens to audit hooks, also if numpy or pandas open it.  What Python
-does not report comes from ``asked.py``.  A hook can't be removed, so the listener has no recorder
-while PyBOINC itself is at work.  There are three recorders: of the program (``reading.py``), of its
-handlers (``handler_recorder.py``), and of the calls of a pool (``heard.py``).
+does not report comes from ``os_hooks.py``.  A hook can't be removed, so the listener has no
+recorder while PyBOINC itself is at work.  There are three recorders: for the program, for its
+handlers, and for the calls of a pool.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from pyboinc.jobdir.ownership import is_left_by_runs
-from pyboinc.reuse import asked
-from pyboinc.reuse.askers import Asker, present_question
+from pyboinc.reuse import os_hooks
+from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.users_files import is_users_file
 from pyboinc.worker.files_opened import FilesOpened
 
 WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 
-STREAMS = (asked.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
+STREAMS = (os_hooks.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
 """Begin the names of what the shell has opened for the program."""
 
 
@@ -85,30 +85,38 @@ class Listener:
         self._busy_threads: set[int] = set()  # those in which PyBOINC is at work, not the program
         # What is called for an event, with the recorder and the arguments of that event.
         self._actions: dict[str, Callable[..., None]] = {
-            "open": _hear_open,
-            "os.listdir": self._hear_listing,
-            "os.scandir": self._hear_listing,
-            "glob.glob/2": lambda to, pattern, _, folder, *__: _hear_glob(to, pattern, folder),
-            "pathlib.Path.glob": lambda to, folder, pattern: _hear_glob(to, pattern, folder),
-            "pathlib.Path.rglob": lambda to, folder, name: _hear_glob(to, f"**/{name}", folder),
-            "pathlib.Path.walk": lambda to, folder, *_: _hear_glob(to, "**", folder),
-            "sqlite3.connect": _hear_database,
-            "os.mkdir": lambda to, path, *_: to.note_change(absolute(path)),
-            "os.remove": lambda to, path, *_: to.note_removal(absolute(path)),
-            "os.rmdir": lambda to, path, *_: to.note_removal(absolute(path)),
-            "os.rename": lambda to, old, new, *_: to.note_rename(absolute(old), absolute(new)),
-            asked.FILE_ASKED_ABOUT: self._hear_question,
-            asked.LINK_READ: _hear_link,
-            asked.VARIABLE_READ: _hear_variable,
-            asked.INPUT_READ: lambda to: to.note_stream(asked.STANDARD_INPUT),
+            "open": _on_open,
+            "os.listdir": self._on_listing,
+            "os.scandir": self._on_listing,
+            "glob.glob/2": lambda recorder, pattern, _, folder, *__: _on_glob(
+                recorder, pattern, folder
+            ),
+            "pathlib.Path.glob": lambda recorder, folder, pattern: _on_glob(
+                recorder, pattern, folder
+            ),
+            "pathlib.Path.rglob": lambda recorder, folder, name: _on_glob(
+                recorder, f"**/{name}", folder
+            ),
+            "pathlib.Path.walk": lambda recorder, folder, *_: _on_glob(recorder, "**", folder),
+            "sqlite3.connect": _on_database,
+            "os.mkdir": lambda recorder, path, *_: recorder.note_change(absolute(path)),
+            "os.remove": lambda recorder, path, *_: recorder.note_removal(absolute(path)),
+            "os.rmdir": lambda recorder, path, *_: recorder.note_removal(absolute(path)),
+            "os.rename": lambda recorder, old, new, *_: recorder.note_rename(
+                absolute(old), absolute(new)
+            ),
+            os_hooks.STAT_CALLED: self._on_stat,
+            os_hooks.LINK_READ: _on_link,
+            os_hooks.VARIABLE_READ: _on_variable,
+            os_hooks.INPUT_READ: lambda recorder: recorder.note_stream(os_hooks.STANDARD_INPUT),
         }
 
     def install(self) -> None:
         """Listen to this process from now on."""
-        sys.addaudithook(self._hear)
-        asked.report_to(self._hear)
+        sys.addaudithook(self._dispatch)
+        os_hooks.report_to(self._dispatch)
 
-    def _hear(self, event: str, arguments: tuple[Any, ...]) -> None:
+    def _dispatch(self, event: str, arguments: tuple[Any, ...]) -> None:
         recorder = self.recorder
         if recorder is None or not (event in self._actions or event in recorder.actions):
             return
@@ -149,7 +157,7 @@ class Listener:
         return self.reporting_to(None)
 
     @contextmanager
-    def paused_here(self) -> Iterator[None]:
+    def paused_in_this_thread(self) -> Iterator[None]:
         """Record nothing that this thread does in this context, but go on with the others."""
         thread = get_ident()
         is_outermost = thread not in self._busy_threads
@@ -160,17 +168,17 @@ class Listener:
             if is_outermost:
                 self._busy_threads.discard(thread)
 
-    def look_into(self, folder: str) -> None:
+    def watch_folder(self, folder: str) -> None:
         """Notice also what a library in C, or another program, opens in *folder* and below.
 
         That goes for folders elsewhere, too, from when the program first asks for something there.
         """
-        with self.paused_here():
+        with self.paused_in_this_thread():
             self._files_opened = FilesOpened([folder])
             self._files_opened.begin(changes=True)
             self._folders_seen = {folder}
 
-    def look_beside(self, name: str) -> None:
+    def watch_folder_of(self, name: str) -> None:
         """Look into the folder that *name* is, or is in."""
         folder = name if os.path.isdir(name) else os.path.dirname(name)
         if self._files_opened is not None and folder not in self._folders_seen:
@@ -178,42 +186,42 @@ class Listener:
             if may_be_data(folder):
                 self._files_opened.look_into(folder)
 
-    def _hear_listing(self, recorder: Recorder, path: Any = None) -> None:
+    def _on_listing(self, recorder: Recorder, path: Any = None) -> None:
         if isinstance(path, int):
             path = os.readlink(f"/proc/self/fd/{path}")
         name = absolute(path or ".")
-        self.look_beside(name)
+        self.watch_folder_of(name)
         # If a glob lists the folder, only its pattern counts, and not the other files there.
-        if may_be_data(name) and not present_question().is_search:
+        if may_be_data(name) and not current_request().is_search:
             recorder.note_read("folders", name)
 
-    def _hear_question(self, recorder: Recorder, path: Any) -> None:
+    def _on_stat(self, recorder: Recorder, path: Any) -> None:
         """Hear that somebody asks whether a file is there, how large it is, or how old."""
         if isinstance(path, int):
             return
         name = absolute(path)
         if name in recorder.written or not may_be_data(name):
             return
-        self.look_beside(name)
-        question = present_question()
-        if question.asker == Asker.NOBODY:
+        self.watch_folder_of(name)
+        request = current_request()
+        if request.requester == Requester.NOBODY:
             return
-        if question.asker == Asker.PACKAGE and os.path.isfile(name):
+        if request.requester == Requester.PACKAGE and os.path.isfile(name):
             recorder.note_read("files", name)  # a package goes on to read it, perhaps in C
-        elif os.path.isdir(name) or question.is_existence_test:
+        elif os.path.isdir(name) or request.is_existence_test:
             recorder.note_read("patterns", escape(name))
         else:
             recorder.note_read("dates", name)
 
 
-def _hear_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> None:
+def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> None:
     if isinstance(path, int) and path != 0:
         return
-    name = asked.STANDARD_INPUT if path == 0 else absolute(path)
+    name = os_hooks.STANDARD_INPUT if path == 0 else absolute(path)
     if path != 0 and not os.path.isabs(path):
         recorder.note_relative_name(name)
     if flags & WRITE_FLAGS if mode is None else set(mode) & set("wax+"):
-        if not present_question().is_import:
+        if not current_request().is_import:
             reads = not flags & (os.O_WRONLY | os.O_CREAT)  # mode "r+", which numpy.memmap uses
             recorder.note_write(name, reads, appends="a" in (mode or ""))
     elif name.startswith(STREAMS):
@@ -224,19 +232,19 @@ def _hear_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> N
             recorder.note_read("code", source)
     elif name not in recorder.written and may_be_data(name):
         # A hidden file may be a package's cache or settings.
-        is_for_program = "/." not in name or present_question().asker != Asker.NOBODY
+        is_for_program = "/." not in name or current_request().requester != Requester.NOBODY
         if is_for_program:
             recorder.note_read("files", name)
 
 
-def _hear_glob(recorder: Recorder, pattern: Any, folder: Any) -> None:
+def _on_glob(recorder: Recorder, pattern: Any, folder: Any) -> None:
     start = escape(absolute(folder or "."))  # a * in the name of the folder is just a character
     name = os.path.normpath(os.path.join(start, os.fsdecode(pattern)))
     if may_be_data(name):
         recorder.note_read("patterns", name)
 
 
-def _hear_database(recorder: Recorder, database: Any) -> None:
+def _on_database(recorder: Recorder, database: Any) -> None:
     address = os.fsdecode(database)
     if address.startswith("file:"):  # as in "file:done.db?mode=ro"
         address = unquote(urlsplit(address).path)
@@ -244,15 +252,15 @@ def _hear_database(recorder: Recorder, database: Any) -> None:
         recorder.note_database(os.path.realpath(address))
 
 
-def _hear_link(recorder: Recorder, path: Any) -> None:
+def _on_link(recorder: Recorder, path: Any) -> None:
     """Hear that somebody asks where a link leads, unless the program itself lies there."""
     name = absolute(path)
     if may_be_data(name) and not f"{os.getcwd()}/".startswith(f"{name}/"):
         recorder.note_read("links", name)
 
 
-def _hear_variable(recorder: Recorder, name: str) -> None:
-    if present_question().asker != Asker.NOBODY:
+def _on_variable(recorder: Recorder, name: str) -> None:
+    if current_request().requester != Requester.NOBODY:
         recorder.note_read("variables", name)
 
 

@@ -14,7 +14,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
-from pyboinc.reuse.uses import Unset, Variable
+from pyboinc.reuse.dependencies import Unset, Variable
 
 
 class _Setting(NamedTuple):

@@ -15,10 +15,10 @@ from typing import NamedTuple
 from pyboinc import disk
 from pyboinc.app.file_contents import key_of_content, load_digests
 from pyboinc.jobdir import JobDirectory
-from pyboinc.reuse.contents import Contents
+from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.listener import may_be_data
-from pyboinc.reuse.own_changes import HandlerLog
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.path_keys import PathKeys
+from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.slave import READ_BY_SLAVES
 from pyboinc.worker.read_by_slaves import WRITTEN_SUFFIX
 
@@ -61,22 +61,22 @@ def _differences(directory: JobDirectory) -> Iterator[_Difference]:
     if not entries:
         return
     load_digests(directory.state)
-    contents, edition = Contents(directory.path), directory.journal.edition
+    path_keys, edition = PathKeys(directory.path), directory.journal.edition
     fields = {entry: _fields_of(entry) for entry in entries if not entry.name.startswith(".")}
-    written = {contents.name_of(path) for path in READING.written}
+    written = {path_keys.name_of(path) for path in PROGRAM_READS.written}
     written.update(directory.run_record.origins.get(str(edition), {}).get("written", ()))
     written.update(HandlerLog(directory.path, edition).existed_before)
     written.update(name for entry in fields if entry.suffix for name in fields[entry][:1])
     # Of a file that the program has moved, only the new name may be known.
-    keys_written = cache(lambda: {key_of_content(contents.path_of(name)) for name in written})
+    keys_written = cache(lambda: {key_of_content(path_keys.path_of(name)) for name in written})
     for entry, its_fields in fields.items():
         if entry.suffix or len(its_fields) < 2 or entry.with_suffix(WRITTEN_SUFFIX) in fields:
             continue
         name, *keys = its_fields
-        path = contents.path_of(name)
+        path = path_keys.path_of(name)
         if may_be_data(path) and (key_now := key_of_content(path) or _GONE) not in keys:
             gone_folders = [str(parent) for parent in Path(path).parents if not parent.exists()]
-            is_own = not written.isdisjoint(map(contents.name_of, [path, *gone_folders]))
+            is_own = not written.isdisjoint(map(path_keys.name_of, [path, *gone_folders]))
             is_own = is_own or (key_now == _GONE and not keys_written().isdisjoint(keys))
             yield _Difference(entry, name, keys, key_now, is_own)
 

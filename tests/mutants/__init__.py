@@ -70,7 +70,7 @@ TARGETS = {
             "pyboinc/master/phase_calls.py",
             "pyboinc/master/begin_or_go_on.py",
             "pyboinc/master/changed_slaves.py",
-            "pyboinc/master/changes.py",
+            "pyboinc/master/changes_since_run.py",
             "pyboinc/master/outcomes.py",
             "pyboinc/master/calls.py",
         ),

@@ -18,9 +18,9 @@ from typing import Any
 
 from pyboinc.app.code_keys import key_of_file
 from pyboinc.app.file_contents import load_digests, save_digests
-from pyboinc.reuse.asked import ALL_VARIABLES, STANDARD_INPUT, short_digest, variable_value
-from pyboinc.reuse.contents import Contents
-from pyboinc.reuse.reading import READING
+from pyboinc.reuse.os_hooks import ALL_VARIABLES, STANDARD_INPUT, short_digest, variable_value
+from pyboinc.reuse.path_keys import PathKeys
+from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.without_handlers import key_of_calls
 from pyboinc.users_files import users_file
 
@@ -141,35 +141,35 @@ def find_origin(
     The files of *then* are compared as well, because this run has not read them yet.  It will read
     them only if the calls are made again.
     """
-    contents = Contents(root, existed_before)
+    path_keys = PathKeys(root, existed_before)
     load_digests(root / ".pyboinc")
-    sources = _source_files(program, [*sys.modules.values()], READING.code)
-    READING.note_unheard_input()
+    sources = _source_files(program, [*sys.modules.values()], PROGRAM_READS.code)
+    PROGRAM_READS.note_unheard_input()
     earlier = then or Origin()
     origin = Origin(
-        program=contents.name_of(str(program)) if program else "",
+        program=path_keys.name_of(str(program)) if program else "",
         arguments=[*map(short_digest, arguments)],
-        typed=[*map(short_digest, READING.typed)],
+        typed=[*map(short_digest, PROGRAM_READS.typed)],
         variables={
             name: short_digest(variable_value(name))
-            for name in {**earlier.variables, **READING.variables}
+            for name in {**earlier.variables, **PROGRAM_READS.variables}
         },
         code={
-            contents.name_of(str(path)): key_of_file(path.name, path.read_bytes())
+            path_keys.name_of(str(path)): key_of_file(path.name, path.read_bytes())
             for path in sources
         },
-        files=contents.keys("files", sorted(READING.files), earlier.files),
-        dates=contents.keys("dates", READING.dates, earlier.dates),
-        links=contents.keys("links", READING.links, earlier.links),
-        folders=contents.keys("folders", READING.folders, earlier.folders),
-        patterns=contents.keys("patterns", READING.patterns, earlier.patterns),
-        written=contents.keys("files", sorted(READING.written)),
-        others=list(READING.incomparable_sources),
+        files=path_keys.keys("files", sorted(PROGRAM_READS.files), earlier.files),
+        dates=path_keys.keys("dates", PROGRAM_READS.dates, earlier.dates),
+        links=path_keys.keys("links", PROGRAM_READS.links, earlier.links),
+        folders=path_keys.keys("folders", PROGRAM_READS.folders, earlier.folders),
+        patterns=path_keys.keys("patterns", PROGRAM_READS.patterns, earlier.patterns),
+        written=path_keys.keys("files", sorted(PROGRAM_READS.written)),
+        others=list(PROGRAM_READS.incomparable_sources),
     )
     save_digests(root / ".pyboinc")
     _undo_changes_by_handlers(origin, earlier, existed_before)
     for name in earlier.code:  # the program may import some of these files later
-        path = Path(contents.path_of(name))
+        path = Path(path_keys.path_of(name))
         if name not in origin.code and path.is_file():
             origin.code[name] = key_of_file(path.name, path.read_bytes())
     if origin.code.get(origin.program) == earlier.code.get(origin.program):

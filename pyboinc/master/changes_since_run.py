@@ -12,8 +12,8 @@ from pyboinc.jobdir.compact import jobs_in
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.files_to_include import is_safe_relative_path
-from pyboinc.reuse.own_changes import HandlerLog
-from pyboinc.reuse.program_changes import Origin, find_origin
+from pyboinc.reuse.handler_log import HandlerLog
+from pyboinc.reuse.origin import Origin, find_origin
 from pyboinc.reuse.read_by_slaves import find_changed_reads
 from pyboinc.reuse.slave_versions import Versions
 

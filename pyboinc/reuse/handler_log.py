@@ -21,8 +21,8 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.app.file_contents import wait_for_new_dates
 from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS
-from pyboinc.reuse.asked import short_digest, variable_value
-from pyboinc.reuse.contents import Contents
+from pyboinc.reuse.os_hooks import short_digest, variable_value
+from pyboinc.reuse.path_keys import PathKeys
 
 _MAX_LOG_BYTES = 256 << 20
 
@@ -38,7 +38,7 @@ _EVENT_KINDS = (_REMOVED, _CHANGED_BETWEEN_PHASES, _PROGRAM_ENDED)
 class HandlerLog:
     """The log of what handlers have read and changed since the calls of an *edition* were made.
 
-    Each line has the journal's edition, a name as :class:`Contents` gives it, a value and, if it is
+    Each line has the journal's edition, a name as :class:`PathKeys` gives it, a value and, if it is
     not about a file, a kind.  There are three types of values:
 
     * a bool if the file was changed: whether it was there before;
@@ -56,7 +56,7 @@ class HandlerLog:
         self._read: dict[tuple[str, str], str] = {}
         self._read_in_this_run: set[tuple[str, str]] = set()
         self._unchanged_databases: dict[str, str] = {}
-        self._contents = Contents(job_directory, self.existed_before)
+        self._path_keys = PathKeys(job_directory, self.existed_before)
         for (kind, name), value in _read_log(self._path, edition).items():
             if kind in _EVENT_KINDS:
                 self._names_by_event[kind].add(name)
@@ -71,7 +71,7 @@ class HandlerLog:
 
     def note_change(self, path: str) -> None:
         """Record that the program is about to make, change or remove the file *path*."""
-        name = self._contents.name_of(path)
+        name = self._path_keys.name_of(path)
         self._unchanged_databases.pop(name, None)
         if name not in self.existed_before:
             self.existed_before[name] = os.path.lexists(path)
@@ -83,7 +83,7 @@ class HandlerLog:
         It may keep the answer of a phase there, and skip that phase when it finds the file.
         """
         self.note_change(path)
-        self._note_event(self._contents.name_of(path), _CHANGED_BETWEEN_PHASES)
+        self._note_event(self._path_keys.name_of(path), _CHANGED_BETWEEN_PHASES)
 
     def note_end(self) -> None:
         """Record that the program has come to its end."""
@@ -95,7 +95,7 @@ class HandlerLog:
 
     def changed_between_phases(self, patterns: Iterable[str]) -> bool:
         """Whether one of the *patterns* fits a file that the program has changed between phases."""
-        recorded = [*map(self._contents.name_of, patterns)]
+        recorded = [*map(self._path_keys.name_of, patterns)]
         return any(
             fnmatch(name, each)
             for name in self._names_by_event[_CHANGED_BETWEEN_PHASES]
@@ -105,7 +105,7 @@ class HandlerLog:
     def note_removal(self, path: str) -> None:
         """Record that the program is about to remove the file *path*, or to rename it."""
         self.note_change(path)
-        name = self._contents.name_of(path)
+        name = self._path_keys.name_of(path)
         self._note_event(name, _REMOVED)
 
     def _note_event(self, name: str, kind: str) -> None:
@@ -122,12 +122,12 @@ class HandlerLog:
         return {
             name: existed
             for name, existed in self.existed_before.items()
-            if not existed or name in removed or os.path.lexists(self._contents.path_of(name))
+            if not existed or name in removed or os.path.lexists(self._path_keys.path_of(name))
         }
 
     def note_read(self, kind: str, path: str) -> None:
         """Record what is in a file, a folder or a variable that is about to be read."""
-        name = path if kind == _VARIABLES else self._contents.name_of(path)
+        name = path if kind == _VARIABLES else self._path_keys.name_of(path)
         if kind == "code" or (kind, name) in self._read_in_this_run or self._is_changed(name):
             return
         self._read_in_this_run.add((kind, name))
@@ -138,7 +138,7 @@ class HandlerLog:
 
     def note_database(self, path: str) -> None:
         """Record what is in an open SQLite database, which handlers may read or change."""
-        name = self._contents.name_of(path)
+        name = self._path_keys.name_of(path)
         if name not in self._unchanged_databases and not self._is_changed(name):
             # The next change of these files must give them other dates.
             wait_for_new_dates(path, f"{path}-wal")
@@ -165,7 +165,7 @@ class HandlerLog:
     def _key_now(self, kind: str, name: str) -> str:
         if kind == _VARIABLES:
             return short_digest(variable_value(name))
-        return self._contents.key(kind, self._contents.path_of(name)) or ""
+        return self._path_keys.key(kind, self._path_keys.path_of(name)) or ""
 
     def _is_changed(self, name: str) -> bool:
         """Whether handlers have changed the file *name*, or made a folder that it is in."""

@@ -28,7 +28,7 @@ _EXISTENCE_TESTS = frozenset(
 )
 
 
-class Asker(Enum):
+class Requester(Enum):
     """Who asks for something."""
 
     PROGRAM = auto()
@@ -36,17 +36,17 @@ class Asker(Enum):
     NOBODY = auto()
 
 
-class Question(NamedTuple):
+class Request(NamedTuple):
     """Who asks, and by which *way*: modules and functions of Python, the innermost first."""
 
-    caller: Asker
+    caller: Requester
     way: list[tuple[str, str]]
 
     @property
-    def asker(self) -> Asker:
+    def requester(self) -> Requester:
         """The caller, unless Python asks for itself: for a proxy, or a temporary folder."""
         is_passed_on = all(module in _INTERMEDIATE_MODULES for module, _ in self.way)
-        return self.caller if is_passed_on else Asker.NOBODY
+        return self.caller if is_passed_on else Requester.NOBODY
 
     @property
     def is_existence_test(self) -> bool:
@@ -65,29 +65,29 @@ class Question(NamedTuple):
         return bool(self.way) and self.way[0][0] == "import"
 
 
-def present_question() -> Question:
+def current_request() -> Request:
     """Return who asks what is being heard now."""
     frame: FrameType | None = sys._getframe()
     while frame is not None and _module_of(frame).startswith("pyboinc.reuse."):
         frame = frame.f_back
-    caller = Asker.PROGRAM
+    caller = Requester.PROGRAM
     way: list[tuple[str, str]] = []
     while frame is not None:
         module, file = _module_of(frame), frame.f_code.co_filename
-        is_direct = caller == Asker.PROGRAM
+        is_direct = caller == Requester.PROGRAM
         if module.startswith(_IMPORT_MODULES):
-            return Question(Asker.NOBODY, [*way, ("import", "")] if is_direct else way)
+            return Request(Requester.NOBODY, [*way, ("import", "")] if is_direct else way)
         if is_direct and module.partition(".")[0] == "pyboinc":
-            return Question(Asker.NOBODY, way)
+            return Request(Requester.NOBODY, way)
         if is_of_python(file):  # by its file, as a module of the user may have the same name
             if is_direct:
                 way.append((module.partition(".")[0], frame.f_code.co_name))
         elif file.startswith("<") or is_users_file(os.path.abspath(file)):
             break
         else:
-            caller = Asker.PACKAGE
+            caller = Requester.PACKAGE
         frame = frame.f_back
-    return Question(caller, way)
+    return Request(caller, way)
 
 
 def _module_of(frame: FrameType) -> str:

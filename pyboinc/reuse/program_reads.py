@@ -13,15 +13,15 @@ from glob import escape
 from pathlib import Path
 from typing import Any
 
-from pyboinc.reuse.asked import STANDARD_INPUT, position_of_standard_input
-from pyboinc.reuse.askers import Asker, present_question
+from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.reuse.database_rows import committed_rows
 from pyboinc.reuse.earlier_contents import EarlierContents
 from pyboinc.reuse.listener import LISTENER, WRITE_FLAGS, Recorder, may_be_data
+from pyboinc.reuse.os_hooks import STANDARD_INPUT, position_of_standard_input
 from pyboinc.users_files import users_file
 
 
-class Reading(Recorder):
+class ProgramReads(Recorder):
     """What the program of this process has read so far, outside of its handlers.
 
     * ``files``, and ``folders`` that it lists;
@@ -117,7 +117,7 @@ class Reading(Recorder):
             self.incomparable_sources[f"what {address[0]}:{address[1]} says"] = None
 
     def _note_subprocess(self, program: Any, *_: Any) -> None:
-        if present_question().caller == Asker.PROGRAM:
+        if current_request().caller == Requester.PROGRAM:
             self.incomparable_sources[f"what {os.path.basename(os.fsdecode(program))} says"] = None
 
     def watch_database(self, name: str) -> bool:
@@ -194,20 +194,20 @@ def _state_of_database(name: str) -> list[tuple[int, int]]:
     return state
 
 
-READING = Reading()
+PROGRAM_READS = ProgramReads()
 
 
 @cache
 def start_recording() -> None:
     """Begin to record; called when a master program imports pyboinc."""
     LISTENER.install()
-    READING.early_variables = frozenset(_variable_names())
+    PROGRAM_READS.early_variables = frozenset(_variable_names())
     if sys.platform == "linux":
         program = users_file(sys.modules["__main__"])
-        LISTENER.look_into(os.path.dirname(program) if program else os.getcwd())
+        LISTENER.watch_folder(os.path.dirname(program) if program else os.getcwd())
         for argument in filter(os.path.isfile, sys.argv[1:]):
-            LISTENER.look_beside(os.path.abspath(argument))
-    LISTENER.recorder = READING
+            LISTENER.watch_folder_of(os.path.abspath(argument))
+    LISTENER.recorder = PROGRAM_READS
 
 
 def _variable_names() -> Iterator[str]:

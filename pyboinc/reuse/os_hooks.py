@@ -22,7 +22,7 @@ from typing import Any, cast
 
 # The names of the events that are reported.
 VARIABLE_READ, INPUT_READ = "pyboinc.environ", "pyboinc.stdin"
-FILE_ASKED_ABOUT, LINK_READ = "pyboinc.stat", "pyboinc.readlink"
+STAT_CALLED, LINK_READ = "pyboinc.stat", "pyboinc.readlink"
 
 STANDARD_INPUT = "/dev/stdin"
 """The name by which standard input counts among the files that a program reads."""
@@ -96,7 +96,7 @@ def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
 
     @wraps(real_stat)
     def stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> Any:
-        _listeners[-1](FILE_ASKED_ABOUT, (path,))
+        _listeners[-1](STAT_CALLED, (path,))
         return real_stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
 
     @wraps(real_readlink)

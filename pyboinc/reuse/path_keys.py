@@ -23,7 +23,7 @@ _FILES_OF_EDITORS = re.compile(
 """Files that systems and editors leave in a folder when somebody opens it."""
 
 
-class Contents:
+class PathKeys:
     """Makes a key of each thing that a program reads, which is another one when that has changed.
 
     Paths are relative to the job directory *root*, because that may be moved.  *existed_before*

@@ -12,16 +12,15 @@ from pyboinc import disk
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.kept_files import read_verified, write_if_changed
+from pyboinc.reuse.dependencies import Dependencies, Variable, is_users
 from pyboinc.reuse.process_settings import process_settings
-from pyboinc.reuse.uses import Dependencies, Variable, is_users
-from pyboinc.reuse.variables import (
+from pyboinc.reuse.random_states import random_states, restore_random_states
+from pyboinc.reuse.variable_values import (
     Snapshot,
     differing_values,
     encode_values,
     keys_by_name,
     may_hold_inputs,
-    random_states,
-    restore_random_states,
     restore_values,
     with_sharing_variables,
 )

@@ -1,0 +1,83 @@
+"""Saves and restores the states of the random number generators that a program uses."""
+
+from __future__ import annotations
+
+import random
+import sys
+from array import array
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib import import_module
+from types import BuiltinFunctionType, MethodType
+from typing import Any
+
+from pyboinc import codec
+from pyboinc.errors import EncodeError
+from pyboinc.slave.calls.random_streams import (
+    is_generator,
+    module_of_generator,
+    restore_state,
+    state_of,
+)
+from pyboinc.users_files import users_file
+
+
+def random_states() -> dict[str, Any]:
+    """Return the states of all that draws random numbers for the program, to be written as JSON.
+
+    That is ``random``, ``numpy.random``, and generators that the program has in its variables.
+    """
+    version, words, gauss = random.getstate()
+    states: dict[str, Any] = {"python": [version, _encode_words(words), gauss]}
+    for name, generator in _generators_in_variables():
+        with suppress(EncodeError):  # that of a package which the codec does not know
+            encoded = codec.encode(state_of(generator), name, codec.Registry({}))
+            states.setdefault("own", {})[name] = b64encode(encoded).decode()
+    numpy_random = sys.modules.get("numpy.random")
+    state = numpy_random.get_state(legacy=False) if numpy_random is not None else {}
+    if state.get("bit_generator") == "MT19937":
+        key, position = state["state"]["key"], state["state"]["pos"]
+        states["numpy"] = [
+            _encode_words(key.tolist()),
+            position,
+            state["has_gauss"],
+            state["gauss"],
+        ]
+    return states
+
+
+def restore_random_states(state: dict[str, Any]) -> None:
+    """Restore the states that :func:`random_states` has returned."""
+    version, words, gauss = state["python"]
+    random.setstate((version, tuple(_decode_words(words)), gauss))
+    if "numpy" in state:
+        with suppress(ImportError):  # numpy itself imports it when it is first used
+            key, *others = state["numpy"]
+            import_module("numpy.random").set_state(("MT19937", _decode_words(key), *others))
+    for name, generator in _generators_in_variables() if "own" in state else ():
+        if name in state["own"]:
+            own_state = codec.decode(b64decode(state["own"][name]), codec.Registry({}))
+            restore_state(generator, own_state)
+
+
+def _generators_in_variables() -> Iterator[tuple[str, Any]]:
+    """Yield the random generators in the variables of the user's modules, each with its name.
+
+    A variable may also have one of their methods: ``draw = default_rng().normal``.
+    """
+    for module_name, module in list(sys.modules.items()):
+        if module_name == "__main__" or users_file(module):
+            for name, value in list(vars(module).items()):
+                is_method = type(value) in (MethodType, BuiltinFunctionType)
+                generator = value.__self__ if is_method else value
+                if is_generator(generator) and not module_of_generator(generator):
+                    yield f"{module_name}.{name}", generator
+
+
+def _encode_words(words: Any) -> str:
+    return b64encode(array("I", words).tobytes()).decode()
+
+
+def _decode_words(text: str) -> array[int]:
+    return array("I", b64decode(text))
