@@ -24,12 +24,12 @@ from contract import BoincSide
 from pyboinc import config, disk
 from pyboinc.backends import Counts, Failure
 from pyboinc.backends.boinc import backend as backend_module
-from pyboinc.backends.boinc import database, unsent, watch
+from pyboinc.backends.boinc import database, standstill, watch
 from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.people import user_name, why_no_access
-from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.permissions import user_name, why_no_access
+from pyboinc.backends.boinc.project_config import Project
 from pyboinc.backends.boinc.queries import ABORTED, IN_PROGRESS, INIT, RETIRED, Batches
 from pyboinc.backends.boinc.setup import validate
 from pyboinc.backends.boinc.templates import input_template, template_name
@@ -370,8 +370,8 @@ def test_a_project_that_stands_still(
     make: Make, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Daemons: a master says once that none looks after its jobs, and who finds the cause."""
-    monkeypatch.setattr(unsent, "REPORT_AFTER_SECONDS", 0.0)
-    monkeypatch.setattr(unsent, "_POLL_SECONDS", 0.0)
+    monkeypatch.setattr(standstill, "REPORT_AFTER_SECONDS", 0.0)
+    monkeypatch.setattr(standstill, "_POLL_SECONDS", 0.0)
     side = make(2)
     side.open()
     side.submit()

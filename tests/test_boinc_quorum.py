@@ -15,8 +15,8 @@ from boinc_project.place import StandIn
 from contract import BoincSide
 
 from pyboinc import codec
-from pyboinc.backends.boinc import comparing
-from pyboinc.backends.boinc.people import User
+from pyboinc.backends.boinc import quorum_check
+from pyboinc.backends.boinc.permissions import User
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.jobs import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.errors import ConfigurationError
@@ -120,7 +120,7 @@ def test_a_validator_that_may_not_read_the_rules(
     """
     side.project.set_up(validator="script")
     stranger = User(54321, frozenset())
-    monkeypatch.setattr(comparing, "find_user", lambda number: stranger)
+    monkeypatch.setattr(quorum_check, "find_user", lambda number: stranger)
     (side.path / "app_types.py").write_text(TYPES)
     side.call(2)
     side.open()

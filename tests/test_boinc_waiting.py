@@ -17,9 +17,9 @@ from contract import BoincSide
 
 from pyboinc.app import signing
 from pyboinc.app.versions import app_version, place, version_xml
-from pyboinc.backends.boinc import queries, unsent, watch
+from pyboinc.backends.boinc import queries, standstill, watch
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.project_config import Project
 
 Make = Callable[..., BoincSide]
 
@@ -29,8 +29,8 @@ def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
     """Makes batches whose masters lose patience at once; all are for one project."""
     mariadb.require()
     monkeypatch.setattr(watch, "POLL_SECONDS", 0.05)
-    monkeypatch.setattr(unsent, "REPORT_AFTER_SECONDS", 0.0)
-    monkeypatch.setattr(unsent, "_POLL_SECONDS", 0.0)
+    monkeypatch.setattr(standstill, "REPORT_AFTER_SECONDS", 0.0)
+    monkeypatch.setattr(standstill, "_POLL_SECONDS", 0.0)
     made: list[BoincSide] = []
 
     def make(*numbers: int, **how: Any) -> BoincSide:
@@ -94,9 +94,9 @@ def test_one_more_attempt_may_wait(make: Make) -> None:
     """Waiting: a job that failed on every host is nothing that doctor could mend."""
     project = make(2).project
     with closing(Database(Project(project.root, "pyboinc").login)) as base:
-        assert unsent.oldest_unsent_time(base, 1)
+        assert standstill.oldest_unsent_time(base, 1)
         project.execute("insert ignore into result (name, workunitid, outcome) select 'one', 1, 3")
-        assert unsent.oldest_unsent_time(base, 1) is None
+        assert standstill.oldest_unsent_time(base, 1) is None
 
 
 def test_jobs_that_nobody_can_do_are_offered_last(

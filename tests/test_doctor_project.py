@@ -25,10 +25,10 @@ from project_directory import (
 )
 
 from pyboinc.app import signing
-from pyboinc.backends.boinc.names import registered_directory
-from pyboinc.backends.boinc.people import User
+from pyboinc.backends.boinc.permissions import User
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.registration import AppRegistration
+from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.cli import doctor_permissions, doctor_project, doctor_web, doctor_work
 from pyboinc.cli.doctor_checks import Finding
 from pyboinc.cli.doctor_project import ProjectFacts

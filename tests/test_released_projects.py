@@ -28,9 +28,9 @@ from released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
 from pyboinc import codec
 from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.comparing import check_quorum
-from pyboinc.backends.boinc.daemons import VALIDATOR_COMMANDS
-from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.daemon_config import VALIDATOR_COMMANDS
+from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
 

@@ -34,9 +34,9 @@ from pyboinc import disk
 from pyboinc.app import signing
 from pyboinc.app.versions import app_version, place, version_xml
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.project import DatabaseLogin
+from pyboinc.backends.boinc.project_config import DatabaseLogin
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.site import OwnedProject
+from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 
 PLATFORMS = ("riscv64-unknown-linux-gnu", "x86_64-pc-linux-gnu")
 VERSIONS = tuple(f"1.0/{platform}" for platform in PLATFORMS)

@@ -10,14 +10,14 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from pyboinc.backends.boinc.comparing import (
+from pyboinc.backends.boinc.permissions import current_user, find_user, group_name
+from pyboinc.backends.boinc.project_config import cron_line
+from pyboinc.backends.boinc.quorum_check import (
     FILES_READ_BY_VALIDATOR,
     RefusedForNewBatches,
     command_to_let_read,
     why_rules_do_not_load,
 )
-from pyboinc.backends.boinc.people import current_user, find_user, group_name
-from pyboinc.backends.boinc.project import cron_line
 from pyboinc.cli.doctor_checks import MIN_FREE_BYTES, Finding
 from pyboinc.cli.doctor_project import ProjectFacts
 from pyboinc.printed import shell_quote

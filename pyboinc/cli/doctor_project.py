@@ -15,21 +15,21 @@ from contextlib import closing
 from pathlib import Path
 
 from pyboinc.app import signing
-from pyboinc.backends.boinc import daemons
+from pyboinc.backends.boinc import daemon_config
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.names import registered_directory
-from pyboinc.backends.boinc.people import user_name, why_no_access
-from pyboinc.backends.boinc.project import (
+from pyboinc.backends.boinc.permissions import user_name, why_no_access
+from pyboinc.backends.boinc.project_config import (
     CONFIG_XML,
     Project,
 )
 from pyboinc.backends.boinc.queries import Batches
 from pyboinc.backends.boinc.setup import registration
+from pyboinc.backends.boinc.setup.daemon_processes import find_process, host_name
+from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.record import RECORD_FILE
 from pyboinc.backends.boinc.setup.registration import AppRegistration
-from pyboinc.backends.boinc.setup.restarting import find_process, host_name
-from pyboinc.backends.boinc.setup.setup import SetupPlanner, SetupRequest
-from pyboinc.backends.boinc.setup.site import OwnedProject
+from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
+from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.backends.causes import last_line
 from pyboinc.cli.doctor_checks import Finding
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedArchive
@@ -57,7 +57,7 @@ class ProjectFacts(Project):
         self.tree = self.read_xml(CONFIG_XML)[1]
         """All of config.xml; ``options`` is the element ``<config>`` in it."""
         self.options = self.read_config()
-        self.daemons = daemons.read_daemons(self.tree)
+        self.daemons = daemon_config.read_daemons(self.tree)
         self.configured_host = self.options.value("host")
         self.this_host = host_name()
         self.registered: AppRegistration | None = None

@@ -10,9 +10,9 @@ from pyboinc.app import signing
 from pyboinc.app.versions import versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.names import registered_imports
 from pyboinc.backends.boinc.setup.registration import AppRegistration
-from pyboinc.backends.boinc.unsent import oldest_unsent_time, why_no_job_is_sent
+from pyboinc.backends.boinc.standstill import oldest_unsent_time, why_no_job_is_sent
+from pyboinc.backends.boinc.workunit_names import registered_imports
 from pyboinc.cli.doctor_checks import Finding
 from pyboinc.cli.doctor_project import ProjectFacts
 from pyboinc.errors import BackendError, RejectedArchive

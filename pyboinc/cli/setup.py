@@ -6,18 +6,18 @@ from pathlib import Path
 
 import click
 
-from pyboinc.backends.boinc.daemons import VALIDATOR_COMMANDS
-from pyboinc.backends.boinc.project import cron_line
-from pyboinc.backends.boinc.setup.changes import RunProgram
-from pyboinc.backends.boinc.setup.removing import RemovalPlanner
-from pyboinc.backends.boinc.setup.restarting import EndDaemon
-from pyboinc.backends.boinc.setup.setup import (
+from pyboinc.backends.boinc.daemon_config import VALIDATOR_COMMANDS
+from pyboinc.backends.boinc.project_config import cron_line
+from pyboinc.backends.boinc.setup.daemon_processes import EndDaemon
+from pyboinc.backends.boinc.setup.owned_project import OwnedProject
+from pyboinc.backends.boinc.setup.removal_planner import RemovalPlanner
+from pyboinc.backends.boinc.setup.setup_planner import (
     DEFAULT_MAX_OUTPUT_BYTES,
     Plan,
     SetupPlanner,
     SetupRequest,
 )
-from pyboinc.backends.boinc.setup.site import OwnedProject
+from pyboinc.backends.boinc.setup.steps import RunProgram
 from pyboinc.cli.options import WholeNumber, confirm, echo
 from pyboinc.printed import shell_quote
 from pyboinc.typed.quantities import BYTES

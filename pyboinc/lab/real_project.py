@@ -12,7 +12,7 @@ from typing import Any
 
 from pyboinc import config
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
-from pyboinc.backends.boinc.project import find_project
+from pyboinc.backends.boinc.project_config import find_project
 from pyboinc.backends.boinc.queries import Batches
 from pyboinc.errors import ConfigurationError
 from pyboinc.lab.account_manager import ProjectForComputer

@@ -23,9 +23,9 @@ from sweep.shared import memory
 
 from boinc_project import mariadb, schema, tools
 from pyboinc.app import signing
-from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.boinc.setup.setup import SetupPlanner, SetupRequest
-from pyboinc.backends.boinc.setup.site import OwnedProject
+from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.setup.owned_project import OwnedProject
+from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
 
 FANOUT = 16
 """Not the 1024 of `make_project`: config.xml says how many directories there are."""

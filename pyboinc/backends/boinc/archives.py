@@ -16,9 +16,9 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.app import signing
-from pyboinc.backends.boinc.names import archive_name
-from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.project_config import Project
 from pyboinc.backends.boinc.staging import Staging, write_shared_file
+from pyboinc.backends.boinc.workunit_names import archive_name
 from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult
 from pyboinc.jobdir import JobDirectory, check_archive
 from pyboinc.jobdir.kept_files import read_signed

@@ -11,16 +11,16 @@ from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.boinc import app_versions, new_limits, queries
+from pyboinc.backends.boinc import app_versions, limit_updates, queries
 from pyboinc.backends.boinc.archives import Archives
-from pyboinc.backends.boinc.comparing import check_quorum
 from pyboinc.backends.boinc.create_work import wait_for_create_work
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
-from pyboinc.backends.boinc.jobs_made_once import JobMaker
-from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS, find_project
+from pyboinc.backends.boinc.job_maker import JobMaker
+from pyboinc.backends.boinc.project_config import PYBOINC_SUBFOLDERS, find_project
 from pyboinc.backends.boinc.queries import Batch, Batches
+from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.backends.boinc.staging import write_shared_file
-from pyboinc.backends.boinc.unsent import StandstillReporter
+from pyboinc.backends.boinc.standstill import StandstillReporter
 from pyboinc.backends.boinc.watch import BatchWatch, has_outcome
 from pyboinc.backends.causes import FirstErrors
 from pyboinc.config import Settings
@@ -127,7 +127,7 @@ class BoincBackend(Backend):
         missing, outdated = maker.check_existing_jobs(first, last, jobs_made)
         maker.refuse_outputs(outdated)
         if not first:  # limits don't change while a master runs
-            new_limits.update_limits(
+            limit_updates.update_limits(
                 self._directory, self._database, batch.number, maker.quorum_check
             )
         if missing or outdated:

@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 from pyboinc import disk
-from pyboinc.backends.boinc.comparing import QuorumCheck
-from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.quorum_check import QuorumCheck
 from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.backends.boinc.templates import input_template, template_name
 from pyboinc.config.limits import Limits

@@ -7,7 +7,7 @@ results of a job.  After a hundred such jobs the project sends no more jobs at a
 
 from __future__ import annotations
 
-from pyboinc.backends.boinc.daemons import Daemon
+from pyboinc.backends.boinc.daemon_config import Daemon
 
 PROGRAM = "feeder"
 

@@ -16,8 +16,8 @@ from typing import NamedTuple, TypeVar
 
 from pyboinc.backends.boinc.database import Database, Row, as_text
 from pyboinc.backends.boinc.feeder import FEEDER_SLOTS
-from pyboinc.backends.boinc.names import parse_workunit, workunit_name
-from pyboinc.backends.boinc.people import user_name
+from pyboinc.backends.boinc.permissions import user_name
+from pyboinc.backends.boinc.workunit_names import parse_workunit, workunit_name
 from pyboinc.errors import ConfigurationError
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT, ValidateState
 

@@ -27,8 +27,7 @@ from pathlib import Path
 from pyboinc import disk
 from pyboinc.backends import GIVEN_UP, Attempt, failure_to_bytes
 from pyboinc.backends.boinc.failures import add_limit_message, make_attempt, make_failure
-from pyboinc.backends.boinc.names import parse_workunit
-from pyboinc.backends.boinc.project import Project, distinct_result_column
+from pyboinc.backends.boinc.project_config import Project, distinct_result_column
 from pyboinc.backends.boinc.queries import (
     ABORTED,
     NOT_SENT,
@@ -38,6 +37,7 @@ from pyboinc.backends.boinc.queries import (
     OutcomeCounts,
     Workunit,
 )
+from pyboinc.backends.boinc.workunit_names import parse_workunit
 from pyboinc.backends.causes import FirstErrors, cause_of_end
 from pyboinc.backends.jobs import OUTPUTS_DIFFER, mark_uncompared_as_success, outputs_differ
 from pyboinc.config.limits import Limits

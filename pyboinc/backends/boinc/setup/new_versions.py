@@ -10,7 +10,7 @@ from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import CurrentVersion
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.database_steps import RetireVersions
-from pyboinc.backends.boinc.setup.site import OwnedProject
+from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import key_id

@@ -31,7 +31,7 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.app.output_rules import Rules
-from pyboinc.backends.boinc.names import registered_directory
+from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.errors import BackendError, PyboincError, RejectedResult
 from pyboinc.jobdir.run_record import parse_record
 from pyboinc.log import say
@@ -148,7 +148,7 @@ def _is_given_up(name: str) -> bool:
     """Return whether the job of the output *name* was given up, and its outputs deleted."""
     # These modules are rarely needed here, and slow to import.
     from pyboinc.backends.boinc.database import Database
-    from pyboinc.backends.boinc.project import Project
+    from pyboinc.backends.boinc.project_config import Project
 
     match = _OUTPUT_NAME.fullmatch(name)
     if match is None or _job_directory(match[1]) is None:

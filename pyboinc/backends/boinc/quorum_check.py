@@ -7,8 +7,8 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.people import User, find_user
-from pyboinc.backends.boinc.project import (
+from pyboinc.backends.boinc.permissions import User, find_user
+from pyboinc.backends.boinc.project_config import (
     CONFIG_XML,
     ONE_RESULT_PER_HOST,
     Project,

@@ -9,8 +9,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.backends.boinc.project import ONE_RESULT_PER_HOST, distinct_result_column
-from pyboinc.backends.boinc.setup.restarting import host_name
+from pyboinc.backends.boinc.project_config import ONE_RESULT_PER_HOST, distinct_result_column
+from pyboinc.backends.boinc.setup.daemon_processes import host_name
 from pyboinc.backends.boinc.setup.xml_text import Edit, insert_element, replace_element
 from pyboinc.backends.boinc.xml_elements import parse
 

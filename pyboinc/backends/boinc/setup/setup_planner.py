@@ -14,16 +14,19 @@ from pathlib import Path
 
 from pyboinc.app import signing
 from pyboinc.app.versions import Version, versions_in
-from pyboinc.backends.boinc import daemons, feeder, scripts
-from pyboinc.backends.boinc.daemons import Daemon
-from pyboinc.backends.boinc.project import (
+from pyboinc.backends.boinc import daemon_config, feeder, scripts
+from pyboinc.backends.boinc.daemon_config import Daemon
+from pyboinc.backends.boinc.project_config import (
     CONFIG_XML,
     PYBOINC_FOLDER,
     PYBOINC_SUBFOLDERS,
     is_enabled,
 )
-from pyboinc.backends.boinc.setup import options, record, registration, restarting
-from pyboinc.backends.boinc.setup.changes import (
+from pyboinc.backends.boinc.setup import config_options, daemon_processes, record, registration
+from pyboinc.backends.boinc.setup.database_steps import ForgetRetiredVersions
+from pyboinc.backends.boinc.setup.new_versions import NewVersions
+from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
+from pyboinc.backends.boinc.setup.steps import (
     DIRECTORY_MODE,
     FILE_MODE,
     PROGRAM_MODE,
@@ -33,9 +36,6 @@ from pyboinc.backends.boinc.setup.changes import (
     Step,
     WriteFile,
 )
-from pyboinc.backends.boinc.setup.database_steps import ForgetRetiredVersions
-from pyboinc.backends.boinc.setup.new_versions import NewVersions
-from pyboinc.backends.boinc.setup.site import PROJECT_XML, OwnedProject
 from pyboinc.backends.boinc.setup.texts import (
     OPTIONAL_ELEMENT,
     OUTPUT_TEMPLATE,
@@ -129,7 +129,7 @@ class SetupPlanner:
         # The next two are not recorded, so --remove leaves them, because all apps need them.
         # The scheduler runs as the web server's user, and sends no jobs if it can't write its log.
         # If the computer was renamed, `bin/start` makes the directory for its owner alone.
-        logs = f"log_{restarting.host_name()}"
+        logs = f"log_{daemon_processes.host_name()}"
         if not self.project.has_mode(logs, 0o070):
             self.plan.steps.append(MakeDirectory(logs))
         # With this key anybody can let volunteers run any program.
@@ -186,9 +186,9 @@ class SetupPlanner:
         limit = self.request.output_limit or (
             int(present_limit[1]) if present_limit else DEFAULT_MAX_OUTPUT_BYTES
         )
-        may_fail = daemons.detects_missing_outputs(config, self.project.app) and not is_enabled(
-            config.find_all("config")[-1].find_text("dont_store_success_stderr")
-        )
+        may_fail = daemon_config.detects_missing_outputs(
+            config, self.project.app
+        ) and not is_enabled(config.find_all("config")[-1].find_text("dont_store_success_stderr"))
         text = OUTPUT_TEMPLATE.format(limit=limit, optional=OPTIONAL_ELEMENT if may_fail else "")
         data = text.encode()
         if before not in (None, data) and not is_ours and not self.request.force:
@@ -353,21 +353,23 @@ class SetupPlanner:
         before, old_root = self.project.read_xml(CONFIG_XML)
         data = before
         validator = self.request.validator or self.project.validator_name or "trivial"
-        for kind in daemons.KINDS:
+        for kind in daemon_config.KINDS:
             data = self._with_daemon(data, kind, validator)
         data = self._with_options(self._with_feeders(data))
         self._write_edited_xml(CONFIG_XML, before, data)
-        is_running = restarting.is_any_running(self.project.root, daemons.read_daemons(old_root))
+        is_running = daemon_processes.is_any_running(
+            self.project.root, daemon_config.read_daemons(old_root)
+        )
         self.plan.needs_start = data != before and not is_running
         return old_root, parse(data, CONFIG_XML)
 
     def _restart_daemons(self, old_config: Element, new_config: Element) -> None:
         """Restart those daemons that the change of config.xml concerns."""
-        old, new = daemons.read_daemons(old_config), daemons.read_daemons(new_config)
+        old, new = daemon_config.read_daemons(old_config), daemon_config.read_daemons(new_config)
         app = self.project.app
         if any(daemon.disabled for daemon in old if daemon.app == app):
             self.plan.notes.append(f"a daemon of {app} is disabled in config.xml, and stays so")
-        self.plan.steps += restarting.restart_steps(self.project.root, app, old, new)
+        self.plan.steps += daemon_processes.restart_steps(self.project.root, app, old, new)
 
     def _with_daemon(self, data: bytes, kind: str, validator: str) -> bytes:
         """Return config.xml with the app's daemon of this *kind*.
@@ -375,8 +377,8 @@ class SetupPlanner:
         Raise if there is another one that `pyboinc setup` has not written.
         """
         root, app = parse(data, CONFIG_XML), self.project.app
-        present_daemons = daemons.read_app_daemons(root, app, kind)
-        command = daemons.daemon_command(kind, app, validator)
+        present_daemons = daemon_config.read_app_daemons(root, app, kind)
+        command = daemon_config.daemon_command(kind, app, validator)
         written_by_setup = "".join(edit.after for edit in self.record.edits.get(CONFIG_XML, []))
         our_daemons = [
             daemon
@@ -399,7 +401,10 @@ class SetupPlanner:
                 f"{present_daemons[0].command!r}; take it out, or choose another --app"
             )
         else:
-            element, parents = daemons.daemon_xml(kind, app, validator), root.find_all("daemons")
+            element, parents = (
+                daemon_config.daemon_xml(kind, app, validator),
+                root.find_all("daemons"),
+            )
             if not parents:
                 lines = "\n".join("    " + line for line in element.splitlines())
                 element = f"<daemons>\n{lines}\n</daemons>"
@@ -409,10 +414,10 @@ class SetupPlanner:
 
     def _with_feeders(self, data: bytes) -> bytes:
         """Return config.xml with all flags that the project's feeders need."""
-        for number, daemon in enumerate(daemons.read_daemons(parse(data, CONFIG_XML))):
+        for number, daemon in enumerate(daemon_config.read_daemons(parse(data, CONFIG_XML))):
             if daemon.program == feeder.PROGRAM and feeder.missing_flags(daemon):
                 # The last edit may have moved the element, so it is looked up again.
-                moved = daemons.read_daemons(parse(data, CONFIG_XML))[number]
+                moved = daemon_config.read_daemons(parse(data, CONFIG_XML))[number]
                 command = f"<cmd>{feeder.command_with_flags(daemon)}</cmd>"
                 data, edit = replace_element(data, moved.element.find_all("cmd")[-1], command)
                 self.record.edits.setdefault(CONFIG_XML, []).append(edit)
@@ -423,18 +428,18 @@ class SetupPlanner:
 
         If the administrator did not ask for a certain validator, any validator will do.
         """
-        if kind == daemons.ASSIMILATOR:
-            return daemons.is_pyboinc_assimilator(daemon)
-        return not self.request.validator or daemons.validator_name(daemon) == validator
+        if kind == daemon_config.ASSIMILATOR:
+            return daemon_config.is_pyboinc_assimilator(daemon)
+        return not self.request.validator or daemon_config.validator_name(daemon) == validator
 
     def _with_options(self, data: bytes) -> bytes:
         """Return config.xml with the options that `make_project` leaves out or sets wrongly."""
-        for option in options.OPTIONS:
-            data, edits = options.set_option(data, option)
+        for option in config_options.OPTIONS:
+            data, edits = config_options.set_option(data, option)
             self.record.edits.setdefault(CONFIG_XML, []).extend(edits)
-        for option in options.host_options(self.project.root):
+        for option in config_options.host_options(self.project.root):
             # This is not recorded, so --remove leaves it, because the daemons of all apps need it.
-            data, _ = options.set_option(data, option)
+            data, _ = config_options.set_option(data, option)
         return data
 
     # The record.

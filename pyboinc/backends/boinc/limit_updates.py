@@ -10,11 +10,11 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 
-from pyboinc.backends.boinc.comparing import QuorumCheck
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.names import parse_workunit
 from pyboinc.backends.boinc.queries import PAGE_SIZE, UNDECIDED
+from pyboinc.backends.boinc.quorum_check import QuorumCheck
 from pyboinc.backends.boinc.templates import workunit_columns
+from pyboinc.backends.boinc.workunit_names import parse_workunit
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir import JobDirectory
 

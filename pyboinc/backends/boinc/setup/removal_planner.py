@@ -7,15 +7,15 @@ from hashlib import sha256
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.boinc import daemons
-from pyboinc.backends.boinc.names import ARCHIVE_NAME, registered_directory
-from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
-from pyboinc.backends.boinc.setup import options, record, registration, restarting
-from pyboinc.backends.boinc.setup.changes import FILE_MODE, Delete, SetMode, WriteFile
+from pyboinc.backends.boinc import daemon_config
+from pyboinc.backends.boinc.project_config import CONFIG_XML, PYBOINC_FOLDER
+from pyboinc.backends.boinc.setup import config_options, daemon_processes, record, registration
 from pyboinc.backends.boinc.setup.database_steps import RetireVersions
-from pyboinc.backends.boinc.setup.setup import Plan
-from pyboinc.backends.boinc.setup.site import PROJECT_XML, OwnedProject
+from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
+from pyboinc.backends.boinc.setup.setup_planner import Plan
+from pyboinc.backends.boinc.setup.steps import FILE_MODE, Delete, SetMode, WriteFile
 from pyboinc.backends.boinc.setup.xml_text import remove_element, undo_edits
+from pyboinc.backends.boinc.workunit_names import ARCHIVE_NAME, registered_directory
 from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.printed import shell_quote, shorten_list
@@ -43,11 +43,11 @@ class RemovalPlanner:
             return self.plan
         if not self._force:
             self._refuse_while_in_use()
-        before = daemons.read_daemons(self.project.read_xml(CONFIG_XML)[1])
+        before = daemon_config.read_daemons(self.project.read_xml(CONFIG_XML)[1])
         for name in (CONFIG_XML, PROJECT_XML):
             self._undo_xml_edits(name)
-        after = daemons.read_daemons(parse(self._restored_xml[CONFIG_XML], CONFIG_XML))
-        self.plan.steps[:0] = restarting.restart_steps(
+        after = daemon_config.read_daemons(parse(self._restored_xml[CONFIG_XML], CONFIG_XML))
+        self.plan.steps[:0] = daemon_processes.restart_steps(
             self.project.root, self.project.app, before, after
         )
         self._delete_backups()
@@ -108,8 +108,8 @@ class RemovalPlanner:
                 return []
             elements = [item for item in root.find_all("app") if item.value("name") == app]
         else:
-            pid_files = {f"{app}_{kind}.pid" for kind in daemons.KINDS}
-            all_daemons = daemons.read_daemons(root)
+            pid_files = {f"{app}_{kind}.pid" for kind in daemon_config.KINDS}
+            all_daemons = daemon_config.read_daemons(root)
             elements = [daemon.element for daemon in all_daemons if daemon.pid_file in pid_files]
         return elements[::-1]
 
@@ -121,8 +121,8 @@ class RemovalPlanner:
         for backup, name in self.record.backups.items():
             data = self.project.read_file(backup)
             if data is not None and name == CONFIG_XML:
-                for option in options.host_options(self.project.root):
-                    data, _ = options.set_option(data, option)
+                for option in config_options.host_options(self.project.root):
+                    data, _ = config_options.set_option(data, option)
             if data is not None and data == self._restored_xml.get(name):
                 self._delete(backup)
             elif data is not None:

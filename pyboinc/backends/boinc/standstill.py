@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
-from pyboinc.backends.boinc import daemons, feeder
+from pyboinc.backends.boinc import daemon_config, feeder
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project import CONFIG_XML, Project
+from pyboinc.backends.boinc.project_config import CONFIG_XML, Project
 from pyboinc.log import say
 from pyboinc.printed import pluralize, shell_quote
 
@@ -123,7 +123,7 @@ def _why_hosts_get_nothing(project: Project, hosts_that_asked: int) -> Reason:
     text = f"{pluralize(hosts_that_asked, 'computer')} asked, and got nothing"
     if any(
         daemon.program == feeder.PROGRAM and feeder.missing_flags(daemon)
-        for daemon in daemons.read_daemons(project.read_xml(CONFIG_XML)[1])
+        for daemon in daemon_config.read_daemons(project.read_xml(CONFIG_XML)[1])
     ):
         return Reason(
             f"{text}, for jobs that failed on every computer keep all others back",

@@ -16,13 +16,13 @@ from itertools import islice
 
 from pyboinc import disk
 from pyboinc.backends.boinc.archives import Archives, NotSigned
-from pyboinc.backends.boinc.comparing import QuorumCheck
 from pyboinc.backends.boinc.create_work import CreateWorkRunner, StagedJob
-from pyboinc.backends.boinc.names import workunit_name
-from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.project_config import Project
 from pyboinc.backends.boinc.queries import Batch, Workunit, split_into_pages
+from pyboinc.backends.boinc.quorum_check import QuorumCheck
 from pyboinc.backends.boinc.staging import Staging, write_shared_file
 from pyboinc.backends.boinc.watch import has_outcome
+from pyboinc.backends.boinc.workunit_names import workunit_name
 from pyboinc.errors import BackendError, CheckpointMismatch, RejectedResult
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool_and_journal import SpooledCall

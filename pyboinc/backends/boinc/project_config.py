@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from hashlib import md5
 from pathlib import Path
 
-from pyboinc.backends.boinc import daemons
-from pyboinc.backends.boinc.people import find_user, user_name, why_no_access
+from pyboinc.backends.boinc import daemon_config
+from pyboinc.backends.boinc.permissions import find_user, user_name, why_no_access
 from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
@@ -125,8 +125,8 @@ class Project:
 
     @property
     def validator_name(self) -> str:
-        """The app's validator: a name in ``daemons.VALIDATOR_COMMANDS``, or "" for any other."""
-        return daemons.app_validator_name(self.read_xml(CONFIG_XML)[1], self.app)
+        """The app's validator: a name in ``VALIDATOR_COMMANDS``, or "" for any other."""
+        return daemon_config.app_validator_name(self.read_xml(CONFIG_XML)[1], self.app)
 
     @property
     def output_template(self) -> str:
@@ -205,7 +205,7 @@ class Project:
                 reason = why_no_access(program, self.root, "rx")
             raise ConfigurationError(f"{program} can not be run: {reason}")
         template = (self.root / self.output_template).read_text("utf-8", "replace")
-        if "<optional/>" in template and not daemons.detects_missing_outputs(
+        if "<optional/>" in template and not daemon_config.detects_missing_outputs(
             self.read_xml(CONFIG_XML)[1], self.app
         ):
             raise ConfigurationError(

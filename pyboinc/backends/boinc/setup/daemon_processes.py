@@ -16,8 +16,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyboinc.backends.boinc.daemons import Daemon
-from pyboinc.backends.boinc.setup.changes import RunProgram, Step
+from pyboinc.backends.boinc.daemon_config import Daemon
+from pyboinc.backends.boinc.setup.steps import RunProgram, Step
 from pyboinc.errors import BackendError
 
 _END_TIMEOUT_SECONDS = 300.0
