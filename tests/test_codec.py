@@ -49,7 +49,7 @@ from pyboinc.codec import (
     encode,
     explain,
 )
-from pyboinc.codec.classes import VALUE_TYPES, full_name
+from pyboinc.codec.class_checks import VALUE_TYPES, full_name
 from pyboinc.codec.shapes import Refused
 
 CLASSES = Registry.from_modules([codec_types])
@@ -228,7 +228,7 @@ def test_newer_numpys_orders_are_read(order: str) -> None:
     back = tuple(axes.index(axis) for axis in range(value.ndim))
     token = arrays.CONSTRUCTORS["numpy._core.numeric", "_frombuffer"]
 
-    made = token.call(reading(), (base.tobytes(), base.dtype, base.shape, "K", back))
+    made = token.call(context(), (base.tobytes(), base.dtype, base.shape, "K", back))
 
     assert made.shape == value.shape and (made == value).all()
 
@@ -258,11 +258,11 @@ def test_without_numpy_arrays_are_refused_in_words(monkeypatch: pytest.MonkeyPat
             decode(data, CLASSES)
 
 
-def reading() -> Any:
+def context() -> Any:
     """A loader with nothing to load, for what is called by hand."""
-    from pyboinc.codec.reading import Reading
+    from pyboinc.codec.load_context import LoadContext
 
-    return Reading(b"", CLASSES, Budget())
+    return LoadContext(b"", CLASSES, Budget())
 
 
 # ---- what encode refuses -----------------------------------------------------------------

@@ -21,9 +21,9 @@ from codec_hostile import PAYLOADS, pickled
 from codec_watch import CLASSES, WATCHED, forget_combinations, is_inert, outcome, watching
 
 from pyboinc.codec import Budget, RejectedResult, decode
+from pyboinc.codec.global_names import KNOWN_GLOBALS
 from pyboinc.codec.inspection import inspect_value
-from pyboinc.codec.names import KNOWN_GLOBALS
-from pyboinc.codec.reading import Refusal
+from pyboinc.codec.load_context import Refusal
 
 GROUPS = sorted({label.partition(":")[0] for label in PAYLOADS})
 

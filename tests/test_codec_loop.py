@@ -19,7 +19,7 @@ from codec_watch import WATCHED, is_inert, outcome, watching
 from test_codec import alike
 
 from pyboinc.codec import Budget, Registry, RejectedResult, decode, encode, loader
-from pyboinc.codec.reading import Reading
+from pyboinc.codec.load_context import LoadContext
 
 pytestmark = pytest.mark.unmeasured  # the same lines, a thousand times
 
@@ -60,7 +60,7 @@ def opcodes(data: bytes) -> list[bytes]:
 
 def load(data: bytes, **limits: int) -> Any:
     """What the loader makes of *data*."""
-    return loader.load(Reading(data, CLASSES, Budget(**limits)))
+    return loader.load(LoadContext(data, CLASSES, Budget(**limits)))
 
 
 @pytest.mark.parametrize("protocol", [2, 3, 4, 5])
@@ -221,10 +221,10 @@ def test_each_array_of_a_row_is_its_own() -> None:
 
 def test_a_row_of_arrays_ends_where_the_budget_ends() -> None:
     """Budgets: arrays in a row are not read far beyond the opcodes that are left."""
-    reading = Reading(pickle.dumps(_arrays(500), 4), CLASSES, Budget(opcodes=200))
+    context = LoadContext(pickle.dumps(_arrays(500), 4), CLASSES, Budget(opcodes=200))
     with pytest.raises(RejectedResult, match="more than 200 opcodes"):
-        loader.load(reading)
-    assert sum(type(each) is np.ndarray for each in reading.memo) < 12
+        loader.load(context)
+    assert sum(type(each) is np.ndarray for each in context.memo) < 12
 
 
 def test_a_get_of_what_is_not_there_is_refused_behind_an_array() -> None:

@@ -19,8 +19,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from pyboinc.codec import Budget, Registry, RejectedResult, decode, encode, same_value
+from pyboinc.codec.load_context import LoadContext
 from pyboinc.codec.loader import load
-from pyboinc.codec.reading import Reading
 
 CLASSES = Registry.from_modules([codec_types])
 
@@ -292,6 +292,6 @@ def test_an_object_like_the_one_before_is_the_same_value(
         data = pickle.dumps(value, 4)
         decode(data, classes)
         for tried in (data, data[:place] + damage + data[place + len(damage) :], data[:place]):
-            plain = value_or_refusal(lambda data=tried: load(Reading(data, CLASSES, Budget())))
+            plain = value_or_refusal(lambda data=tried: load(LoadContext(data, CLASSES, Budget())))
             made = value_or_refusal(lambda data=tried: decode(data, classes))
             assert made == plain

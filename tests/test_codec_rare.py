@@ -13,7 +13,7 @@ from codec_hostile import name, new, number, pickled, row, table, text
 from codec_types import Plain
 
 from pyboinc.codec import Budget, EncodeError, Registry, RejectedResult, decode, encode
-from pyboinc.codec.reading import Reading
+from pyboinc.codec.load_context import LoadContext
 from pyboinc.codec.registry import OwnClasses
 
 CLASSES = Registry.from_modules([codec_types])
@@ -57,9 +57,9 @@ def test_a_class_that_is_no_longer_there_can_not_be_written(
 def test_numbers_that_share_a_hash_are_counted_from_the_edge_on(far: int, others: Any) -> None:
     """Time: whole numbers below the modulus have a hash each; from there on they are counted."""
     for key, counted in ((far, True), (EDGE - 1, False), (1 - EDGE, False)):
-        reading = Reading(b"", CLASSES, Budget())
-        reading.check_keys([0, 7, key, *others])
-        known = [each for keys in reading.keys_by_hash.values() for each in keys]
+        context = LoadContext(b"", CLASSES, Budget())
+        context.check_keys([0, 7, key, *others])
+        known = [each for keys in context.keys_by_hash.values() for each in keys]
         assert (key in known) == counted
         assert 7 not in known
 

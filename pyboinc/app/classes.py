@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from pyboinc import codec
 from pyboinc.app.module_for_a_class import class_names, import_as_package, import_for_class
-from pyboinc.codec.reading import NotInstalled
+from pyboinc.codec.load_context import NotInstalled
 from pyboinc.codec.registry import shape_of_result
 from pyboinc.codec.shapes import Shape
 from pyboinc.errors import EncodeError, RejectedResult

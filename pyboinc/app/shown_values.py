@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.app.bundle import FUNCTION_SUFFIX
-from pyboinc.codec.reading import Reading
+from pyboinc.codec.load_context import LoadContext
 from pyboinc.codec.registry import Registry
 from pyboinc.codec.shapes import Shape
 from pyboinc.errors import RejectedResult
@@ -65,13 +65,13 @@ class _NamedObject(Shape):
         """Return an object of this class."""
         return _NamedObject(self.name, args)
 
-    def call(self, args: tuple[Any, ...], reading: Reading) -> _NamedObject:
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> _NamedObject:
         """Return the result of a call with *args*, which is mostly a member of an enumeration."""
         return _NamedObject(self.name, args)
 
-    def fill(self, instance: _NamedObject, state: Any, reading: Reading) -> None:
+    def fill(self, instance: _NamedObject, state: Any, context: LoadContext) -> None:
         """Give *instance* its *state*, in the form that its class has written."""
-        reading.mark_filled(instance)
+        context.mark_filled(instance)
         instance.state = state
 
     def extend(self, instance: _NamedObject, items: Iterable[Any]) -> None:

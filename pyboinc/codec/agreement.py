@@ -16,7 +16,7 @@ from pyboinc.errors import ConfigurationError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Dict, List, Tuple
+    from typing import Any, List, Tuple
 
     from pyboinc.codec.inspection import Node
 
@@ -50,8 +50,8 @@ def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
         number = isinstance(value, (int, float)) and not isinstance(value, bool)
         if not number or not 0 <= value < _INFINITE:
             raise ConfigurationError(
-                "close_to: %s is %.60r; give a number that is not negative, such as "
-                "close_to(relative=1e-9, absolute=0.0)" % (name, value)
+                f"close_to: {name} is {value!r:.60}; give a number that is not negative, such as "
+                "close_to(relative=1e-9, absolute=0.0)"
             )
     return CloseTo(float(relative), float(absolute))
 
@@ -66,7 +66,7 @@ class CloseTo:
         self.absolute = absolute
 
     def __repr__(self) -> str:
-        return "close_to(relative=%r, absolute=%r)" % (self.relative, self.absolute)
+        return f"close_to(relative={self.relative!r}, absolute={self.absolute!r})"
 
     def __call__(self, a: Any, b: Any) -> bool:
         """Whether *a* and *b* agree; it neither recurses nor is lost in a cycle."""
@@ -134,8 +134,8 @@ class CloseTo:
         other_label, other_ordered, other_pairs = _node_for_tolerance(second)
         if label != other_label or len(ordered) != len(other_ordered):
             return False
-        pairs_by_key: Dict[Any, Any] = dict(pairs)
-        other_by_key: Dict[Any, Any] = dict(other_pairs)
+        pairs_by_key: dict[Any, Any] = dict(pairs)
+        other_by_key: dict[Any, Any] = dict(other_pairs)
         if pairs_by_key.keys() != other_by_key.keys():
             return False
         unvisited.extend(zip(ordered, other_ordered))
@@ -174,8 +174,8 @@ def _node_for_tolerance(item: Any) -> Node:
     from collections import OrderedDict, defaultdict, deque
 
     from pyboinc.codec import OWN
-    from pyboinc.codec.classes import METHOD, VALUE_TYPES
-    from pyboinc.codec.compare import comparison_key_of, node_of
+    from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
+    from pyboinc.codec.equality import comparison_key_of, node_of
     from pyboinc.codec.registry import is_result_class
     from pyboinc.codec.shapes import Container, Refused, Scalar, shape_of
 

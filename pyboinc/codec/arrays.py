@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from datetime import date, datetime, timedelta
 
-from pyboinc.codec.classes import VALUE_TYPES, safe_repr
-from pyboinc.codec.reading import NotInstalled, Reading, Refusal
-from pyboinc.codec.standard import Constructor, PendingValue, check_types
+from pyboinc.codec.class_checks import VALUE_TYPES, safe_repr
+from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal
+from pyboinc.codec.standard_types import Constructor, PendingValue, check_types
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Dict, List, Tuple
+    from typing import Any
 
     from pyboinc.codec.inspection import Node
 
@@ -56,29 +56,29 @@ def import_numpy() -> Any:
     return _numpy
 
 
-def _refuse_call(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
     raise Refusal("numpy.ndarray may not be called")
 
 
 class _PendingDtype(PendingValue):
     __slots__ = ("is_record", "spec")
 
-    def __init__(self, reading: Reading, spec: str, is_record: bool = False) -> None:
-        super().__init__(reading)
+    def __init__(self, context: LoadContext, spec: str, is_record: bool = False) -> None:
+        super().__init__(context)
         self.spec = spec
         self.is_record = is_record
 
-    def build(self, state: Any, reading: Reading) -> Any:
+    def build(self, state: Any, context: LoadContext) -> Any:
         """The dtype: kind and size from the name, byte order and unit from *state*."""
         if type(state) is not tuple or len(state) not in (8, 9) or type(state[1]) is not str:
             raise Refusal("the state of a numpy type is not what numpy writes")
         if self.spec[0] == "V":
-            return _dtype_with_fields(state, self.is_record, reading)
+            return _dtype_with_fields(state, self.is_record, context)
         if any(each is not None for each in state[2:5]):
-            raise Refusal("fields in numpy's type %s, which has none" % self.spec)
+            raise Refusal(f"fields in numpy's type {self.spec}, which has none")
         order = {"<": "<", ">": ">", "|": "=", "=": "="}.get(state[1])
         if order is None:
-            raise Refusal("numpy's byte order %s" % safe_repr(state[1]))
+            raise Refusal(f"numpy's byte order {safe_repr(state[1])}")
         unit = _read_time_unit(state[8]) if len(state) == 9 and self.spec[0] in "Mm" else ""
         return import_numpy().dtype(order + self.spec + unit)
 
@@ -94,10 +94,10 @@ def _read_time_unit(metadata: Any) -> str:
     name = str(unit, "ascii")
     if name not in _UNITS or divisor != 1 or not 0 < number < 2**31:
         raise Refusal("the unit of a numpy time is unknown")
-    return "" if name == "generic" else "[%d%s]" % (number, name)
+    return "" if name == "generic" else f"[{number}{name}]"
 
 
-def _dtype_with_fields(state: Tuple[Any, ...], is_record: bool, reading: Reading) -> Any:
+def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadContext) -> Any:
     """The dtype with named fields, or with a sub-array in each item, that *state* describes."""
     np = import_numpy()
     refusal = Refusal("the fields of a numpy type are not what numpy writes")
@@ -106,7 +106,7 @@ def _dtype_with_fields(state: Tuple[Any, ...], is_record: bool, reading: Reading
         base, shape = base_and_shape
         if not issubclass(type(base), np.dtype) or not _is_shape(shape):
             raise refusal
-        _check_field_count([base], reading)
+        _check_field_count([base], context)
         return np.dtype((base, shape))
     if base_and_shape is not None or type(names) is not tuple or type(fields) is not dict:
         raise Refusal("numpy types of nothing but bytes can not travel: send bytes")
@@ -124,13 +124,13 @@ def _dtype_with_fields(state: Tuple[Any, ...], is_record: bool, reading: Reading
         formats.append(field[0])
         offsets.append(field[1])
         end = field[1] + field[0].itemsize
-    _check_field_count(formats, reading)
+    _check_field_count(formats, context)
     parts = {"names": names, "formats": formats, "offsets": offsets, "itemsize": size}
     made = np.dtype(parts, align=flags & _ALIGNED_FLAG != 0)
     return np.dtype((np.record, made)) if is_record else made
 
 
-def _check_field_count(formats: List[Any], reading: Reading) -> None:
+def _check_field_count(formats: list[Any], context: LoadContext) -> None:
     """Refuse types with too many fields, or too many inside one another, where C code recurses."""
     todo, count = [(each, 1) for each in formats], 0
     while todo:
@@ -139,68 +139,68 @@ def _check_field_count(formats: List[Any], reading: Reading) -> None:
         if depth > _MAX_FIELD_DEPTH or count + len(todo) > _MAX_FIELDS:
             raise Refusal("a numpy type with too many fields, or too many in one another")
         todo += [(part, depth + 1) for part in _inner_dtypes(dtype)]
-    reading.charge(64 * count)
+    context.charge(64 * count)
 
 
-def _inner_dtypes(dtype: Any) -> List[Any]:
+def _inner_dtypes(dtype: Any) -> list[Any]:
     """The types that *dtype* is made of."""
     if dtype.subdtype is not None:
         return [dtype.subdtype[0]]
     return [dtype.fields[name][0] for name in dtype.names or ()]
 
 
-def _make_dtype(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if args and args[0] is _RECORD_CLASS:
-        return _PendingDtype(reading, "V", is_record=True)
+        return _PendingDtype(context, "V", is_record=True)
     spec, _, _ = check_types("numpy.dtype", args, str, bool, bool)
     kind, size = spec[:1], spec[1:]
     if not (size.isascii() and size.isdigit() and len(size) < 10):
-        raise Refusal("numpy type %s can not travel" % safe_repr(spec))
+        raise Refusal(f"numpy type {safe_repr(spec)} can not travel")
     if int(size) not in _ITEM_SIZES.get(kind, ()) and kind not in ("S", "U", "V"):
         advice = {"f": ": send float64", "c": ": send complex128"}.get(kind, "")
-        raise Refusal("numpy type %s can not travel%s" % (safe_repr(spec), advice))
+        raise Refusal(f"numpy type {safe_repr(spec)} can not travel{advice}")
     # The size of an object is that of an address, and depends on the computer.
-    return _PendingDtype(reading, kind if kind == "O" else "%s%d" % (kind, int(size)))
+    return _PendingDtype(context, kind if kind == "O" else f"{kind}{int(size)}")
 
 
 class _PendingArray(PendingValue):
     __slots__ = ("cls",)
     takes_memoryview = True
 
-    def __init__(self, reading: Reading, cls: Any) -> None:
-        super().__init__(reading)
+    def __init__(self, context: LoadContext, cls: Any) -> None:
+        super().__init__(context)
         self.cls = cls
 
-    def build(self, state: Any, reading: Reading) -> Any:
+    def build(self, state: Any, context: LoadContext) -> Any:
         """The array, with a copy of the bytes in *state*."""
         if type(state) is not tuple or len(state) != 5 or type(state[0]) is not int:
             raise Refusal("the state of a numpy array is not what numpy writes")
         _, shape, dtype, fortran, data = state
         order = "F" if fortran is True else "C"
         if type(data) is list:
-            array = _make_object_array(data, dtype, shape, order, reading)
+            array = _make_object_array(data, dtype, shape, order, context)
         else:
             if type(data) is bytes:
-                reading.charge(len(data))
+                context.charge(len(data))
             elif type(data) is not memoryview:
                 raise Refusal("a numpy array without contents")
-            array = _copy_as_array(data, dtype, shape, order, reading)
+            array = _copy_as_array(data, dtype, shape, order, context)
         array = array if self.cls is type(array) else array.view(self.cls)
         if type(data) is list:
-            reading.remember_contents(array, data)
+            context.remember_contents(array, data)
         return array
 
 
-def _reconstruct(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _reconstruct(context: LoadContext, args: tuple[Any, ...]) -> Any:
     np = import_numpy()
     if len(args) == 3 and args[0] is CONSTRUCTORS["numpy", "ndarray"]:
-        return _PendingArray(reading, np.ndarray)
+        return _PendingArray(context, np.ndarray)
     if len(args) == 3 and args[0] is _RECARRAY_CLASS:
-        return _PendingArray(reading, np.recarray)
+        return _PendingArray(context, np.recarray)
     raise Refusal("subclasses of numpy.ndarray can not travel")
 
 
-def _frombuffer(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _frombuffer(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) not in (4, 5) or type(args[0]) not in (bytes, bytearray):
         raise Refusal("numpy._frombuffer with arguments it can not have")
     data, dtype, shape, order = args[:4]
@@ -208,13 +208,13 @@ def _frombuffer(reading: Reading, args: Tuple[Any, ...]) -> Any:
         raise Refusal("a numpy array without an order")
     if order == "K" and len(args) == 5 and type(args[4]) is tuple:
         check_types("numpy._frombuffer", args[4], *[int] * len(args[4]))
-        return _view_as_array(data, dtype, shape, "C", reading).transpose(args[4])
+        return _view_as_array(data, dtype, shape, "C", context).transpose(args[4])
     if order not in ("C", "F"):
-        raise Refusal("a numpy array in the order %s" % safe_repr(order))
-    return _view_as_array(data, dtype, shape, order, reading)
+        raise Refusal(f"a numpy array in the order {safe_repr(order)}")
+    return _view_as_array(data, dtype, shape, order, context)
 
 
-def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, reading: Reading) -> Any:
+def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
     """A view of *data* as an array, after everything that describes it was checked."""
     np = import_numpy()
     if not issubclass(type(dtype), np.dtype):
@@ -229,7 +229,7 @@ def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, reading: Readi
         extent *= max(length, 1)
     if size != len(data) or not dtype.itemsize or len(shape) > _MAX_DIMENSIONS:
         raise Refusal("a numpy array whose shape does not fit its bytes")
-    if extent > reading.budget.bytes:
+    if extent > context.budget.bytes:
         raise Refusal("an empty numpy array of absurd shape")
     if not data:
         return np.empty(shape, dtype, order)
@@ -237,12 +237,12 @@ def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, reading: Readi
     return np.frombuffer(data, dtype).reshape(shape, order=order)
 
 
-def _copy_as_array(data: Any, dtype: Any, shape: Any, order: str, reading: Reading) -> Any:
+def _copy_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
     """An array as `_view_as_array` makes it, but with a copy of *data*."""
     if issubclass(type(dtype), import_numpy().dtype) and dtype.kind == "V":
         # Not by numpy's copy(), which copies only the fields, and leaves old memory between them.
-        return _view_as_array(bytearray(data), dtype, shape, order, reading)
-    return _view_as_array(data, dtype, shape, order, reading).copy(order)
+        return _view_as_array(bytearray(data), dtype, shape, order, context)
+    return _view_as_array(data, dtype, shape, order, context).copy(order)
 
 
 def _is_shape(shape: Any) -> bool:
@@ -250,7 +250,7 @@ def _is_shape(shape: Any) -> bool:
 
 
 def _make_object_array(
-    items: List[Any], dtype: Any, shape: Any, order: str, reading: Reading
+    items: list[Any], dtype: Any, shape: Any, order: str, context: LoadContext
 ) -> Any:
     """The array of objects, or with objects in its fields, that holds *items* in C's order."""
     np = import_numpy()
@@ -260,15 +260,15 @@ def _make_object_array(
     for length in shape:
         size *= length
         extent *= max(length, 1)
-    if size != len(items) or len(shape) > _MAX_DIMENSIONS or extent > reading.budget.bytes:
+    if size != len(items) or len(shape) > _MAX_DIMENSIONS or extent > context.budget.bytes:
         raise Refusal("a numpy array whose shape does not fit its objects")
-    reading.charge(size * dtype.itemsize)
+    context.charge(size * dtype.itemsize)
     array = np.empty(size, dtype)
     _fill_with_objects(np, array, items)
     return array.reshape(shape).copy(order)
 
 
-def _fill_with_objects(np: Any, target: Any, items: List[Any]) -> None:
+def _fill_with_objects(np: Any, target: Any, items: list[Any]) -> None:
     """Put each of *items* into its place in *target*; numpy must not look into the objects."""
     dtype = target.dtype
     if target.ndim > 1:  # a sub-array in each item
@@ -309,7 +309,7 @@ def _check_fields(np: Any, array: Any) -> None:
         _check_contents(np, array.tobytes(), array.dtype)
 
 
-def _make_scalar(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_scalar(context: LoadContext, args: tuple[Any, ...]) -> Any:
     np = import_numpy()
     if len(args) == 2 and type(args[1]) is np.ndarray and args[1].dtype.hasobject:
         raise Refusal("one item of a numpy array with objects in its fields: send its item()")
@@ -318,8 +318,8 @@ def _make_scalar(reading: Reading, args: Tuple[Any, ...]) -> Any:
     dtype, data = args
     if issubclass(type(dtype), np.dtype) and not data and dtype.kind in "SU":
         return dtype.type()
-    reading.charge(len(data))
-    return _copy_as_array(data, dtype, (1,), "C", reading)[0]
+    context.charge(len(data))
+    return _copy_as_array(data, dtype, (1,), "C", context)[0]
 
 
 def masked(data: Any, mask: Any, fill: Any) -> Any:
@@ -335,14 +335,14 @@ def is_masked(kind: type) -> bool:
     return kind.__name__ == "MaskedArray" and kind.__module__.startswith("numpy.ma")
 
 
-def parts_of_masked(item: Any) -> Tuple[Any, Any, Any]:
+def parts_of_masked(item: Any) -> tuple[Any, Any, Any]:
     """The arguments with which `masked` makes *item* again."""
     np = import_numpy()
     fill = None if item.dtype.hasobject else np.array(item.fill_value, item.dtype)
     return np.asarray(item), np.ma.getmaskarray(item), fill
 
 
-def _make_masked(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_masked(context: LoadContext, args: tuple[Any, ...]) -> Any:
     np = import_numpy()
     if len(args) != 3 or [type(each) for each in args[:2]] != [np.ndarray, np.ndarray]:
         raise Refusal("a masked array without data and mask")
@@ -356,7 +356,7 @@ def _make_masked(reading: Reading, args: Tuple[Any, ...]) -> Any:
     array = masked(data, mask, fill)
     VALUE_TYPES.add(type(array))
     if data.dtype.hasobject:
-        reading.remember_contents(array, (data,))
+        context.remember_contents(array, (data,))
     return array
 
 
@@ -398,7 +398,7 @@ _ITEM_TYPES = frozenset(
 )
 _RECORD_CLASS = Constructor("numpy.record", _refuse_call)
 _RECARRAY_CLASS = Constructor("numpy.recarray", _refuse_call)
-CONSTRUCTORS: Dict[Tuple[str, str], Constructor] = {
+CONSTRUCTORS: dict[tuple[str, str], Constructor] = {
     ("numpy", "record"): _RECORD_CLASS,
     ("numpy", "recarray"): _RECARRAY_CLASS,
     ("numpy.rec", "record"): _RECORD_CLASS,
@@ -413,4 +413,4 @@ for _core in ("numpy.core", "numpy._core"):
         ("multiarray", "scalar", _make_scalar),
         ("numeric", "_frombuffer", _frombuffer),
     ):
-        CONSTRUCTORS["%s.%s" % (_core, _module), _name] = Constructor("numpy.%s" % _name, _call)
+        CONSTRUCTORS[f"{_core}.{_module}", _name] = Constructor(f"numpy.{_name}", _call)

@@ -12,16 +12,16 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from datetime import datetime
 from enum import Enum
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import TYPE_CHECKING, Any, Iterator, List, Optional, Tuple
+from typing import TYPE_CHECKING, Any, Iterator
 
-from pyboinc.codec.classes import full_name, has_more_than_fields
-from pyboinc.codec.instead import suggest_replacement
+from pyboinc.codec.class_checks import full_name, has_more_than_fields
+from pyboinc.codec.load_context import Budget, LoadContext, Refusal
 from pyboinc.codec.loader import load
-from pyboinc.codec.members import dumps, parts_of_named_tuple, parts_of_object
-from pyboinc.codec.reading import Budget, Reading, Refusal
+from pyboinc.codec.picklers import dumps, parts_of_named_tuple, parts_of_object
 from pyboinc.codec.registry import why_not_users_class
+from pyboinc.codec.replacement_hints import suggest_replacement
 from pyboinc.codec.shapes import Functions, Partial, Refused
-from pyboinc.codec.standard import CONSTRUCTORS
+from pyboinc.codec.standard_types import CONSTRUCTORS
 from pyboinc.codec.table_parts import pandas_reducers
 from pyboinc.errors import RejectedResult
 
@@ -41,10 +41,10 @@ class _Fault(Exception):
 
 def explain(
     value: Any, what: str, classes: Registry, budget: Budget, error: Exception
-) -> Tuple[str, str]:
+) -> tuple[str, str]:
     """(path, reason) for *value*, called *what*, which *error* kept from travelling."""
     seen_ids = set()
-    kept_alive: List[Any] = []  # an id is only good while its object lives
+    kept_alive: list[Any] = []  # an id is only good while its object lives
     root = what + ", its " if " " in what else what
     unvisited = deque([(root, value, 1)])
     while unvisited and len(kept_alive) < _MAX_OBJECTS:
@@ -54,7 +54,7 @@ def explain(
         seen_ids.add(id(item))
         kept_alive.append(item)
         if depth > budget.depth:
-            return _shorten_path(path), "nested more than %d deep" % budget.depth
+            return _shorten_path(path), f"nested more than {budget.depth} deep"
         try:
             parts = list(_parts_of(item, classes, budget))
         except _Fault as fault:
@@ -77,7 +77,7 @@ def _describe_error(error: Exception) -> str:
         return "nested too deep to be pickled"
     if isinstance(error, TypeError) and str(error).startswith("cannot pickle"):
         return str(error)
-    return "can not be pickled: %s: %s" % (type(error).__name__, str(error).rstrip("."))
+    return "can not be pickled: {}: {}".format(type(error).__name__, str(error).rstrip("."))
 
 
 def _shorten_path(path: str) -> str:
@@ -90,7 +90,7 @@ def _shorten_path(path: str) -> str:
     return path[: _MAX_PATH_LENGTH - 20] + "..." + path[-20:]
 
 
-def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[Tuple[str, Any]]:
+def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
     """The (step, part) pairs of what *item* holds; `_Fault` if *item* itself can not travel."""
     kind = type(item)
     if _is_registered_function(item, classes):
@@ -107,13 +107,13 @@ def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[Tuple[st
     elif kind is defaultdict:
         name = getattr(item.default_factory, "__qualname__", "")
         if "<" in name:  # a lambda, or a function inside another one
-            raise _Fault("a function can not travel (%s); send dict(value)" % name)
+            raise _Fault(f"a function can not travel ({name}); send dict(value)")
         _check_alone(defaultdict(item.default_factory), classes, budget)
         _refuse_keys(item, classes, budget)
         yield from _items_by_key(item)
     elif kind in (set, frozenset):
         _refuse_keys(item, classes, budget)
-        yield from (("{%s}" % _label(each), each) for each in item)
+        yield from ((f"{{{_label(each)}}}", each) for each in item)
     elif kind in (bool, float, type(None)) or (kind is int and -(2**62) < item < 2**62):
         return
     elif kind in _pandas_types():
@@ -137,22 +137,22 @@ def _pandas_types() -> Any:
     return pandas_reducers() if "pandas" in sys.modules else ()
 
 
-def _parts_of_array(item: Any) -> Iterator[Tuple[str, Any]]:
+def _parts_of_array(item: Any) -> Iterator[tuple[str, Any]]:
     """The fields of a numpy array, or the objects in it."""
     dtype: Any = getattr(item, "dtype", None)
     if getattr(dtype, "names", None):
-        yield from (("[%s]" % _label(name), item[name]) for name in dtype.names)
+        yield from ((f"[{_label(name)}]", item[name]) for name in dtype.names)
     elif getattr(dtype, "kind", "") == "O":
         item = sys.modules["numpy"].asarray(item)  # a masked array would hide some items
         for place in sys.modules["numpy"].ndindex(item.shape):
-            yield "[%s]" % ", ".join(map(str, place)), item[place]
+            yield "[{}]".format(", ".join(map(str, place))), item[place]
 
 
-def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[Tuple[str, Any]]:
+def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
     """The columns and labels of a table of pandas, or what is in one column or index."""
     pd = sys.modules["pandas"]
     if isinstance(item, pd.DataFrame):
-        yield from (("[%s]" % _label(name), item.iloc[:, n]) for n, name in enumerate(item.columns))
+        yield from ((f"[{_label(name)}]", item.iloc[:, n]) for n, name in enumerate(item.columns))
         yield ".columns", item.columns
     if isinstance(item, (pd.DataFrame, pd.Series)):
         yield ".index", item.index
@@ -169,15 +169,15 @@ def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[Tu
         _check_alone(values, classes, budget)
 
 
-def _items_by_index(items: Any) -> Iterator[Tuple[str, Any]]:
+def _items_by_index(items: Any) -> Iterator[tuple[str, Any]]:
     for index, each in enumerate(items):
-        yield "[%d]" % index, each
+        yield f"[{index}]", each
 
 
-def _items_by_key(items: Any) -> Iterator[Tuple[str, Any]]:
+def _items_by_key(items: Any) -> Iterator[tuple[str, Any]]:
     for key, each in items.items():
-        yield ".key(%s)" % _label(key), key
-        yield "[%s]" % _label(key), each
+        yield f".key({_label(key)})", key
+        yield f"[{_label(key)}]", each
 
 
 def _label(key: Any) -> str:
@@ -193,7 +193,7 @@ def _is_registered_function(item: Any, classes: Registry) -> bool:
 
 def _refuse_code(item: Any, classes: Registry) -> None:
     if isinstance(item, type):
-        raise _Fault("a class can not travel (%s); send its name" % full_name(item))
+        raise _Fault(f"a class can not travel ({full_name(item)}); send its name")
     if isinstance(item, _FUNCTION_TYPES) or (
         type(item).__module__ in _MODULES_OF_CALLABLES
         and hasattr(item, "__name__")
@@ -203,11 +203,11 @@ def _refuse_code(item: Any, classes: Registry) -> None:
         step = "define it in a module of the slave and send its name"
         if classes.functions:  # functions at the top of the program may travel by their names
             step = "define it by def at the top of the program: a slave finds it by its name"
-        raise _Fault("a function can not travel (%s); %s" % (name, step))
+        raise _Fault(f"a function can not travel ({name}); {step}")
     if isinstance(item, BaseException):
-        raise _Fault("an exception can not travel (%s); send str(error)" % type(item).__name__)
+        raise _Fault(f"an exception can not travel ({type(item).__name__}); send str(error)")
     if isinstance(item, ModuleType):
-        raise _Fault("a module can not travel (%s); import it in the slave" % item.__name__)
+        raise _Fault(f"a module can not travel ({item.__name__}); import it in the slave")
 
 
 def _refuse_array_subclass(item: Any) -> None:
@@ -218,26 +218,28 @@ def _refuse_array_subclass(item: Any) -> None:
     known_base = next((each for each in type(item).__mro__ if each in kinds), None)
     if known_base is None or known_base is type(item) or isinstance(item, datetime):
         return
-    replacement = "%s(value)" % full_name(known_base).replace("numpy.ndarray", "numpy.asarray")
+    replacement = "{}(value)".format(
+        full_name(known_base).replace("numpy.ndarray", "numpy.asarray")
+    )
     names = full_name(type(item)), full_name(known_base), replacement
-    raise _Fault("%s is its own kind of %s: send %s" % names)
+    raise _Fault("{} is its own kind of {}: send {}".format(*names))
 
 
 def _refuse_keys(keys: Any, classes: Registry, budget: Budget) -> None:
     """Refuse what could travel in a list, but not as a dictionary key or set item."""
     try:
-        load(Reading(dumps(list(keys)), classes, budget))
+        load(LoadContext(dumps(list(keys)), classes, budget))
     except Exception:  # noqa: BLE001 - one of them can not travel at all, and will say why
         return
     try:
-        load(Reading(dumps(dict.fromkeys(keys)), classes, budget))
+        load(LoadContext(dumps(dict.fromkeys(keys)), classes, budget))
     except RejectedResult as error:
         raise _Fault(error.reason) from None
 
 
 def _refuse_attribute_names(attributes: Any, classes: Registry, budget: Budget) -> None:
     try:
-        Reading(b"", classes, budget).check_attribute_names(attributes)
+        LoadContext(b"", classes, budget).check_attribute_names(attributes)
     except Refusal as error:
         raise _Fault(str(error)) from None
 
@@ -245,16 +247,16 @@ def _refuse_attribute_names(attributes: Any, classes: Registry, budget: Budget) 
 def _check_alone(item: Any, classes: Registry, budget: Budget) -> None:
     """Refuse *item* if it can not travel even when it is alone."""
     try:
-        load(Reading(dumps(item), classes, budget))
+        load(LoadContext(dumps(item), classes, budget))
     except Exception as error:  # noqa: BLE001 - whatever the user's own class raises
         cls, reason = type(item), _describe_error(error)
         has_advice = suggest_replacement(cls) is not None and not _may_be_called(cls)
         if isinstance(error, RejectedResult) and has_advice:
-            reason = "%s can not travel" % full_name(cls)  # plainer than what the loader has met
+            reason = f"{full_name(cls)} can not travel"  # plainer than what the loader has met
         raise _fault_with_hint(reason, cls) from None
 
 
-def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[Tuple[str, Any]]:
+def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
     """The parts of an object, as its class tells `pickle`."""
     parts_of = parts_of_named_tuple if has_more_than_fields(type(item)) else parts_of_object
     try:
@@ -267,8 +269,8 @@ def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[T
         yield from (("." + name, each) for name, each in shape.attributes(item).items())
         return
     if type(reduced) is not tuple:
-        raise _Fault("a bare name can not travel (%s)" % (reduced,))
-    parts: Tuple[Any, ...] = (*reduced, None, None, None)
+        raise _Fault(f"a bare name can not travel ({reduced})")
+    parts: tuple[Any, ...] = (*reduced, None, None, None)
     call, args, state, items, pairs = parts[:5]
     if call is copyreg.__newobj__:  # type: ignore[attr-defined]  # typeshed leaves it out
         args = args[1:]
@@ -297,9 +299,9 @@ def _refuse_library_object(cls: type, attributes: Any, classes: Registry, budget
     for name, value in attributes.items():
         if name.startswith("_") or has_more_than_fields(cls):
             try:
-                load(Reading(dumps(value), classes, budget))
+                load(LoadContext(dumps(value), classes, budget))
             except Exception:  # noqa: BLE001 - whatever the library's own classes raise
-                raise _fault_with_hint("%s can not travel" % full_name(cls), cls) from None
+                raise _fault_with_hint(f"{full_name(cls)} can not travel", cls) from None
 
 
 def _may_be_called(cls: type) -> bool:
@@ -311,30 +313,31 @@ def _refuse_class(cls: type, classes: Registry) -> None:
         return
     if "<locals>" in cls.__qualname__:
         raise _Fault(
-            "class %s is defined inside a function; move it to the top of %s"
-            % (cls.__qualname__, "the program" if classes.functions else "app_types.py")
+            "class {} is defined inside a function; move it to the top of {}".format(
+                cls.__qualname__, "the program" if classes.functions else "app_types.py"
+            )
         )
     shape = classes.shape(cls.__module__, cls.__qualname__)
     if isinstance(shape, Refused) and shape.reason != why_not_users_class(cls):
         raise _fault_with_hint(shape.reason, cls)
     if shape is None or isinstance(shape, Refused) or shape.cls is not cls:
-        unknown = "%s is not a class of this job's modules" % full_name(cls)
+        unknown = f"{full_name(cls)} is not a class of this job's modules"
         raise _fault_with_hint(why_not_users_class(cls) or unknown, cls)
 
 
 def _fault_with_hint(reason: str, cls: type) -> _Fault:
     """What is wrong with an instance of *cls*, and what to send instead, if that helps."""
     hint = suggest_replacement(cls)
-    return _Fault(reason if hint is None else "%s; %s" % (reason, hint))
+    return _Fault(reason if hint is None else f"{reason}; {hint}")
 
 
 def _refuse_call(cls: type, call: Any) -> None:
     name: str = getattr(call, "__qualname__", type(call).__qualname__)
-    module: Optional[str] = getattr(call, "__module__", None)
+    module: str | None = getattr(call, "__module__", None)
     if (module, name) in CONSTRUCTORS:
         return
     reason = (
-        "%s would be rebuilt by calling %s.%s (its own __reduce__, or a base's says so), "
-        "which is not done here" % (full_name(cls), module, name)
+        f"{full_name(cls)} would be rebuilt by calling {module}.{name} "
+        "(its own __reduce__, or a base's says so), which is not done here"
     )
     raise _fault_with_hint(reason, cls)

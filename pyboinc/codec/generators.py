@@ -8,13 +8,13 @@ that has a wrong position in it.
 from __future__ import annotations
 
 from pyboinc.codec.arrays import import_numpy
-from pyboinc.codec.classes import VALUE_TYPES
-from pyboinc.codec.reading import Reading, Refusal
-from pyboinc.codec.standard import Constructor
+from pyboinc.codec.class_checks import VALUE_TYPES
+from pyboinc.codec.load_context import LoadContext, Refusal
+from pyboinc.codec.standard_types import Constructor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Iterator, Tuple
+    from typing import Any, Iterator
 
     from pyboinc.codec.inspection import Node
 
@@ -58,7 +58,7 @@ def of_numpy(kind: str, state: Any, seeds: Any) -> Any:
     return generator
 
 
-def parts_of_generator(item: Any) -> Tuple[str, Any, Any]:
+def parts_of_generator(item: Any) -> tuple[str, Any, Any]:
     """The arguments with which `of_numpy` makes *item* again."""
     kind = type(item).__name__
     if kind == "RandomState":
@@ -74,7 +74,7 @@ def parts_of_generator(item: Any) -> Tuple[str, Any, Any]:
     return kind, bit_generator.state, _seeds(sequence)
 
 
-def _seeds(sequence: Any) -> Tuple[Any, Tuple[int, ...], int]:
+def _seeds(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
     """What *sequence* was made of, as plain numbers; numpy has it in the user's own types."""
     entropy = tuple(_flatten_seeds(sequence.entropy))
     is_number = isinstance(sequence.entropy, (int, import_numpy().integer))
@@ -101,9 +101,9 @@ def is_generator_class(kind: type) -> bool:
     return (kind.__module__, kind.__name__) in _GENERATOR_CLASSES
 
 
-def _make_generator(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_generator(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) == 3 and type(args[0]) is str and args[0] == "SeedSequence":
-        return _make_seed_sequence(reading, args[1], args[2])
+        return _make_seed_sequence(context, args[1], args[2])
     if len(args) != 3 or type(args[0]) is not str or type(args[1]) is not dict:
         raise Refusal("a generator of numpy with arguments it can not have")
     kind, state, seeds = args
@@ -123,18 +123,18 @@ def _make_generator(reading: Reading, args: Tuple[Any, ...]) -> Any:
         _check_state(state, getattr(np.random, name)(0).state)
     if seeds is not None:
         _check_seeds(seeds)
-    reading.charge(8_000)
+    context.charge(8_000)
     generator = of_numpy(kind, state, seeds)
     VALUE_TYPES.add(type(generator))
     return generator
 
 
-def _make_seed_sequence(reading: Reading, size: Any, seeds: Any) -> Any:
+def _make_seed_sequence(context: LoadContext, size: Any, seeds: Any) -> Any:
     """The ``SeedSequence`` of these *seeds*, with a pool of this *size*."""
     _check_seeds(seeds)
     if type(size) is not int or not 4 <= size <= _MAX_POOL_WORDS:
         raise Refusal("a sequence of seeds with a pool that it can not have")
-    reading.charge(8_000)
+    context.charge(8_000)
     generator = of_numpy("SeedSequence", size, seeds)
     VALUE_TYPES.add(type(generator))
     return generator

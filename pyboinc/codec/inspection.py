@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict, deque
 
-from pyboinc.codec.classes import VALUE_TYPES
-from pyboinc.codec.reading import Budget, Refusal
+from pyboinc.codec.class_checks import VALUE_TYPES
+from pyboinc.codec.load_context import Budget, Refusal
 from pyboinc.codec.shapes import Shape
-from pyboinc.codec.standard import Constructor
+from pyboinc.codec.standard_types import Constructor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Dict, List, Mapping, Set, Tuple
+    from typing import Any, List, Mapping, Tuple
 
     KnownContents = Mapping[int, Tuple[Any, Any]]
     Node = Tuple[Any, List[Any], List[Tuple[Any, Any]]]
@@ -41,7 +41,7 @@ def inspect_value(
     leaf_types, max_depth = VALUE_TYPES, budget.depth
     if known_contents:  # an array or table that holds objects is no leaf
         leaf_types = VALUE_TYPES - {type(made) for made, _ in known_contents.values()}
-    seen_ids: Set[int] = set()
+    seen_ids: set[int] = set()
     iterators = [iter((value,))]
     has_shared_parts = False
     items = 0
@@ -54,7 +54,7 @@ def inspect_value(
                 has_shared_parts = True
                 continue
             if len(iterators) > max_depth:
-                raise Refusal("nested more than %d deep" % max_depth)
+                raise Refusal(f"nested more than {max_depth} deep")
             seen_ids.add(id(item))
             children = contents_of(item, shapes, known_contents)
             items += len(children)
@@ -84,13 +84,13 @@ def contents_of(
         return [*dict.keys(item), *dict.values(item)]
     if kind in VALUE_TYPES and not item.dtype.hasobject:  # an array, where others hold objects
         return ()
-    raise Refusal("%s, where a value should be" % _name_of_other(item))
+    raise Refusal(f"{_name_of_other(item)}, where a value should be")
 
 
 def _name_of_other(item: Any) -> str:
     if issubclass(type(item), (Constructor, Shape)):
-        return "the bare name %s" % item.name
-    return "a %s" % type(item).__name__
+        return f"the bare name {item.name}"
+    return f"a {type(item).__name__}"
 
 
 def _check_unfolded_size(value: Any, max_items: int, known_contents: KnownContents) -> None:
@@ -99,7 +99,7 @@ def _check_unfolded_size(value: Any, max_items: int, known_contents: KnownConten
     Twenty lists, each of which holds the next one twice, are small in memory, but take for ever to
     print or compare.  A container that contains itself counts once, and so do the user's objects.
     """
-    sizes: Dict[int, int] = {}
+    sizes: dict[int, int] = {}
 
     def size(item: Any) -> int:
         kind = type(item)
@@ -110,7 +110,7 @@ def _check_unfolded_size(value: Any, max_items: int, known_contents: KnownConten
             sizes[id(item)] = 1
             known = sizes[id(item)] = 1 + sum(map(size, contents_of(item, {}, known_contents)))
             if known > max_items:
-                raise Refusal("shared parts that unfold to more than %d items" % max_items)
+                raise Refusal(f"shared parts that unfold to more than {max_items} items")
         return known
 
     size(value)

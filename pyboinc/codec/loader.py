@@ -15,13 +15,13 @@ limits all costs.
 from __future__ import annotations
 
 from pyboinc.codec.inspection import inspect_value
+from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal, describe_error
 from pyboinc.codec.opcodes import MARK, MARK_OPCODES, OPCODES, REFUSED, STOP
-from pyboinc.codec.reading import NotInstalled, Reading, Refusal, describe_error
 from pyboinc.errors import RejectedResult
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, List
+    from typing import Any
 
 _COMPRESSED_FORMATS = (
     (b"\x1f\x8b", "gzip"),
@@ -33,55 +33,55 @@ _COMPRESSED_FORMATS = (
 """How compressed files begin, so that an error can say that the slave has compressed its output."""
 
 
-def load(reading: Reading) -> Any:
-    """The value in the bytes of *reading*; `RejectedResult` if they may not be read."""
-    data, budget = reading.data, reading.budget
-    if reading.size > budget.bytes:
-        raise RejectedResult("%d bytes; at most %d may be read" % (reading.size, budget.bytes))
+def load(context: LoadContext) -> Any:
+    """The value in the bytes of *context*; `RejectedResult` if they may not be read."""
+    data, budget = context.data, context.budget
+    if context.size > budget.bytes:
+        raise RejectedResult(f"{context.size} bytes; at most {budget.bytes} may be read")
     if data[:1] != b"\x80" or not 2 <= (data[1:2] or b"\0")[0] <= 5:
         formats = [
             name for first_bytes, name in _COMPRESSED_FORMATS if data.startswith(first_bytes)
         ]
-        packing = "; packed with %s, and nothing is unpacked here" % formats[0] if formats else ""
+        packing = f"; packed with {formats[0]}, and nothing is unpacked here" if formats else ""
         raise RejectedResult("not a pickle of protocol 2, 3, 4 or 5" + packing, 0)
-    value = _run_opcodes(reading)
+    value = _run_opcodes(context)
     try:
-        inspect_value(value, reading.shapes, budget, reading.known_contents)
+        inspect_value(value, context.shapes, budget, context.known_contents)
     except Exception as error:  # noqa: BLE001 - whatever hostile values can lead to
         raise RejectedResult(describe_error(error)) from None
     return value
 
 
-def _run_opcodes(reading: Reading) -> Any:
-    """The value that *reading*'s opcodes make; `RejectedResult` if they may not."""
-    data, marks = reading.data, reading.marks
-    stack: List[Any] = []
+def _run_opcodes(context: LoadContext) -> Any:
+    """The value that *context*'s opcodes make; `RejectedResult` if they may not."""
+    data, marks = context.data, context.marks
+    stack: list[Any] = []
     pos = 2
     try:
-        for _ in range(reading.budget.opcodes):
+        for _ in range(context.budget.opcodes):
             code = data[pos]
             pos += 1
             run_opcode = OPCODES.get(code)
             if run_opcode is not None:
-                pos = run_opcode(reading, stack, pos)
+                pos = run_opcode(context, stack, pos)
             elif code == MARK:
                 marks.append(stack)
                 stack = []
             elif code in MARK_OPCODES:
                 items = stack
                 stack = marks.pop()
-                MARK_OPCODES[code](reading, stack, items)
+                MARK_OPCODES[code](context, stack, items)
             elif code == STOP:
                 break
             else:
                 raise Refusal(_unknown_opcode(code))
         else:
-            raise Refusal("more than %d opcodes" % reading.budget.opcodes)
-        if pos != reading.size or len(stack) != 1 or marks:
+            raise Refusal(f"more than {context.budget.opcodes} opcodes")
+        if pos != context.size or len(stack) != 1 or marks:
             raise Refusal("the pickle does not end where its bytes end")
         return stack[0]
     except IndexError:
-        if pos >= reading.size:
+        if pos >= context.size:
             raise RejectedResult("the bytes end in the middle", pos) from None
         raise RejectedResult("an opcode that needs more than is there", pos - 1) from None
     except Exception as error:  # noqa: BLE001 - whatever hostile bytes can lead to
@@ -90,4 +90,6 @@ def _run_opcodes(reading: Reading) -> Any:
 
 
 def _unknown_opcode(code: int) -> str:
-    return "the opcode %s (0x%02x) is not allowed" % (REFUSED.get(code, "of no known name"), code)
+    return "the opcode {} (0x{:02x}) is not allowed".format(
+        REFUSED.get(code, "of no known name"), code
+    )

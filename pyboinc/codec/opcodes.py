@@ -11,18 +11,18 @@ from __future__ import annotations
 from collections import OrderedDict, defaultdict, deque
 from struct import Struct
 
+from pyboinc.codec.global_names import find_global, persistent_load
 from pyboinc.codec.inspection import inspect_value
-from pyboinc.codec.names import find_global, persistent_load
-from pyboinc.codec.reading import Reading, Refusal
+from pyboinc.codec.load_context import LoadContext, Refusal
 from pyboinc.codec.shapes import Shape
-from pyboinc.codec.standard import Constructor, PendingValue, UuidConstructor
+from pyboinc.codec.standard_types import Constructor, PendingValue, UuidConstructor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, Dict, List, Tuple
+    from typing import Any, Callable, List
 
-    Opcode = Callable[[Reading, List[Any], int], int]
-    MarkOpcode = Callable[[Reading, List[Any], List[Any]], None]
+    Opcode = Callable[[LoadContext, List[Any], int], int]
+    MarkOpcode = Callable[[LoadContext, List[Any], List[Any]], None]
 
 # The opcodes by the names that `pickle` has for them; to import `pickle` takes a slave too long.
 MARK, STOP = 0x28, 0x2E
@@ -52,8 +52,8 @@ MAX_NAME_LENGTH = 1_000
 MAX_NESTED_DEFAULTDICTS = 1_000
 """CPython frees them recursively, and could run out of stack."""
 
-OPCODES: Dict[int, Opcode] = {}
-MARK_OPCODES: Dict[int, MarkOpcode] = {}
+OPCODES: dict[int, Opcode] = {}
+MARK_OPCODES: dict[int, MarkOpcode] = {}
 
 REFUSED = {
     0x80: "PROTO in the middle",
@@ -86,19 +86,19 @@ def _implements_mark_opcode(opcode: int) -> Callable[[MarkOpcode], MarkOpcode]:
     return register
 
 
-def _read_argument(reading: Reading, pos: int, length: int) -> bytes:
+def _read_argument(context: LoadContext, pos: int, length: int) -> bytes:
     """The *length* bytes at *pos*, within their frame."""
-    if pos + length > reading.argument_limit:
-        reading.leave_frame(pos, length)
-    return reading.data[pos : pos + length]
+    if pos + length > context.argument_limit:
+        context.leave_frame(pos, length)
+    return context.data[pos : pos + length]
 
 
-def _payload_bounds(reading: Reading, pos: int, width: int) -> Tuple[int, int]:
+def _payload_bounds(context: LoadContext, pos: int, width: int) -> tuple[int, int]:
     """Where a payload starts and ends, whose length is written in *width* bytes at *pos*."""
     start = pos + width
-    end = start + int.from_bytes(_read_argument(reading, pos, width), "little")
-    if end > reading.argument_limit:
-        reading.leave_frame(pos, end - pos)
+    end = start + int.from_bytes(_read_argument(context, pos, width), "little")
+    if end > context.argument_limit:
+        context.leave_frame(pos, end - pos)
     return start, end
 
 
@@ -108,9 +108,9 @@ def _payload_bounds(reading: Reading, pos: int, width: int) -> Tuple[int, int]:
 def _make_push_text(width: int) -> Opcode:
     """The opcode of a text whose length is written in *width* bytes."""
 
-    def push(reading: Reading, stack: List[Any], pos: int) -> int:
-        start, end = _payload_bounds(reading, pos, width)
-        stack.append(str(reading.data[start:end], "utf-8"))
+    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
+        start, end = _payload_bounds(context, pos, width)
+        stack.append(str(context.data[start:end], "utf-8"))
         return end
 
     return push
@@ -119,22 +119,22 @@ def _make_push_text(width: int) -> Opcode:
 def _make_push_bytes(width: int) -> Opcode:
     """The opcode of bytes whose length is written in *width* bytes."""
 
-    def push(reading: Reading, stack: List[Any], pos: int) -> int:
-        start, end = _payload_bounds(reading, pos, width)
-        if len(stack) == _ITEMS_BEFORE_ARRAY_DATA and _is_array_data(reading, end - start):
-            stack.append(memoryview(reading.data)[start:end])  # the array copies it itself
+    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
+        start, end = _payload_bounds(context, pos, width)
+        if len(stack) == _ITEMS_BEFORE_ARRAY_DATA and _is_array_data(context, end - start):
+            stack.append(memoryview(context.data)[start:end])  # the array copies it itself
         else:
-            stack.append(reading.data[start:end])
+            stack.append(context.data[start:end])
         return end
 
     return push
 
 
-def _is_array_data(reading: Reading, size: int) -> bool:
+def _is_array_data(context: LoadContext, size: int) -> bool:
     """Whether the next *size* bytes are the data of the array that came before the last MARK."""
-    if size <= 1 or not reading.marks:  # bytes this short are shared: there is only one b""
+    if size <= 1 or not context.marks:  # bytes this short are shared: there is only one b""
         return False
-    stack_before = reading.marks[-1]
+    stack_before = context.marks[-1]
     kind: Any = type(stack_before[-1]) if stack_before else object
     return bool(issubclass(kind, PendingValue) and kind.takes_memoryview)
 
@@ -142,14 +142,14 @@ def _is_array_data(reading: Reading, size: int) -> bool:
 def _make_push_integer(width: int) -> Opcode:
     """The opcode of an integer whose length is written in *width* bytes."""
 
-    def push(reading: Reading, stack: List[Any], pos: int) -> int:
-        start, end = _payload_bounds(reading, pos, width)
-        if end - start > reading.budget.integer:
+    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
+        start, end = _payload_bounds(context, pos, width)
+        if end - start > context.budget.integer:
             raise Refusal(
-                "an integer of more than %d bytes; send hex(it), and read int(text, 16)"
-                % reading.budget.integer
+                f"an integer of more than {context.budget.integer} bytes; "
+                "send hex(it), and read int(text, 16)"
             )
-        stack.append(int.from_bytes(reading.data[start:end], "little", signed=True))
+        stack.append(int.from_bytes(context.data[start:end], "little", signed=True))
         return end
 
     return push
@@ -158,7 +158,7 @@ def _make_push_integer(width: int) -> Opcode:
 def _make_push_constant(value: Any) -> Opcode:
     """The opcode that stands for *value*."""
 
-    def push(reading: Reading, stack: List[Any], pos: int) -> int:
+    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
         stack.append(value)
         return pos
 
@@ -184,100 +184,100 @@ OPCODES.update(
 
 
 @_implements(BININT)
-def _push_int32(reading: Reading, stack: List[Any], pos: int) -> int:
-    stack.append(_INT32.unpack(_read_argument(reading, pos, 4))[0])
+def _push_int32(context: LoadContext, stack: list[Any], pos: int) -> int:
+    stack.append(_INT32.unpack(_read_argument(context, pos, 4))[0])
     return pos + 4
 
 
 @_implements(BININT1)
-def _push_uint8(reading: Reading, stack: List[Any], pos: int) -> int:
-    stack.append(_read_argument(reading, pos, 1)[0])
+def _push_uint8(context: LoadContext, stack: list[Any], pos: int) -> int:
+    stack.append(_read_argument(context, pos, 1)[0])
     return pos + 1
 
 
 @_implements(BINFLOAT)
-def _push_float(reading: Reading, stack: List[Any], pos: int) -> int:
-    stack.append(_FLOAT.unpack(_read_argument(reading, pos, 8))[0])
+def _push_float(context: LoadContext, stack: list[Any], pos: int) -> int:
+    stack.append(_FLOAT.unpack(_read_argument(context, pos, 8))[0])
     return pos + 8
 
 
 @_implements(BININT2)
-def _push_uint16(reading: Reading, stack: List[Any], pos: int) -> int:
-    low, high = _read_argument(reading, pos, 2)
+def _push_uint16(context: LoadContext, stack: list[Any], pos: int) -> int:
+    low, high = _read_argument(context, pos, 2)
     stack.append(low + 256 * high)
     return pos + 2
 
 
 @_implements(BYTEARRAY8)
-def _push_bytearray(reading: Reading, stack: List[Any], pos: int) -> int:
-    start, end = _payload_bounds(reading, pos, 8)
-    stack.append(bytearray(memoryview(reading.data)[start:end]))
+def _push_bytearray(context: LoadContext, stack: list[Any], pos: int) -> int:
+    start, end = _payload_bounds(context, pos, 8)
+    stack.append(bytearray(memoryview(context.data)[start:end]))
     return end
 
 
 @_implements(EMPTY_LIST)
-def _push_empty_list(reading: Reading, stack: List[Any], pos: int) -> int:
+def _push_empty_list(context: LoadContext, stack: list[Any], pos: int) -> int:
     stack.append([])
     return pos
 
 
 @_implements(EMPTY_DICT)
-def _push_empty_dict(reading: Reading, stack: List[Any], pos: int) -> int:
+def _push_empty_dict(context: LoadContext, stack: list[Any], pos: int) -> int:
     stack.append({})
     return pos
 
 
 @_implements(EMPTY_SET)
-def _push_empty_set(reading: Reading, stack: List[Any], pos: int) -> int:
-    reading.has_sets = True
+def _push_empty_set(context: LoadContext, stack: list[Any], pos: int) -> int:
+    context.has_sets = True
     stack.append(set())
     return pos
 
 
 @_implements(TUPLE1)
-def _pack_one_in_tuple(reading: Reading, stack: List[Any], pos: int) -> int:
+def _pack_one_in_tuple(context: LoadContext, stack: list[Any], pos: int) -> int:
     stack[-1] = (stack[-1],)
     return pos
 
 
 @_implements(TUPLE2)
-def _pack_two_in_tuple(reading: Reading, stack: List[Any], pos: int) -> int:
+def _pack_two_in_tuple(context: LoadContext, stack: list[Any], pos: int) -> int:
     stack[-2:] = [(stack[-2], stack[-1])]
     return pos
 
 
 @_implements(TUPLE3)
-def _pack_three_in_tuple(reading: Reading, stack: List[Any], pos: int) -> int:
+def _pack_three_in_tuple(context: LoadContext, stack: list[Any], pos: int) -> int:
     stack[-3:] = [(stack[-3], stack[-2], stack[-1])]
     return pos
 
 
 @_implements_mark_opcode(TUPLE)
-def _push_tuple(reading: Reading, stack: List[Any], items: List[Any]) -> None:
+def _push_tuple(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
     stack.append(tuple(items))
 
 
 @_implements_mark_opcode(FROZENSET)
-def _push_frozenset(reading: Reading, stack: List[Any], items: List[Any]) -> None:
-    reading.has_sets = True
-    reading.check_keys(items)
+def _push_frozenset(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
+    context.has_sets = True
+    context.check_keys(items)
     stack.append(frozenset(items))
 
 
 @_implements_mark_opcode(POP_MARK)
-def _pop_mark(reading: Reading, stack: List[Any], items: List[Any]) -> None:
+def _pop_mark(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
     """Drop what lies above the mark: a tuple that contains itself is written so."""
 
 
 @_implements(POP)
-def _pop(reading: Reading, stack: List[Any], pos: int) -> int:
+def _pop(context: LoadContext, stack: list[Any], pos: int) -> int:
     stack.pop()
     return pos
 
 
 @_implements(BINPERSID)
-def _load_persistent(reading: Reading, stack: List[Any], pos: int) -> int:
-    stack[-1] = persistent_load(reading, stack[-1])
+def _load_persistent(context: LoadContext, stack: list[Any], pos: int) -> int:
+    stack[-1] = persistent_load(context, stack[-1])
     return pos
 
 
@@ -285,67 +285,69 @@ def _load_persistent(reading: Reading, stack: List[Any], pos: int) -> int:
 
 
 @_implements_mark_opcode(APPENDS)
-def _append_items(reading: Reading, stack: List[Any], items: List[Any]) -> None:
+def _append_items(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
     target = stack[-1]
     kind = type(target)
     if kind is list:
         target.extend(items)
     elif kind is deque:
         deque.extend(target, items)
-    elif kind in reading.shapes:
-        reading.shapes[kind].extend(target, items)
+    elif kind in context.shapes:
+        context.shapes[kind].extend(target, items)
     else:
-        raise Refusal("items for a %s" % kind.__name__)
+        raise Refusal(f"items for a {kind.__name__}")
 
 
 @_implements(APPEND)
-def _append_item(reading: Reading, stack: List[Any], pos: int) -> int:
+def _append_item(context: LoadContext, stack: list[Any], pos: int) -> int:
     item = stack.pop()
-    _append_items(reading, stack, [item])
+    _append_items(context, stack, [item])
     return pos
 
 
 @_implements_mark_opcode(ADDITEMS)
-def _add_to_set(reading: Reading, stack: List[Any], items: List[Any]) -> None:
+def _add_to_set(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
     target = stack[-1]
     if type(target) is not set:
-        raise Refusal("set items for a %s" % type(target).__name__)
-    reading.check_keys(items)
+        raise Refusal(f"set items for a {type(target).__name__}")
+    context.check_keys(items)
     target.update(items)
 
 
 @_implements_mark_opcode(SETITEMS)
-def _set_items(reading: Reading, stack: List[Any], items: List[Any]) -> None:
+def _set_items(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
     target = stack[-1]
     if len(items) & 1:
         raise Refusal("a key without a value")
     keys, values = items[::2], items[1::2]
-    reading.check_keys(keys)
+    context.check_keys(keys)
     if type(target) is dict:
         target.update(zip(keys, values))
-    elif type(target) in reading.shapes:
-        reading.shapes[type(target)].update(target, zip(keys, values))
+    elif type(target) in context.shapes:
+        context.shapes[type(target)].update(target, zip(keys, values))
     else:
-        _set_items_of_other(reading, target, keys, values)
+        _set_items_of_other(context, target, keys, values)
 
 
-def _set_items_of_other(reading: Reading, target: Any, keys: List[Any], values: List[Any]) -> None:
+def _set_items_of_other(
+    context: LoadContext, target: Any, keys: list[Any], values: list[Any]
+) -> None:
     kind: Any = type(target)
     if kind is defaultdict:
-        reading.nested_defaultdicts += sum(type(value) is defaultdict for value in values)
-        if reading.nested_defaultdicts > MAX_NESTED_DEFAULTDICTS:
-            raise Refusal("more than %d defaultdicts in defaultdicts" % MAX_NESTED_DEFAULTDICTS)
+        context.nested_defaultdicts += sum(type(value) is defaultdict for value in values)
+        if context.nested_defaultdicts > MAX_NESTED_DEFAULTDICTS:
+            raise Refusal(f"more than {MAX_NESTED_DEFAULTDICTS} defaultdicts in defaultdicts")
     elif kind is not OrderedDict:
-        raise Refusal("keys and values for a %s" % kind.__name__)
+        raise Refusal(f"keys and values for a {kind.__name__}")
     for key, value in zip(keys, values):
         kind.__setitem__(target, key, value)
 
 
 @_implements(SETITEM)
-def _set_item(reading: Reading, stack: List[Any], pos: int) -> int:
+def _set_item(context: LoadContext, stack: list[Any], pos: int) -> int:
     items = stack[-2:]
     del stack[-2:]
-    _set_items(reading, stack, items)
+    _set_items(context, stack, items)
     return pos
 
 
@@ -353,50 +355,50 @@ def _set_item(reading: Reading, stack: List[Any], pos: int) -> int:
 
 
 @_implements(MEMOIZE)
-def _memoize(reading: Reading, stack: List[Any], pos: int) -> int:
-    reading.memo.append(stack[-1])
+def _memoize(context: LoadContext, stack: list[Any], pos: int) -> int:
+    context.memo.append(stack[-1])
     return pos
 
 
 @_implements(BINGET)
-def _get_from_memo(reading: Reading, stack: List[Any], pos: int) -> int:
-    stack.append(reading.memo[_read_argument(reading, pos, 1)[0]])
+def _get_from_memo(context: LoadContext, stack: list[Any], pos: int) -> int:
+    stack.append(context.memo[_read_argument(context, pos, 1)[0]])
     return pos + 1
 
 
 @_implements(LONG_BINGET)
-def _get_from_long_memo(reading: Reading, stack: List[Any], pos: int) -> int:
-    stack.append(reading.memo[int.from_bytes(_read_argument(reading, pos, 4), "little")])
+def _get_from_long_memo(context: LoadContext, stack: list[Any], pos: int) -> int:
+    stack.append(context.memo[int.from_bytes(_read_argument(context, pos, 4), "little")])
     return pos + 4
 
 
-def _put_into_memo(reading: Reading, stack: List[Any], pos: int, width: int) -> int:
+def _put_into_memo(context: LoadContext, stack: list[Any], pos: int, width: int) -> int:
     # Picklers count from 0.  Whoever could choose a higher index could make the memo huge.
-    if int.from_bytes(_read_argument(reading, pos, width), "little") != len(reading.memo):
+    if int.from_bytes(_read_argument(context, pos, width), "little") != len(context.memo):
         raise Refusal("a memo index out of order")
-    reading.memo.append(stack[-1])
+    context.memo.append(stack[-1])
     return pos + width
 
 
 @_implements(BINPUT)
-def _put_with_short_index(reading: Reading, stack: List[Any], pos: int) -> int:
-    return _put_into_memo(reading, stack, pos, 1)
+def _put_with_short_index(context: LoadContext, stack: list[Any], pos: int) -> int:
+    return _put_into_memo(context, stack, pos, 1)
 
 
 @_implements(LONG_BINPUT)
-def _put_with_long_index(reading: Reading, stack: List[Any], pos: int) -> int:
-    return _put_into_memo(reading, stack, pos, 4)
+def _put_with_long_index(context: LoadContext, stack: list[Any], pos: int) -> int:
+    return _put_into_memo(context, stack, pos, 4)
 
 
 @_implements(FRAME)
-def _begin_frame(reading: Reading, stack: List[Any], pos: int) -> int:
+def _begin_frame(context: LoadContext, stack: list[Any], pos: int) -> int:
     """Begin a frame: no argument of an opcode in it may reach beyond its end."""
-    if pos - 1 < reading.frame_end:
+    if pos - 1 < context.frame_end:
         raise Refusal("a frame in a frame")
-    reading.argument_limit = reading.size
-    length = int.from_bytes(_read_argument(reading, pos, 8), "little")
-    reading.frame_end = reading.argument_limit = pos + 8 + length
-    if reading.argument_limit > reading.size:
+    context.argument_limit = context.size
+    length = int.from_bytes(_read_argument(context, pos, 8), "little")
+    context.frame_end = context.argument_limit = pos + 8 + length
+    if context.argument_limit > context.size:
         raise Refusal("a frame longer than the bytes")
     return pos + 8
 
@@ -405,26 +407,26 @@ def _begin_frame(reading: Reading, stack: List[Any], pos: int) -> int:
 
 
 @_implements(GLOBAL)
-def _push_global(reading: Reading, stack: List[Any], pos: int) -> int:
-    module_end = reading.data.find(b"\n", pos, pos + MAX_NAME_LENGTH)
-    end = reading.data.find(b"\n", module_end + 1, module_end + 1 + MAX_NAME_LENGTH)
+def _push_global(context: LoadContext, stack: list[Any], pos: int) -> int:
+    module_end = context.data.find(b"\n", pos, pos + MAX_NAME_LENGTH)
+    end = context.data.find(b"\n", module_end + 1, module_end + 1 + MAX_NAME_LENGTH)
     if module_end < 0 or end < 0:
         raise Refusal("a name without an end")
-    _read_argument(reading, pos, end + 1 - pos)
-    module, name = str(reading.data[pos:end], "utf-8").split("\n")
-    stack.append(find_global(reading, module, name))
+    _read_argument(context, pos, end + 1 - pos)
+    module, name = str(context.data[pos:end], "utf-8").split("\n")
+    stack.append(find_global(context, module, name))
     return end + 1
 
 
 @_implements(STACK_GLOBAL)
-def _find_global_on_stack(reading: Reading, stack: List[Any], pos: int) -> int:
+def _find_global_on_stack(context: LoadContext, stack: list[Any], pos: int) -> int:
     name = stack.pop()
-    stack[-1] = find_global(reading, stack[-1], name)
+    stack[-1] = find_global(context, stack[-1], name)
     return pos
 
 
 @_implements(NEWOBJ)
-def _make_object(reading: Reading, stack: List[Any], pos: int) -> int:
+def _make_object(context: LoadContext, stack: list[Any], pos: int) -> int:
     args = stack.pop()
     shape = stack[-1]
     if type(args) is not tuple:
@@ -432,63 +434,63 @@ def _make_object(reading: Reading, stack: List[Any], pos: int) -> int:
     if issubclass(type(shape), Shape):
         stack[-1] = shape.new(args)
     elif type(shape) is UuidConstructor:
-        stack[-1] = shape.new(reading, args)
+        stack[-1] = shape.new(context, args)
     else:
-        raise Refusal("a new %s" % type(shape).__name__)
+        raise Refusal(f"a new {type(shape).__name__}")
     return pos
 
 
 @_implements(REDUCE)
-def _call_constructor(reading: Reading, stack: List[Any], pos: int) -> int:
+def _call_constructor(context: LoadContext, stack: list[Any], pos: int) -> int:
     args = stack.pop()
     constructor = stack[-1]
     if type(args) is not tuple:
         raise Refusal("arguments that are not a tuple")
     if issubclass(type(constructor), Constructor):
-        stack[-1] = constructor.call(reading, args)
+        stack[-1] = constructor.call(context, args)
     elif issubclass(type(constructor), Shape):
-        stack[-1] = constructor.call(args, reading)
+        stack[-1] = constructor.call(args, context)
     else:
-        raise Refusal("a call of a %s" % type(constructor).__name__)
+        raise Refusal(f"a call of a {type(constructor).__name__}")
     return pos
 
 
 @_implements(BUILD)
-def _set_state(reading: Reading, stack: List[Any], pos: int) -> int:
+def _set_state(context: LoadContext, stack: list[Any], pos: int) -> int:
     state = stack.pop()
     instance = stack[-1]
-    shape = reading.shapes.get(type(instance))
+    shape = context.shapes.get(type(instance))
     if shape is None:
-        stack[-1] = _finish_pending(reading, instance, state)
+        stack[-1] = _finish_pending(context, instance, state)
     elif shape.has_only_dict and type(state) is dict:
-        _fill_dict(reading, shape, instance, state)
+        _fill_dict(context, shape, instance, state)
     else:
         if shape.runs_setstate:  # the user's code is about to see the state
-            items = inspect_value(state, reading.shapes, reading.budget, reading.known_contents)
-            reading.charge(64 * items)
-        shape.fill(instance, state, reading)
+            items = inspect_value(state, context.shapes, context.budget, context.known_contents)
+            context.charge(64 * items)
+        shape.fill(instance, state, context)
     return pos
 
 
-def _fill_dict(reading: Reading, shape: Shape, instance: Any, state: Dict[Any, Any]) -> None:
+def _fill_dict(context: LoadContext, shape: Shape, instance: Any, state: dict[Any, Any]) -> None:
     """Give an object its attributes if they are all in its ``__dict__``, as in most objects."""
     attributes = instance.__dict__
     if attributes:
-        raise Refusal("attributes of a %s, twice" % shape.name)
-    reading.check_attribute_names(state)
+        raise Refusal(f"attributes of a {shape.name}, twice")
+    context.check_attribute_names(state)
     if len(state) > _MAX_FREE_ATTRIBUTES:
-        reading.charge(64 * len(state))
+        context.charge(64 * len(state))
     attributes.update(state)
     if shape.defaults and not attributes.keys() >= shape.defaults.keys():
-        shape.add_defaults(instance, reading)
+        shape.add_defaults(instance, context)
 
 
-def _finish_pending(reading: Reading, pending: Any, state: Any) -> Any:
+def _finish_pending(context: LoadContext, pending: Any, state: Any) -> Any:
     """Make the value that *pending* stands for, and put it into the memo in its place."""
     if not issubclass(type(pending), PendingValue):
-        raise Refusal("attributes for a %s" % type(pending).__name__)
-    value = pending.build(state, reading)
+        raise Refusal(f"attributes for a {type(pending).__name__}")
+    value = pending.build(state, context)
     index = pending.memo_index
-    if index < len(reading.memo) and reading.memo[index] is pending:
-        reading.memo[index] = value
+    if index < len(context.memo) and context.memo[index] is pending:
+        context.memo[index] = value
     return value

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from pyboinc.codec.classes import (
+from pyboinc.codec.class_checks import (
     FUNCTION,
     METHOD,
     ascii_text,
@@ -13,13 +13,13 @@ from pyboinc.codec.classes import (
     full_name,
     loaded,
 )
-from pyboinc.codec.reading import NotInstalled, Refusal
+from pyboinc.codec.load_context import NotInstalled, Refusal
 from pyboinc.codec.shapes import Functions, Refused, Shape, SparseMatrix, shape_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from types import ModuleType
-    from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Tuple
+    from typing import Any, Callable, Iterable, Iterator, Mapping
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 
@@ -38,7 +38,7 @@ _RESULT_PACKAGES = (
 _RESULT_SUFFIXES = ("Result", "Results", "Solution", "DenseOutput", "InvHessProduct")
 """How the names of such classes end, unless they are named tuples."""
 
-_RESULT_SHAPES: Dict[Tuple[str, str], Shape] = {}
+_RESULT_SHAPES: dict[tuple[str, str], Shape] = {}
 """The shapes of such classes, by a module or the package, and the name."""
 
 
@@ -53,20 +53,20 @@ class Registry:
     holds it; None for all others.
     """
 
-    part_name: Optional[Callable[[Any], Optional[str]]] = None
+    part_name: Callable[[Any], str | None] | None = None
 
     def __init__(
         self,
-        classes: Mapping[Tuple[str, str], type],
+        classes: Mapping[tuple[str, str], type],
         trusted: Iterable[type] = (),
-        functions: Optional[Mapping[Tuple[str, str], Callable[..., Any]]] = None,
+        functions: Mapping[tuple[str, str], Callable[..., Any]] | None = None,
     ) -> None:
         self._classes = dict(classes)
         self._trusted = tuple(trusted)
-        self._other_names: Dict[Tuple[str, str], Tuple[str, str]] = {}
-        self.functions: Dict[Tuple[str, str], Callable[..., Any]] = {}
-        self._shapes: Dict[Tuple[str, str], Shape] = {}  # made when first asked for
-        self.by_class: Dict[type, Shape] = {}
+        self._other_names: dict[tuple[str, str], tuple[str, str]] = {}
+        self.functions: dict[tuple[str, str], Callable[..., Any]] = {}
+        self._shapes: dict[tuple[str, str], Shape] = {}  # made when first asked for
+        self.by_class: dict[type, Shape] = {}
         for (module, name), function in (functions or {}).items():
             self.add_function(module, name, function)
 
@@ -79,8 +79,8 @@ class Registry:
         ``__setstate__`` and ``__del__`` may run: ``trusted_setstate = (C,)``.
         """
         modules = list(modules)
-        classes: Dict[Tuple[str, str], type] = {}
-        trusted: List[type] = []
+        classes: dict[tuple[str, str], type] = {}
+        trusted: list[type] = []
         for module in modules:
             trusted += getattr(module, "trusted_setstate", ())
             for defined in _classes_defined_in(module.__name__, "", vars(module)):
@@ -105,7 +105,7 @@ class Registry:
         assert isinstance(shape, Functions)
         shape.names[id(function)] = module, name
 
-    def shape(self, module: str, name: str) -> Optional[Shape]:
+    def shape(self, module: str, name: str) -> Shape | None:
         """How to rebuild instances of *module*'s class *name*; None if it is not one of these."""
         shape = self._shapes.get((module, name))
         if shape is None:
@@ -117,7 +117,7 @@ class Registry:
                 self._shapes[module, name] = self.by_class[shape.cls] = shape
         return shape
 
-    def find_shape(self, module: str, name: str) -> Optional[Shape]:
+    def find_shape(self, module: str, name: str) -> Shape | None:
         """The same, for a name that `shape` does not remember.  Subclasses have their own rules."""
         cls = self._classes.get((module, name))
         if cls is not None:
@@ -137,7 +137,7 @@ class Registry:
             named = self.functions.get((function.__module__, function.__qualname__))
             if named is function:
                 return METHOD(function, instance)
-        raise Refusal("a method can not travel (%s)" % ascii_text(name))
+        raise Refusal(f"a method can not travel ({ascii_text(name)})")
 
     def part(self, name: str) -> Any:
         """The part of a value that is written elsewhere, under this *name*.
@@ -156,14 +156,14 @@ class OwnClasses(Registry):
     def __init__(self) -> None:
         super().__init__({})
 
-    def shape(self, module: str, name: str) -> Optional[Shape]:
+    def shape(self, module: str, name: str) -> Shape | None:
         """How to rebuild instances of *module*'s class *name*, if the program has it."""
         shape = self._shapes.get((module, name))
         if shape is not None and shape.cls is not loaded(module, name):
             del self._shapes[module, name]  # the module was loaded again
         return super().shape(module, name)
 
-    def find_shape(self, module: str, name: str) -> Optional[Shape]:
+    def find_shape(self, module: str, name: str) -> Shape | None:
         """The same, for a name that `shape` does not remember."""
         cls = loaded(module, name)
         if not isinstance(cls, type) or (cls.__module__, cls.__qualname__) != (module, name):
@@ -188,26 +188,26 @@ def is_result_class(cls: Any) -> bool:
     return is_named_tuple or cls.__name__.endswith((*_RESULT_SUFFIXES, *SparseMatrix.NAMES))
 
 
-def why_not_users_class(cls: type) -> Optional[str]:
+def why_not_users_class(cls: type) -> str | None:
     """Why *cls* is not one of the user's importable classes, or None."""
     if cls.__module__ == "__main__":
         return (
-            "class %s is defined in the program itself (__main__); move it to app_types.py"
-            % cls.__qualname__
+            f"class {cls.__qualname__} is defined in the program itself (__main__); "
+            "move it to app_types.py"
         )
     package = sys.modules.get(cls.__module__.partition(".")[0])
     path = getattr(package, "__file__", None) or _STANDARD_LIBRARY
     if "site-packages" in path or "dist-packages" in path or path.startswith(_STANDARD_LIBRARY):
-        return "%s is not a class of yours" % full_name(cls)
+        return f"{full_name(cls)} is not a class of yours"
     return None
 
 
-def _result_package(module: str) -> Optional[str]:
+def _result_package(module: str) -> str | None:
     """The one of `_RESULT_PACKAGES` that *module* belongs to."""
     return next((each for each in _RESULT_PACKAGES if (module + ".").startswith(each + ".")), None)
 
 
-def shape_of_result(module: str, name: str) -> Optional[Shape]:
+def shape_of_result(module: str, name: str) -> Shape | None:
     """How to rebuild what a function of numpy or scipy has returned; None for other classes.
 
     Some version of the package has, or had, the class as *module*.*name*.
@@ -219,7 +219,7 @@ def shape_of_result(module: str, name: str) -> Optional[Shape]:
     try:
         __import__(package)
     except ImportError:
-        value_text = "a result of %s" % library
+        value_text = f"a result of {library}"
         raise NotInstalled(library, value_text, "tuple(value) or dict(value)") from None
     # Which module has the class depends on the version of the package.  Modules that do not have it
     # are not remembered, because strangers may make up any number of them.
@@ -234,8 +234,8 @@ def shape_of_result(module: str, name: str) -> Optional[Shape]:
         if shape is None and module_to_search == package and name.endswith(_RESULT_SUFFIXES):
             version = getattr(sys.modules[library], "__version__", "")
             raise Refusal(
-                "%s.%s is of another version of %s than %s, which is here; send tuple(value)"
-                % (ascii_text(module), ascii_text(name), library, version)
+                f"{ascii_text(module)}.{ascii_text(name)} is of another version of {library} "
+                f"than {version}, which is here; send tuple(value)"
             )
         if shape is None:
             return None
@@ -243,7 +243,7 @@ def shape_of_result(module: str, name: str) -> Optional[Shape]:
     return _RESULT_SHAPES[module_to_search, name]
 
 
-def _names_in_module(module: str) -> Dict[str, Any]:
+def _names_in_module(module: str) -> dict[str, Any]:
     return getattr(sys.modules.get(module), "__dict__", {})
 
 
@@ -252,7 +252,7 @@ def _contains_class(cls: object, classes: Iterable[type]) -> bool:
     return any(cls is each for each in classes)
 
 
-def _name_of_class(value: Any) -> Optional[Tuple[str, str]]:
+def _name_of_class(value: Any) -> tuple[str, str] | None:
     """The module of a class, and its name there, as the class has them; None if it is no class."""
     # Not isinstance(), which asks the value, and an object may answer that as it likes.
     return (value.__module__, value.__qualname__) if issubclass(type(value), type) else None

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import sys
 
-from pyboinc.codec.classes import (
+from pyboinc.codec.class_checks import (
     METHOD,
     SCALARS,
     class_attribute,
@@ -34,11 +34,11 @@ from pyboinc.codec.classes import (
     safe_repr,
     slots_of,
 )
-from pyboinc.codec.reading import Reading, Refusal
+from pyboinc.codec.load_context import LoadContext, Refusal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Dict, Iterable, Sequence, Tuple
+    from typing import Any, Iterable, Sequence
 
 
 class Shape:
@@ -70,64 +70,64 @@ class Shape:
         )
         self.is_safe_key = has_builtin_hash(cls)
 
-    def new(self, args: Tuple[Any, ...]) -> Any:
+    def new(self, args: tuple[Any, ...]) -> Any:
         """An instance without attributes, from the arguments of the opcode NEWOBJ."""
-        raise Refusal("%s can not be made this way" % self.name)
+        raise Refusal(f"{self.name} can not be made this way")
 
-    def call(self, args: Tuple[Any, ...], reading: Reading) -> Any:
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
         """The value that is written as a call of the class with *args*; most classes refuse."""
-        raise Refusal("%s would have to be called to be rebuilt" % self.name)
+        raise Refusal(f"{self.name} would have to be called to be rebuilt")
 
-    def fill(self, instance: Any, state: Any, reading: Reading) -> None:
+    def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Give *instance* the attributes in *state*, once in its life."""
-        reading.mark_filled(instance)
+        context.mark_filled(instance)
         if self.runs_setstate:  # the loader has looked over the state
             instance.__setstate__(state)
             return
         attributes, slots = self._split_state(state)
         if attributes is not None:
-            self._fill_dict(instance, attributes, reading)
+            self._fill_dict(instance, attributes, context)
         if slots is not None:
             self._fill_slots(instance, slots)
         if self.defaults:
-            self.add_defaults(instance, reading)
+            self.add_defaults(instance, context)
 
-    def _split_state(self, state: Any) -> Tuple[Any, Any]:
+    def _split_state(self, state: Any) -> tuple[Any, Any]:
         """The attributes for ``__dict__`` and the values for slots in *state*; each may be None."""
         if type(state) is tuple and len(state) == 2:
             return state
         if type(state) is list:
             fields = dataclass_fields(self.cls) if has_dataclass_state(self.cls) else None
             if fields is None or len(fields) != len(state):
-                raise Refusal("%s has another number of fields" % self.name)
+                raise Refusal(f"{self.name} has another number of fields")
             slots = {name: value for name, value in zip(fields, state) if name in self.slots}
             others = {name: value for name, value in zip(fields, state) if name not in slots}
             return others or None, slots
         return state, None
 
-    def _fill_dict(self, instance: Any, attributes: Any, reading: Reading) -> None:
+    def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
         if type(attributes) is not dict or not self.cls.__dictoffset__:
-            raise Refusal("%s does not take these attributes" % self.name)
-        reading.charge(64 * len(attributes))
-        reading.check_attribute_names(attributes)
+            raise Refusal(f"{self.name} does not take these attributes")
+        context.charge(64 * len(attributes))
+        context.check_attribute_names(attributes)
         if not self.slots.keys().isdisjoint(attributes):  # one would hide the other
-            raise Refusal("%s has a slot and an attribute of one name" % self.name)
+            raise Refusal(f"{self.name} has a slot and an attribute of one name")
         instance.__dict__.update(attributes)
 
     def _fill_slots(self, instance: Any, slots: Any) -> None:
         if type(slots) is not dict:
-            raise Refusal("the slots of %s are not a dictionary" % self.name)
+            raise Refusal(f"the slots of {self.name} are not a dictionary")
         for name, value in slots.items():
             if type(name) is not str or name not in self.slots:
-                raise Refusal("%s has no slot %s" % (self.name, safe_repr(name)))
+                raise Refusal(f"{self.name} has no slot {safe_repr(name)}")
             self.slots[name].__set__(instance, value)
 
-    def add_defaults(self, instance: Any, reading: Reading) -> None:
+    def add_defaults(self, instance: Any, context: LoadContext) -> None:
         """Give *instance* the fields that its class did not have yet when it was written."""
         values = self.attributes(instance)
         for name, field in self.defaults.items():
             if name not in values:
-                reading.charge(64)
+                context.charge(64)
                 has_factory = callable(field.default_factory)
                 value = field.default_factory() if has_factory else field.default
                 if name in self.slots:
@@ -137,21 +137,21 @@ class Shape:
 
     def extend(self, instance: Any, items: Iterable[Any]) -> None:
         """Put *items* at the end of *instance*, if its class is made from list."""
-        raise Refusal("items for a %s" % type(instance).__name__)
+        raise Refusal(f"items for a {type(instance).__name__}")
 
-    def update(self, instance: Any, pairs: Iterable[Tuple[Any, Any]]) -> None:
+    def update(self, instance: Any, pairs: Iterable[tuple[Any, Any]]) -> None:
         """Put *pairs* of keys and values into *instance*, if its class is made from dict."""
-        raise Refusal("keys and values for a %s" % type(instance).__name__)
+        raise Refusal(f"keys and values for a {type(instance).__name__}")
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
         """What the hash of *instance* depends on; `Refusal` if its hash is the user's code."""
         if not self.is_safe_key:
-            raise Refusal("%s has its own __hash__ or __eq__: it can not be a key" % self.name)
+            raise Refusal(f"{self.name} has its own __hash__ or __eq__: it can not be a key")
         return ()
 
-    def attributes(self, instance: Any) -> Dict[str, Any]:
+    def attributes(self, instance: Any) -> dict[str, Any]:
         """What *instance* has in ``__dict__`` and in its slots, by name."""
-        values: Dict[str, Any] = {}
+        values: dict[str, Any] = {}
         for name, slot in self.slots.items():
             try:
                 values[name] = slot.__get__(instance)
@@ -175,10 +175,10 @@ class Refused(Shape):
         super().__init__(cls, False)
         self.reason = reason
 
-    def new(self, args: Tuple[Any, ...]) -> Any:
+    def new(self, args: tuple[Any, ...]) -> Any:
         raise Refusal(self.reason)
 
-    def call(self, args: Tuple[Any, ...], reading: Reading) -> Any:
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
         raise Refusal(self.reason)
 
 
@@ -191,9 +191,9 @@ class Instance(Shape):
         super().__init__(cls, trusted)
         self.hashed_names = None if self.is_safe_key or cls.__hash__ is None else hashed_fields(cls)
 
-    def new(self, args: Tuple[Any, ...]) -> Any:
+    def new(self, args: tuple[Any, ...]) -> Any:
         if args:
-            raise Refusal("%s takes no arguments here" % self.name)
+            raise Refusal(f"{self.name} takes no arguments here")
         return object.__new__(self.cls)
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
@@ -201,27 +201,27 @@ class Instance(Shape):
         if self.is_safe_key:
             return ()
         if self.hashed_names is None:
-            raise Refusal("%s has its own __hash__ or __eq__: it can not be a key" % self.name)
+            raise Refusal(f"{self.name} has its own __hash__ or __eq__: it can not be a key")
         values = self.attributes(instance)
         if not self.hashed_names <= values.keys():
-            raise Refusal("%s is a key before its fields are known" % self.name)
+            raise Refusal(f"{self.name} is a key before its fields are known")
         return [values[name] for name in self.hashed_names]
 
 
 class TupleSubclass(Shape):
     """A named tuple, or another subclass of tuple."""
 
-    def new(self, args: Tuple[Any, ...]) -> Any:
+    def new(self, args: tuple[Any, ...]) -> Any:
         fields = class_attribute(self.cls, "_fields")
         if type(fields) is tuple:
             if len(args) != len(fields):
-                raise Refusal("%s has %d fields, not %d" % (self.name, len(fields), len(args)))
+                raise Refusal(f"{self.name} has {len(fields)} fields, not {len(args)}")
             made: Any = tuple.__new__(self.cls, args)
             if has_more_than_fields(self.cls):  # the bytes may be of a version that had fewer
                 made.__dict__.update(dict.fromkeys(class_attribute(self.cls, "_extra_fields")))
             return made
         if len(args) > 1 or (args and type(args[0]) is not tuple):
-            raise Refusal("%s is made of one tuple" % self.name)
+            raise Refusal(f"{self.name} is made of one tuple")
         return tuple.__new__(self.cls, *args)
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
@@ -242,11 +242,11 @@ class Scalar(Shape):
         super().__init__(cls, trusted)
         self.base = base
 
-    def new(self, args: Tuple[Any, ...]) -> Any:
+    def new(self, args: tuple[Any, ...]) -> Any:
         """The number or text, by the base's own ``__new__`` of arguments of exactly its type."""
         expected = float if self.base is complex else self.base
         if len(args) > 2 or any(type(each) is not expected for each in args):
-            raise Refusal("%s is made of one %s" % (self.name, self.base.__name__))
+            raise Refusal(f"{self.name} is made of one {self.base.__name__}")
         return self.base.__new__(self.cls, *args)
 
     def plain_value(self, instance: Any) -> Any:
@@ -269,9 +269,9 @@ class Container(Shape):
         super().__init__(cls, trusted)
         self.base = base
 
-    def new(self, args: Tuple[Any, ...]) -> Any:
+    def new(self, args: tuple[Any, ...]) -> Any:
         if args:
-            raise Refusal("%s takes no arguments here" % self.name)
+            raise Refusal(f"{self.name} takes no arguments here")
         return self.base.__new__(self.cls)
 
     def extend(self, instance: Any, items: Iterable[Any]) -> None:
@@ -279,7 +279,7 @@ class Container(Shape):
             super().extend(instance, items)
         list.extend(instance, items)
 
-    def update(self, instance: Any, pairs: Iterable[Tuple[Any, Any]]) -> None:
+    def update(self, instance: Any, pairs: Iterable[tuple[Any, Any]]) -> None:
         if self.base is not dict:
             super().update(instance, pairs)
         for key, value in pairs:
@@ -307,8 +307,8 @@ class Enumeration(Shape):
 
     def __init__(self, cls: type, trusted: bool) -> None:
         super().__init__(cls, trusted)
-        self.names: Dict[str, Any] = dict(cls.__members__)  # type: ignore[attr-defined]  # an Enum
-        self.members: Dict[Any, Any] = {}
+        self.names: dict[str, Any] = dict(cls.__members__)  # type: ignore[attr-defined]  # an Enum
+        self.members: dict[Any, Any] = {}
         self.new_flags = 0
         for member in self.names.values():
             value = member._value_
@@ -322,18 +322,18 @@ class Enumeration(Shape):
             by_name and object.__eq__ is class_attribute(cls, "__eq__")
         )
 
-    def call(self, args: Tuple[Any, ...], reading: Reading) -> Any:
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
         if len(args) != 1:
-            raise Refusal("%s is looked up by one value" % self.name)
+            raise Refusal(f"{self.name} is looked up by one value")
         (value,) = args
         if type(value) not in self.MEMBER_VALUE_TYPES:
             kind = type(value).__name__
-            raise Refusal("a member of %s whose value is a %s can not travel" % (self.name, kind))
-        reading.check_key(value)  # before anything hashes it
+            raise Refusal(f"a member of {self.name} whose value is a {kind} can not travel")
+        context.check_key(value)  # before anything hashes it
         member = self.members.get((type(value), value))
-        return self._combine_flags(value, reading) if member is None else member
+        return self._combine_flags(value, context) if member is None else member
 
-    def _combine_flags(self, value: Any, reading: Reading) -> Any:
+    def _combine_flags(self, value: Any, context: LoadContext) -> Any:
         """A combination of flags, made by the enum module's own code and no other."""
         known = self.cls._value2member_map_  # type: ignore[attr-defined]  # an Enum class
         if type(value) is int and value in known:
@@ -350,14 +350,14 @@ class Enumeration(Shape):
             and maker in (object.__new__, int.__new__)
         )
         if not has_no_own_code or type(value) is not int or value.bit_length() > 64:
-            raise Refusal("%s has no member with the value %s" % (self.name, safe_repr(value)))
+            raise Refusal(f"{self.name} has no member with the value {safe_repr(value)}")
         self.new_flags += 1
-        reading.new_flags += 1
+        context.new_flags += 1
         if (
-            reading.new_flags > self.MAX_NEW_FLAGS_IN_PICKLE
+            context.new_flags > self.MAX_NEW_FLAGS_IN_PICKLE
             or self.new_flags > self.MAX_NEW_FLAGS_IN_PROGRAM
         ):
-            raise Refusal("too many combinations of %s" % self.name)
+            raise Refusal(f"too many combinations of {self.name}")
         try:
             member: Any = self.cls(value)
         except ValueError:
@@ -366,13 +366,13 @@ class Enumeration(Shape):
         # written with a negative value, which its member does not have.
         has_all_flags = value < 0 or getattr(member, "_value_", None) == value
         if type(member) is not self.cls or not has_all_flags:
-            raise Refusal("%s has no member with the value %s" % (self.name, safe_repr(value)))
+            raise Refusal(f"{self.name} has no member with the value {safe_repr(value)}")
         self.members[int, value] = member
         return member
 
-    def fill(self, instance: Any, state: Any, reading: Reading) -> None:
+    def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Refuse: members are shared by the whole program."""
-        raise Refusal("a member of %s can not be changed" % self.name)
+        raise Refusal(f"a member of {self.name} can not be changed")
 
     def children(self, instance: Any) -> Sequence[Any]:
         """Nothing, because what a member holds is the program's own, and not from the bytes."""
@@ -386,9 +386,9 @@ class Functions(Shape):
 
     def __init__(self, cls: type) -> None:
         super().__init__(cls, False)
-        self.names: Dict[int, Tuple[str, str]] = {}  # by id; the registry keeps the functions
+        self.names: dict[int, tuple[str, str]] = {}  # by id; the registry keeps the functions
 
-    def fill(self, instance: Any, state: Any, reading: Reading) -> None:
+    def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Refuse: functions are shared by the whole program."""
         raise Refusal("a function can not be changed")
 
@@ -408,7 +408,7 @@ class Functions(Shape):
 class Method(Shape):
     """A method of an object: the function travels by its name, the object by value."""
 
-    def attributes(self, instance: Any) -> Dict[str, Any]:
+    def attributes(self, instance: Any) -> dict[str, Any]:
         """The function of a method, and the object that it is bound to."""
         return {"__func__": instance.__func__, "__self__": instance.__self__}
 
@@ -419,29 +419,29 @@ METHODS = Method(METHOD, False)
 class Partial(Shape):
     """`functools.partial`: a function with some of its arguments, rebuilt without a call."""
 
-    def call(self, args: Tuple[Any, ...], reading: Reading) -> Any:
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
         """A partial of the function in *args*; `fill` gives it its arguments."""
         if len(args) != 1 or not callable(args[0]):
-            raise Refusal("%s of something that is not a function" % self.name)
+            raise Refusal(f"{self.name} of something that is not a function")
         return self.cls(args[0])
 
-    def fill(self, instance: Any, state: Any, reading: Reading) -> None:
+    def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Give *instance* its function, arguments, named arguments and attributes, once."""
-        reading.mark_filled(instance)
+        context.mark_filled(instance)
         if type(state) is not tuple or len(state) != 4 or type(state[1]) is not tuple:
-            raise Refusal("the state of a %s is not what Python writes" % self.name)
+            raise Refusal(f"the state of a {self.name} is not what Python writes")
         function, args, keyword_args, attributes = state
         keyword_args = {} if keyword_args is None else keyword_args
         attributes = {} if attributes is None else attributes
         if type(keyword_args) is not dict or type(attributes) is not dict or not callable(function):
-            raise Refusal("the state of a %s is not what Python writes" % self.name)
+            raise Refusal(f"the state of a {self.name} is not what Python writes")
         if any(type(name) is not str for name in keyword_args):
-            raise Refusal("a %s with an argument whose name is not text" % self.name)
-        reading.charge(64 * (len(keyword_args) + len(attributes)))
-        reading.check_attribute_names(attributes)
+            raise Refusal(f"a {self.name} with an argument whose name is not text")
+        context.charge(64 * (len(keyword_args) + len(attributes)))
+        context.check_attribute_names(attributes)
         instance.__setstate__((function, args, dict(keyword_args), dict(attributes) or None))
 
-    def attributes(self, instance: Any) -> Dict[str, Any]:
+    def attributes(self, instance: Any) -> dict[str, Any]:
         """What *instance* would call, with which arguments, and what was set on it."""
         # Not instance.__dict__: asking for it would make one.
         function, args, keyword_args, attributes = instance.__reduce__()[2]
@@ -451,15 +451,15 @@ class Partial(Shape):
 class Getter(Shape):
     """`operator.itemgetter` and the like, which later get something out of what they are given."""
 
-    def call(self, args: Tuple[Any, ...], reading: Reading) -> Any:
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
         """A getter made of *args*, whose code does not run."""
         return self.cls(*args)
 
-    def fill(self, instance: Any, state: Any, reading: Reading) -> None:
+    def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Refuse: it has no attributes."""
-        raise Refusal("attributes for a %s" % self.name)
+        raise Refusal(f"attributes for a {self.name}")
 
-    def attributes(self, instance: Any) -> Dict[str, Any]:
+    def attributes(self, instance: Any) -> dict[str, Any]:
         return {"args": instance.__reduce__()[1]}
 
 
@@ -474,7 +474,7 @@ class SparseMatrix(Instance):
     # scipy works out its other attributes when they are needed.
     STATE_NAMES = "_shape", "data", "indices", "indptr"
 
-    def _fill_dict(self, instance: Any, attributes: Any, reading: Reading) -> None:
+    def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
         state: Any = attributes if type(attributes) is dict else {}
         shape, *arrays = map(state.get, self.STATE_NAMES)
         if any(type(each) is not sys.modules["numpy"].ndarray for each in arrays):
@@ -497,14 +497,14 @@ class SparseMatrix(Instance):
         )
         if not fits:
             raise Refusal("a sparse matrix whose arrays do not fit together")
-        reading.charge(indices.nbytes + starts.nbytes)
+        context.charge(indices.nbytes + starts.nbytes)
         # Copies, because the value may also hold these arrays elsewhere, where they can be changed.
         values = dict(
             zip(self.STATE_NAMES, (shape, data, indices.copy(), starts.copy())), maxprint=50
         )
-        super()._fill_dict(instance, values, reading)
+        super()._fill_dict(instance, values, context)
 
-    def attributes(self, instance: Any) -> Dict[str, Any]:
+    def attributes(self, instance: Any) -> dict[str, Any]:
         """The shape and the arrays of a matrix."""
         values = super().attributes(instance)
         return {name: values[name] for name in self.STATE_NAMES if name in values}

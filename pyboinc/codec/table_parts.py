@@ -19,11 +19,11 @@ except ImportError:  # pragma: no cover - another Python than CPython
 
 from pyboinc.codec import tables
 from pyboinc.codec.arrays import import_numpy
-from pyboinc.codec.reading import PROTOCOL, Refusal
+from pyboinc.codec.load_context import PROTOCOL, Refusal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, Dict, Iterator, Optional, Tuple
+    from typing import Any, Callable, Dict, Iterator, Tuple
 
     from pyboinc.codec.inspection import Node
 
@@ -35,7 +35,7 @@ _reducers: Reducers = {}
 
 def dumps(
     value: Any,
-    part_name: Optional[Callable[[Any], Optional[str]]] = None,
+    part_name: Callable[[Any], str | None] | None = None,
     pickler_class: Callable[..., Any] = Pickler,
 ) -> bytes:
     """The pickle of *value* by a *pickler_class*; pandas' values are in our own form.
@@ -144,7 +144,7 @@ def _values_of(column: Any) -> Any:
 def _parts_of_table(item: Any) -> Parts:
     np = import_numpy()
     # Columns with the same type of numpy's are written together, and all others one by one.
-    groups: Dict[Any, Any] = {}
+    groups: dict[Any, Any] = {}
     for place, dtype in enumerate(item.dtypes):
         has_group = isinstance(dtype, np.dtype) and dtype.kind != "O"
         groups.setdefault(dtype.str if has_group else place, []).append(place)
@@ -227,5 +227,5 @@ def _name_zone(zone: Any) -> Any:
         return name
     offset = zone.utcoffset(None)
     if offset is None:
-        raise Refusal("the time zone %.60r has no name: use zoneinfo.ZoneInfo" % zone)
+        raise Refusal(f"the time zone {zone!r:.60} has no name: use zoneinfo.ZoneInfo")
     return timezone(offset) if offset != timedelta(0) else "UTC"

@@ -15,15 +15,15 @@ from __future__ import annotations
 from datetime import timezone
 
 from pyboinc.codec.arrays import import_numpy
-from pyboinc.codec.classes import VALUE_TYPES
-from pyboinc.codec.reading import NotInstalled, Reading, Refusal
-from pyboinc.codec.standard import Constructor
+from pyboinc.codec.class_checks import VALUE_TYPES
+from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal
+from pyboinc.codec.standard_types import Constructor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, Dict, Optional, Sequence, Tuple, Union
+    from typing import Any, Callable, Sequence, Tuple, Union
 
-    Check = Callable[[Reading, Any], bool]
+    Check = Callable[[LoadContext, Any], bool]
     Pairs = Tuple[Tuple[Any, Any], ...]
     Zone = Union[str, timezone, None]
 
@@ -136,7 +136,7 @@ def intervals(left: Any, right: Any, closed: str) -> Any:
 # ---- indexes ------------------------------------------------------------------------------
 
 
-def index(values: Any, name: Any, frequency: Optional[str]) -> Any:
+def index(values: Any, name: Any, frequency: str | None) -> Any:
     """An index of any one kind of values."""
     pd = import_pandas()
     times = {"m": pd.TimedeltaIndex, "M": pd.DatetimeIndex}.get(values.dtype.kind)
@@ -153,7 +153,7 @@ def steps(start: int, stop: int, step: int, name: Any) -> Any:
     return import_pandas().RangeIndex(start, stop, step, name=name)
 
 
-def levels(values: Tuple[Any, ...], codes: Tuple[Any, ...], names: Tuple[Any, ...]) -> Any:
+def levels(values: tuple[Any, ...], codes: tuple[Any, ...], names: tuple[Any, ...]) -> Any:
     return import_pandas().MultiIndex(levels=values, codes=codes, names=names)
 
 
@@ -168,13 +168,13 @@ def column(values: Any, labels: Any, name: Any, notes: Pairs) -> Any:
     return made
 
 
-def table(blocks: Tuple[Tuple[Any, Any], ...], labels: Any, names: Any, notes: Pairs) -> Any:
+def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, notes: Pairs) -> Any:
     """A `pandas.DataFrame`; each of *blocks* has the places of its columns, and their values.
 
     The values are the rows of an array, or one column of another kind.
     """
     pd = import_pandas()
-    columns: Dict[int, Any] = {}
+    columns: dict[int, Any] = {}
     for places, values in blocks:
         rows = values if getattr(values, "ndim", 1) == 2 else [values]
         if len(rows) != len(places):
@@ -222,17 +222,17 @@ def missing(name: str) -> Any:
 
 
 def _has_type(kind: type) -> Check:
-    return lambda reading, arg: type(arg) is kind
+    return lambda context, arg: type(arg) is kind
 
 
 def _is_one_of(*values: str) -> Check:
-    return lambda reading, arg: type(arg) is str and arg in values
+    return lambda context, arg: type(arg) is str and arg in values
 
 
 def _is_array_of(kinds: str, dimensions: int = 1) -> Check:
     """An array of these kinds of numpy's."""
 
-    def check(reading: Reading, arg: Any) -> bool:
+    def check(context: LoadContext, arg: Any) -> bool:
         is_array = type(arg) is import_numpy().ndarray
         return is_array and arg.ndim == dimensions and arg.dtype.kind in kinds
 
@@ -240,14 +240,14 @@ def _is_array_of(kinds: str, dimensions: int = 1) -> Check:
 
 
 def _is_scalar_of(kinds: str) -> Check:
-    return lambda reading, arg: (
+    return lambda context, arg: (
         issubclass(type(arg), import_numpy().generic) and arg.dtype.kind in kinds
     )
 
 
-def _is_text_lengths(reading: Reading, arg: Any) -> bool:
+def _is_text_lengths(context: LoadContext, arg: Any) -> bool:
     # They have 4 bytes, so that their sum can not overflow.
-    return _is_array_of("i")(reading, arg) and arg.dtype.itemsize == 4
+    return _is_array_of("i")(context, arg) and arg.dtype.itemsize == 4
 
 
 def is_word(text: Any) -> bool:
@@ -255,90 +255,90 @@ def is_word(text: Any) -> bool:
     return type(text) is str and len(text) < _MAX_NAME_LENGTH and _WORD_CHARACTERS.issuperset(text)
 
 
-def _is_word(reading: Reading, arg: Any) -> bool:
+def _is_word(context: LoadContext, arg: Any) -> bool:
     return is_word(arg)
 
 
-def _is_zone(reading: Reading, arg: Any) -> bool:
+def _is_zone(context: LoadContext, arg: Any) -> bool:
     return arg is None or type(arg) is timezone or is_word(arg)
 
 
-def _is_frequency(reading: Reading, arg: Any) -> bool:
+def _is_frequency(context: LoadContext, arg: Any) -> bool:
     return arg is None or is_word(arg)
 
 
-def _is_name(reading: Reading, arg: Any) -> bool:
-    reading.check_keys([arg])
+def _is_name(context: LoadContext, arg: Any) -> bool:
+    context.check_keys([arg])
     return True
 
 
-def _are_names(reading: Reading, arg: Any) -> bool:
-    return type(arg) is tuple and all(_is_name(reading, each) for each in arg)
+def _are_names(context: LoadContext, arg: Any) -> bool:
+    return type(arg) is tuple and all(_is_name(context, each) for each in arg)
 
 
-def _are_notes(reading: Reading, arg: Any) -> bool:
+def _are_notes(context: LoadContext, arg: Any) -> bool:
     pairs = type(arg) is tuple and all(type(each) is tuple and len(each) == 2 for each in arg)
-    return pairs and _are_names(reading, tuple([key for key, _ in arg]))
+    return pairs and _are_names(context, tuple([key for key, _ in arg]))
 
 
-def _is_column_values(reading: Reading, arg: Any) -> bool:
+def _is_column_values(context: LoadContext, arg: Any) -> bool:
     """The values of a column: an array of numpy's or pandas'."""
     if type(arg) is import_numpy().ndarray:
         return arg.ndim == 1 and arg.dtype.kind in "biufcMmO"
     return issubclass(type(arg), import_pandas().api.extensions.ExtensionArray)
 
 
-def _is_index(reading: Reading, arg: Any) -> bool:
+def _is_index(context: LoadContext, arg: Any) -> bool:
     return issubclass(type(arg), import_pandas().Index)
 
 
-def _is_searched_index(reading: Reading, arg: Any) -> bool:
+def _is_searched_index(context: LoadContext, arg: Any) -> bool:
     """An index in which pandas searches for values that are there twice.
 
     To find them, it hashes numbers that are in no order.  An attacker can choose numbers that all
     have the same hash, and then the search takes the square of their number.
     """
-    if not _is_index(reading, arg):
+    if not _is_index(context, arg):
         return False
     hashed_safely = arg.dtype == object or issubclass(type(arg.dtype), import_pandas().StringDtype)
     if not hashed_safely and not arg.is_monotonic_increasing:
         cost = len(arg) ** 2 // 100  # in bytes whose reading takes as long
-        if cost > reading.allowance:
-            raise Refusal("%d categories or labels in no order: sort them" % len(arg))
-        reading.charge(cost)
+        if cost > context.allowance:
+            raise Refusal(f"{len(arg)} categories or labels in no order: sort them")
+        context.charge(cost)
     return True
 
 
-def _are_index_keys(reading: Reading, arg: Any) -> bool:
-    if not _is_column_values(reading, arg):
+def _are_index_keys(context: LoadContext, arg: Any) -> bool:
+    if not _is_column_values(context, arg):
         return False
     if arg.dtype == object:
-        reading.check_keys(arg.tolist())
+        context.check_keys(arg.tolist())
     return True
 
 
 def _are_all(check: Check) -> Check:
-    return lambda reading, arg: type(arg) is tuple and all(check(reading, each) for each in arg)
+    return lambda context, arg: type(arg) is tuple and all(check(context, each) for each in arg)
 
 
-def _is_block(reading: Reading, arg: Any) -> bool:
-    if type(arg) is not tuple or len(arg) != 2 or not _is_array_of("i")(reading, arg[0]):
+def _is_block(context: LoadContext, arg: Any) -> bool:
+    if type(arg) is not tuple or len(arg) != 2 or not _is_array_of("i")(context, arg[0]):
         return False
-    return _is_column_values(reading, arg[1]) or _is_array_of("biufcMm", 2)(reading, arg[1])
+    return _is_column_values(context, arg[1]) or _is_array_of("biufcMm", 2)(context, arg[1])
 
 
 _WORD_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
 _is_closed_side = _is_one_of("left", "right", "both", "neither")
 
 
-def _is_interval_edge(reading: Reading, arg: Any) -> bool:
+def _is_interval_edge(context: LoadContext, arg: Any) -> bool:
     """One end of an interval."""
     pd = import_pandas()
     plain_kinds = (int, float, pd.Timestamp, pd.Timedelta)
-    return any(type(arg) is kind for kind in plain_kinds) or _is_scalar_of("iuf")(reading, arg)
+    return any(type(arg) is kind for kind in plain_kinds) or _is_scalar_of("iuf")(context, arg)
 
 
-CHECKS: Dict[Callable[..., Any], Sequence[Check]] = {
+CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
     texts: (_is_one_of("object", "str", "string"), _has_type(str), _is_text_lengths),
     masked: (_is_array_of("biuf"), _is_array_of("b")),
     plain: (_is_array_of("biufcMmO"),),
@@ -360,37 +360,37 @@ CHECKS: Dict[Callable[..., Any], Sequence[Check]] = {
 
 
 def _checked_call(function: Callable[..., Any], checks: Sequence[Check]) -> Any:
-    def call(reading: Reading, args: Tuple[Any, ...]) -> Any:
+    def call(context: LoadContext, args: tuple[Any, ...]) -> Any:
         import_pandas()
         if len(args) != len(checks):
-            raise Refusal("%s of pandas with another number of arguments" % function.__name__)
+            raise Refusal(f"{function.__name__} of pandas with another number of arguments")
         for place, (check, arg) in enumerate(zip(checks, args)):
-            if not check(reading, arg):
-                raise Refusal("%s of pandas with a wrong argument %d" % (function.__name__, place))
+            if not check(context, arg):
+                raise Refusal(f"{function.__name__} of pandas with a wrong argument {place}")
         if function is texts:
-            reading.charge(64 * len(args[2]))
+            context.charge(64 * len(args[2]))
         made = function(*args)
         if type(made) not in VALUE_TYPES or function is texts:
-            reading.charge(_EMPTY_TABLE_BYTES + _bytes_copied_before(reading, args))
-            reading.remember_contents(made, args)
+            context.charge(_EMPTY_TABLE_BYTES + _bytes_copied_before(context, args))
+            context.remember_contents(made, args)
         return made
 
     return call
 
 
-def _bytes_copied_before(reading: Reading, args: Any) -> int:
+def _bytes_copied_before(context: LoadContext, args: Any) -> int:
     """The bytes of arrays in *args* that have been copied before; the first copy is free."""
     size = 0
     for arg in args:
         if type(arg) is tuple:
-            size += _bytes_copied_before(reading, arg)
+            size += _bytes_copied_before(context, arg)
         elif (
-            _is_column_values(reading, arg)
-            or _is_index(reading, arg)
+            _is_column_values(context, arg)
+            or _is_index(context, arg)
             or type(arg) is import_numpy().ndarray
         ):
-            size += int(arg.nbytes) if id(arg) in reading.copied_arrays else 0
-            reading.copied_arrays[id(arg)] = arg
+            size += int(arg.nbytes) if id(arg) in context.copied_arrays else 0
+            context.copied_arrays[id(arg)] = arg
     return size
 
 

@@ -21,7 +21,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from pyboinc import codec
-from pyboinc.codec.classes import loaded
+from pyboinc.codec.class_checks import loaded
 from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
 from pyboinc.codec.registry import Registry
 from pyboinc.codec.shapes import Functions, Shape, shape_of

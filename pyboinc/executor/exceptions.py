@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeGuard
 
-from pyboinc.codec.classes import loaded
+from pyboinc.codec.class_checks import loaded
 from pyboinc.errors import PyboincError, RejectedResult
 
 

@@ -22,7 +22,7 @@ from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.codec.classes import loaded
+from pyboinc.codec.class_checks import loaded
 from pyboinc.reuse.object_keys import Reached, is_importable
 from pyboinc.slave.calls import by_value
 from pyboinc.slave.calls.places import encode_path

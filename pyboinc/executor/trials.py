@@ -12,7 +12,7 @@ from typing import Any
 from pyboinc import codec
 from pyboinc.app.bundle import Bundle
 from pyboinc.backends.local import choose_isolation
-from pyboinc.codec.classes import loaded
+from pyboinc.codec.class_checks import loaded
 from pyboinc.codec.shapes import Shape, shape_of
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult

@@ -15,7 +15,7 @@ from pyboinc import codec, disk
 from pyboinc.app.output_rules import Undecided
 from pyboinc.backends.lab.requests import pack
 from pyboinc.codec.agreement import close_to
-from pyboinc.codec.reading import Reading
+from pyboinc.codec.load_context import LoadContext
 from pyboinc.codec.registry import Registry
 from pyboinc.codec.shapes import Shape
 from pyboinc.errors import RejectedResult
@@ -37,11 +37,11 @@ class _ListOfParts(Shape):
     def new(self, args: tuple[Any, ...]) -> list[Any]:
         return [self.name, args]
 
-    def call(self, args: tuple[Any, ...], reading: Reading) -> list[Any]:
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> list[Any]:
         return [self.name, args]
 
-    def fill(self, instance: list[Any], state: Any, reading: Reading) -> None:
-        reading.mark_filled(instance)
+    def fill(self, instance: list[Any], state: Any, context: LoadContext) -> None:
+        context.mark_filled(instance)
         instance.append(state)
 
     def extend(self, instance: list[Any], items: Iterable[Any]) -> None:

@@ -13,7 +13,7 @@ from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from pyboinc.codec.classes import slots_of
+from pyboinc.codec.class_checks import slots_of
 from pyboinc.slave.code_names import names_in
 from pyboinc.users_files import is_users_file, users_file
 

@@ -26,7 +26,7 @@ from hashlib import blake2b, sha256
 from pathlib import Path
 from typing import Any
 
-from pyboinc.codec.classes import loaded
+from pyboinc.codec.class_checks import loaded
 from pyboinc.slave.calls.random_streams import is_generator
 from pyboinc.users_files import users_file
 

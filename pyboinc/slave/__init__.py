@@ -20,7 +20,7 @@ import sys
 import time
 
 from pyboinc import codec
-from pyboinc.codec.classes import loaded
+from pyboinc.codec.class_checks import loaded
 from pyboinc.codec.registry import is_trusted, shape_of_result
 from pyboinc.codec.shapes import Refused, shape_of
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError

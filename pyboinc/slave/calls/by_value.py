@@ -14,7 +14,7 @@ import sys
 from types import CodeType, FunctionType
 
 from pyboinc import codec
-from pyboinc.codec.classes import loaded
+from pyboinc.codec.class_checks import loaded
 
 from .places import decode_path
 

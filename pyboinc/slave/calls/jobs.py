@@ -15,8 +15,8 @@ import os
 import sys
 
 from pyboinc import codec, slave
-from pyboinc.codec.classes import loaded
-from pyboinc.codec.reading import Refusal
+from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.files_left import files_in, report_new_files

@@ -11,7 +11,7 @@ import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Dict, FrozenSet, Optional, Set
+    from typing import Any
 
 
 class _Slotted:
@@ -26,7 +26,7 @@ METHOD: Any = type((lambda: None).__get__(0))
 
 SCALARS = (str, int, float, bytes, complex)
 
-VALUE_TYPES: Set[type] = {
+VALUE_TYPES: set[type] = {
     type(None),
     type(Ellipsis),
     bool,
@@ -41,8 +41,8 @@ VALUE_TYPES: Set[type] = {
 }
 """The types of values that hold no others.  A library's are added when its first value is made."""
 
-_SAFE_HASHES: Set[Any] = {object.__hash__, tuple.__hash__} | {base.__hash__ for base in SCALARS}
-_SAFE_EQUALS: Set[Any] = {object.__eq__, tuple.__eq__} | {base.__eq__ for base in SCALARS}
+_SAFE_HASHES: set[Any] = {object.__hash__, tuple.__hash__} | {base.__hash__ for base in SCALARS}
+_SAFE_EQUALS: set[Any] = {object.__eq__, tuple.__eq__} | {base.__eq__ for base in SCALARS}
 
 
 def loaded(module: str, name: str) -> Any:
@@ -66,7 +66,7 @@ def full_name(cls: type) -> str:
     module = cls.__module__.partition("._")[0]
     if getattr(sys.modules.get(module), "__dict__", {}).get(cls.__qualname__) is not cls:
         module = cls.__module__
-    return "%s.%s" % (module, cls.__qualname__)
+    return f"{module}.{cls.__qualname__}"
 
 
 def safe_repr(value: Any) -> str:
@@ -81,27 +81,27 @@ def ascii_text(text: str) -> str:
     return ascii(text)[1:-1][:100]
 
 
-def find_objection(cls: type, trusted: bool = False) -> Optional[str]:
+def find_objection(cls: type, trusted: bool = False) -> str | None:
     """Why instances of *cls* can not be rebuilt by value, or None."""
     if issubclass(cls, BaseException):
-        return "%s is an exception: send str(error) instead" % full_name(cls)
+        return f"{full_name(cls)} is an exception: send str(error) instead"
     metaclass: Any = type(cls)
     if metaclass.__hash__ is not type.__hash__ or metaclass.__eq__ is not type.__eq__:
-        return "%s has a metaclass with its own __hash__ or __eq__" % full_name(cls)
+        return f"{full_name(cls)} has a metaclass with its own __hash__ or __eq__"
     if type(class_attribute(cls, "__getattribute__")) is not _C_METHOD_TYPE:
-        return "%s has its own __getattribute__" % full_name(cls)
+        return f"{full_name(cls)} has its own __getattribute__"
     if cls.__dictoffset__ and type(class_attribute(cls, "__dict__")) is not _GETSET_TYPE:
-        return "%s has its own __dict__" % full_name(cls)
+        return f"{full_name(cls)} has its own __dict__"
     if is_enum(cls):
         return None
     if not _has_built_in_new(cls):
-        return "%s has its own __new__, which would have to run" % full_name(cls)
+        return f"{full_name(cls)} has its own __new__, which would have to run"
     if trusted:
         return None
     if class_attribute(cls, "__del__") is not None:
-        return "%s has a __del__, which would run (trusted_setstate allows it)" % full_name(cls)
+        return f"{full_name(cls)} has a __del__, which would run (trusted_setstate allows it)"
     if class_attribute(cls, "__setstate__") is not None and not has_dataclass_state(cls):
-        return "%s has its own __setstate__ (trusted_setstate allows it)" % full_name(cls)
+        return f"{full_name(cls)} has its own __setstate__ (trusted_setstate allows it)"
     return None
 
 
@@ -130,11 +130,11 @@ def has_more_than_fields(cls: type) -> bool:
     return issubclass(cls, tuple) and class_attribute(cls, "_extra_fields") is not None
 
 
-def slots_of(cls: type) -> Dict[str, Any]:
+def slots_of(cls: type) -> dict[str, Any]:
     """The slots that *cls* and its bases declare, by name, unless something hides them."""
     if not any("__slots__" in base.__dict__ for base in cls.__mro__):
         return {}
-    visible_names: Dict[str, Any] = {}  # what each name means: the first definition counts
+    visible_names: dict[str, Any] = {}  # what each name means: the first definition counts
     for base in cls.__mro__:
         for name, value in base.__dict__.items():
             visible_names.setdefault(name, (value, base))
@@ -156,12 +156,12 @@ def has_dataclass_state(cls: type) -> bool:
     return setstate is not None and setstate is loaded("dataclasses", "_dataclass_setstate")
 
 
-def dataclass_fields(cls: type) -> Dict[str, Any]:
+def dataclass_fields(cls: type) -> dict[str, Any]:
     """The fields of a dataclass, by name."""
     return {field.name: field for field in loaded("dataclasses", "fields")(cls)}
 
 
-def defaults_of_newer_fields(cls: type, slots: Dict[str, Any]) -> Dict[str, Any]:
+def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]:
     """The fields of a dataclass that an instance gets by default if its bytes lack them, by name.
 
     They lack a field if they were written before the class had it.  Not every default is given:
@@ -187,7 +187,7 @@ def _is_generated(method: Any) -> bool:
     return type(method) is FUNCTION and method.__code__.co_filename == "<string>"
 
 
-def hashed_fields(cls: type) -> Optional[FrozenSet[str]]:
+def hashed_fields(cls: type) -> frozenset[str] | None:
     """The fields that the hash of a dataclass looks at, if `dataclasses` wrote that hash."""
     owner: Any = next(base for base in cls.__mro__ if "__hash__" in base.__dict__)
     if "__dataclass_params__" not in owner.__dict__ or owner is not cls:

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import sys
 
-from pyboinc.codec.classes import METHOD, VALUE_TYPES, ascii_text
-from pyboinc.codec.reading import Reading, Refusal
+from pyboinc.codec.class_checks import METHOD, VALUE_TYPES, ascii_text
+from pyboinc.codec.load_context import LoadContext, Refusal
 from pyboinc.codec.shapes import METHODS, Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Dict, Optional, Tuple
+    from typing import Any
 
-KNOWN_GLOBALS: Dict[Tuple[str, str], Any] = {}
+KNOWN_GLOBALS: dict[tuple[str, str], Any] = {}
 """The names that mean the same in every pickle.  A library's are added when one is first read."""
 
 _PROVIDERS = (
@@ -25,7 +25,7 @@ _PROVIDERS = (
 )
 
 
-def find_global(reading: Reading, module: Any, name: Any) -> Any:
+def find_global(context: LoadContext, module: Any, name: Any) -> Any:
     """The stand-in (or constant) that the bytes call *module*.*name*."""
     if type(module) is not str or type(name) is not str:
         raise Refusal("a name that is not text")
@@ -36,10 +36,10 @@ def find_global(reading: Reading, module: Any, name: Any) -> Any:
     known = KNOWN_GLOBALS.get((module, name))
     if known is not None:
         return known
-    function = find_function(reading, module, name)
+    function = find_function(context, module, name)
     if function is not None:
         return function
-    shape = reading.registry.shape(module, name)
+    shape = context.registry.shape(module, name)
     if shape is None:
         if module.partition(".")[0] == "pandas":
             raise Refusal(
@@ -47,42 +47,42 @@ def find_global(reading: Reading, module: Any, name: Any) -> Any:
                 "pyboinc_return_output, or write the bytes of pyboinc.codec.encode"
             )
         names = ascii_text(module), ascii_text(name)
-        raise Refusal("%s.%s is not a class of this job" % names)
+        raise Refusal("{}.{} is not a class of this job".format(*names))
     if type(shape) is not Refused:
-        reading.shapes[shape.cls] = shape
+        context.shapes[shape.cls] = shape
     return shape
 
 
-def _find_provider(module: str) -> Optional[str]:
+def _find_provider(module: str) -> str | None:
     """The module beside this one whose ``CONSTRUCTORS`` make what is in *module*."""
     if module.partition(".")[0] == "numpy":
         return "pyboinc.codec.arrays"
     return module if module in _PROVIDERS else None
 
 
-def find_function(reading: Reading, module: str, name: str) -> Any:
+def find_function(context: LoadContext, module: str, name: str) -> Any:
     """The function that the registry calls *module*.*name*, or None."""
-    function = reading.registry.functions.get((module, name))
+    function = context.registry.functions.get((module, name))
     if function is not None:
-        reading.shapes[type(function)] = reading.registry.by_class[type(function)]
+        context.shapes[type(function)] = context.registry.by_class[type(function)]
     return function
 
 
-def find_method(reading: Reading, instance: Any, name: str) -> Any:
+def find_method(context: LoadContext, instance: Any, name: str) -> Any:
     """The method *name* of *instance*, if the registry names its function."""
-    method = reading.registry.method(instance, name)
+    method = context.registry.method(instance, name)
     if type(method) is METHOD:
-        reading.shapes[METHOD] = reading.registry.by_class.get(METHOD, METHODS)
-        find_function(reading, method.__module__, method.__qualname__)
+        context.shapes[METHOD] = context.registry.by_class.get(METHOD, METHODS)
+        find_function(context, method.__module__, method.__qualname__)
     return method
 
 
-def persistent_load(reading: Reading, persistent_id: Any) -> Any:
+def persistent_load(context: LoadContext, persistent_id: Any) -> Any:
     """The part of the value that is written elsewhere, under the name *persistent_id*."""
     if type(persistent_id) is not str:
         raise Refusal("a part whose name is not text")
-    if persistent_id not in reading.named_parts:
-        reading.named_parts[persistent_id] = part = reading.registry.part(persistent_id)
+    if persistent_id not in context.named_parts:
+        context.named_parts[persistent_id] = part = context.registry.part(persistent_id)
         if type(part) not in VALUE_TYPES:
-            reading.remember_contents(part, ())  # what it holds was looked over when it was read
-    return reading.named_parts[persistent_id]
+            context.remember_contents(part, ())  # what it holds was looked over when it was read
+    return context.named_parts[persistent_id]

@@ -5,11 +5,11 @@ What the opcodes do is in `loader` and `opcodes`, what the names in the bytes me
 
 from __future__ import annotations
 
-from pyboinc.codec.classes import VALUE_TYPES, ascii_text, safe_repr
+from pyboinc.codec.class_checks import VALUE_TYPES, ascii_text, safe_repr
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Dict, List, Sequence, Tuple
+    from typing import Any, Sequence
 
 PROTOCOL = 4
 """The protocol in which values are written: the newest that all Pythons from 3.8 on know."""
@@ -30,8 +30,8 @@ class NotInstalled(Refusal):
 
     def __init__(self, library: str, value_text: str, alternative: str) -> None:
         super().__init__(
-            "the value holds %s, and %s is not installed here; install it, or send %s"
-            % (value_text, library, alternative)
+            f"the value holds {value_text}, and {library} is not installed here; "
+            f"install it, or send {alternative}"
         )
         self.library = library
 
@@ -44,7 +44,7 @@ def describe_error(error: Exception) -> str:
         return "text that is not UTF-8"
     # str(error) would run code of its arguments, if these are objects.
     is_text = all(type(each) is str for each in error.args)
-    return "%s: %s" % (type(error).__name__, ascii_text(str(error)) if is_text else "")
+    return "{}: {}".format(type(error).__name__, ascii_text(str(error)) if is_text else "")
 
 
 class Budget:
@@ -79,11 +79,11 @@ class Budget:
         self.unfolded = unfolded
 
     def __repr__(self) -> str:
-        limits = ["%s=%d" % (name, getattr(self, name)) for name in self.__slots__]
-        return "Budget(%s)" % ", ".join(limits)
+        limits = [f"{name}={getattr(self, name)}" for name in self.__slots__]
+        return f"Budget({', '.join(limits)})"
 
 
-class Reading:
+class LoadContext:
     """One reading of one pickle: `loader.load` gives its value.
 
     *registry* is a `Registry`.  `shapes` has its `Shape` for each class that the value contains.
@@ -99,15 +99,15 @@ class Reading:
         self.budget = budget
         self.allowance = budget.bytes  # how many bytes may still be copied
         self.key_allowance = budget.opcodes  # how many parts more keys may have
-        self.marks: List[List[Any]] = []
-        self.memo: List[Any] = []
-        self.shapes: Dict[type, Any] = {}
-        self.named_parts: Dict[str, Any] = {}  # parts of the value that the registry has given
-        self.keys_by_hash: Dict[int, List[Any]] = {}
+        self.marks: list[list[Any]] = []
+        self.memo: list[Any] = []
+        self.shapes: dict[type, Any] = {}
+        self.named_parts: dict[str, Any] = {}  # parts of the value that the registry has given
+        self.keys_by_hash: dict[int, list[Any]] = {}
         # By the id of an object, which is kept, or its id might be used again for another object.
-        self.filled: Dict[int, Any] = {}  # objects that have their attributes
-        self.copied_arrays: Dict[int, Any] = {}  # arrays of which a table has a copy
-        self.known_contents: Dict[int, Tuple[Any, Any]] = {}  # an array or table, and what it holds
+        self.filled: dict[int, Any] = {}  # objects that have their attributes
+        self.copied_arrays: dict[int, Any] = {}  # arrays of which a table has a copy
+        self.known_contents: dict[int, tuple[Any, Any]] = {}  # an array or table, and what it holds
         self.nested_defaultdicts = 0  # how many defaultdicts are in others
         self.new_flags = 0  # how many new combinations of flags there are
         self.has_sets = False
@@ -126,7 +126,7 @@ class Reading:
     def mark_filled(self, instance: Any) -> None:
         """Note that *instance* gets its attributes; refuse it if it has had them before."""
         if id(instance) in self.filled:
-            raise Refusal("attributes of a %s, twice" % type(instance).__name__)
+            raise Refusal(f"attributes of a {type(instance).__name__}, twice")
         self.filled[id(instance)] = instance
 
     def remember_contents(self, made: Any, contents: Sequence[Any]) -> None:
@@ -139,17 +139,17 @@ class Reading:
         """Count *size* bytes that are copied.  A few opcodes could copy the same bytes for ever."""
         self.allowance -= size
         if self.allowance < 0:
-            raise Refusal("more than %d bytes of copies" % self.budget.bytes)
+            raise Refusal(f"more than {self.budget.bytes} bytes of copies")
 
-    def check_attribute_names(self, attributes: Dict[Any, Any]) -> None:
+    def check_attribute_names(self, attributes: dict[Any, Any]) -> None:
         """Refuse attribute names that are not plain identifiers."""
         for name in attributes:
             if type(name) is not str or not name.isidentifier():
-                raise Refusal("%s is not the name of an attribute" % safe_repr(name))
+                raise Refusal(f"{safe_repr(name)} is not the name of an attribute")
             if name.startswith("__") and name.endswith("__"):
-                raise Refusal("%s may not be set" % safe_repr(name))
+                raise Refusal(f"{safe_repr(name)} may not be set")
 
-    def check_keys(self, keys: List[Any]) -> None:
+    def check_keys(self, keys: list[Any]) -> None:
         """Refuse dictionary keys and set items that are costly to hash or not values."""
         kinds = set(map(type, keys))
         if kinds <= _CHEAP_KEY_TYPES:
@@ -178,12 +178,12 @@ class Reading:
             elif kind in self.shapes:
                 parts.extend(self.shapes[kind].key_parts(part))
             elif kind not in VALUE_TYPES or kind.__hash__ is None:
-                raise Refusal("a %s can not be a key" % kind.__name__)
+                raise Refusal(f"a {kind.__name__} can not be a key")
             if count + len(parts) > self.budget.key:
-                raise Refusal("a key of more than %d parts" % self.budget.key)
+                raise Refusal(f"a key of more than {self.budget.key} parts")
         self.key_allowance -= count
         if self.key_allowance < 0:
-            raise Refusal("the keys have more than %d parts" % self.budget.opcodes)
+            raise Refusal(f"the keys have more than {self.budget.opcodes} parts")
 
     def _check_hash(self, key: Any) -> None:
         """Refuse too many different keys with the same hash, which make a dictionary slow."""
@@ -191,4 +191,4 @@ class Reading:
         if key not in keys:
             keys.append(key)
             if len(keys) > _MAX_KEYS_PER_HASH:
-                raise Refusal("more than %d keys with the same hash" % _MAX_KEYS_PER_HASH)
+                raise Refusal(f"more than {_MAX_KEYS_PER_HASH} keys with the same hash")

@@ -15,10 +15,10 @@ from __future__ import annotations
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from struct import pack
-from typing import TYPE_CHECKING, Any, Dict, Hashable, List, Tuple
+from typing import TYPE_CHECKING, Any, Hashable
 
-from pyboinc.codec.classes import METHOD, VALUE_TYPES
-from pyboinc.codec.reading import describe_error
+from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
+from pyboinc.codec.load_context import describe_error
 from pyboinc.codec.shapes import (
     METHODS,
     Container,
@@ -40,8 +40,8 @@ _COMMON_TYPES = frozenset([bool, int, float, str, bytes, type(None), list, tuple
 
 def are_equal(first: Any, second: Any, registry: Registry) -> bool:
     """Whether *first* and *second*, both made by the loader, are the same value."""
-    nodes: Dict[int, Node] = {}
-    kept_alive: List[Any] = []  # an id is only good while its object lives
+    nodes: dict[int, Node] = {}
+    kept_alive: list[Any] = []  # an id is only good while its object lives
     unvisited = [first, second]
     while unvisited:
         item = unvisited.pop()
@@ -55,7 +55,7 @@ def are_equal(first: Any, second: Any, registry: Registry) -> bool:
     colours = dict.fromkeys(nodes, 0)
     count = 0
     while True:
-        new_colours: Dict[Hashable, int] = {}
+        new_colours: dict[Hashable, int] = {}
         colours = {
             key: new_colours.setdefault(
                 (colours[key], *_contents_signature(node, colours)), len(new_colours)
@@ -69,7 +69,7 @@ def are_equal(first: Any, second: Any, registry: Registry) -> bool:
         count = len(new_colours)
 
 
-def _contents_signature(node: Node, colours: Dict[int, int]) -> Tuple[Hashable, ...]:
+def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, ...]:
     """What two objects of one colour must have in common to keep it in the next round."""
     label, ordered, pairs = node
     return (
@@ -120,8 +120,8 @@ def _node_of_object(item: Any, shape: Shape) -> Node:
     if type(shape) is Functions:
         return ("function", *shape.names[id(item)]), [], []
     label: Hashable = shape.cls
-    ordered: List[Any] = []
-    pairs: List[Tuple[Any, Any]] = []
+    ordered: list[Any] = []
+    pairs: list[tuple[Any, Any]] = []
     if type(shape) is Scalar:
         label = (shape.cls, comparison_key_of(shape.plain_value(item)))
     elif type(shape) is TupleSubclass:

@@ -12,16 +12,16 @@ the names of those modules stand here, not in the data.
 
 from __future__ import annotations
 
-from pyboinc.codec.classes import VALUE_TYPES, safe_repr
-from pyboinc.codec.names import KNOWN_GLOBALS, find_function, find_global, find_method
-from pyboinc.codec.reading import Reading, Refusal
+from pyboinc.codec.class_checks import VALUE_TYPES, safe_repr
+from pyboinc.codec.global_names import KNOWN_GLOBALS, find_function, find_global, find_method
+from pyboinc.codec.load_context import LoadContext, Refusal
 from pyboinc.codec.shapes import Enumeration, Shape
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, Dict, Optional, Tuple
+    from typing import Any, Callable, Tuple
 
-    Call = Callable[[Reading, Tuple[Any, ...]], Any]
+    Call = Callable[[LoadContext, Tuple[Any, ...]], Any]
 
 _ZONE_INFO = "zoneinfo.ZoneInfo"
 _ZONE_CHARACTERS = frozenset("-+/_0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz")
@@ -38,7 +38,7 @@ class Constructor:
 
     __slots__ = ("call", "factory", "name")
 
-    def __init__(self, name: str, call: Call, factory: Optional[type] = None) -> None:
+    def __init__(self, name: str, call: Call, factory: type | None = None) -> None:
         self.name = name
         self.call = call
         self.factory = factory
@@ -52,87 +52,87 @@ class PendingValue:
     takes_memoryview = False
     """Whether its state may have a view of the pickle in the place of bytes."""
 
-    def __init__(self, reading: Reading) -> None:
+    def __init__(self, context: LoadContext) -> None:
         # The next entry of the memo: the pickler remembers an object before it writes its state.
-        self.memo_index = len(reading.memo)
+        self.memo_index = len(context.memo)
 
-    def build(self, state: Any, reading: Reading) -> Any:
+    def build(self, state: Any, context: LoadContext) -> Any:
         """The value, from the *state* in the bytes."""
         raise AssertionError("every subclass has its own")
 
 
-def check_types(name: str, args: Tuple[Any, ...], *types: type) -> Tuple[Any, ...]:
+def check_types(name: str, args: tuple[Any, ...], *types: type) -> tuple[Any, ...]:
     """*args*, if they are exactly of these *types*; `Refusal` otherwise."""
     # Before types are known, nothing here or below uses ==, which may be the user's code.
     if len(args) != len(types) or any(type(a) is not b for a, b in zip(args, types)):
-        raise Refusal("%s with arguments it can not have" % name)
+        raise Refusal(f"{name} with arguments it can not have")
     return args
 
 
-def refuse_call(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
     """Refuse to call a name that only stands for itself."""
     raise Refusal("a name that may not be called")
 
 
-def _make_set(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_set(context: LoadContext, args: tuple[Any, ...]) -> Any:
     (items,) = check_types("set", args, list)
-    reading.charge(64 * len(items))
-    reading.check_keys(items)
+    context.charge(64 * len(items))
+    context.check_keys(items)
     return set(items)
 
 
-def _make_frozenset(reading: Reading, args: Tuple[Any, ...]) -> Any:
-    return frozenset(_make_set(reading, args))
+def _make_frozenset(context: LoadContext, args: tuple[Any, ...]) -> Any:
+    return frozenset(_make_set(context, args))
 
 
-def _make_bytes(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_bytes(context: LoadContext, args: tuple[Any, ...]) -> Any:
     check_types("bytes", args)
     return b""
 
 
-def _make_bytearray(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_bytearray(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if not args:
         return bytearray()
     if len(args) == 2:  # protocol 2
         text, encoding = check_types("bytearray", args, str, str)
-        return bytearray(_encode_latin1(reading, (text, encoding.replace("-", ""))))
+        return bytearray(_encode_latin1(context, (text, encoding.replace("-", ""))))
     (data,) = check_types("bytearray", args, bytes)
-    reading.charge(len(data))
+    context.charge(len(data))
     return bytearray(data)
 
 
-def _encode_latin1(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _encode_latin1(context: LoadContext, args: tuple[Any, ...]) -> Any:
     text, encoding = check_types("_codecs.encode", args, str, str)
     if encoding != "latin1":
-        raise Refusal("bytes in the encoding %s" % safe_repr(encoding))
-    reading.charge(len(text))
+        raise Refusal(f"bytes in the encoding {safe_repr(encoding)}")
+    context.charge(len(text))
     return text.encode("latin1")
 
 
-def _make_complex(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_complex(context: LoadContext, args: tuple[Any, ...]) -> Any:
     return complex(*check_types("complex", args, float, float))
 
 
-def _make_range(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_range(context: LoadContext, args: tuple[Any, ...]) -> Any:
     return range(*check_types("range", args, int, int, int))
 
 
-def _make_slice(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_slice(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) != 3 or any(each is not None and type(each) is not int for each in args):
         raise Refusal("a slice of other things than numbers")
     return slice(*args)
 
 
-def _find_attribute(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
     # Protocols 2 and 3 write the class Outer.Inner as getattr(Outer, "Inner"), and some
     # Python 3.11s a member of an enumeration as getattr(Class, "NAME").  All write the method
     # of an object as getattr(object, "name").
-    if len(args) == 2 and type(args[0]) in reading.shapes and type(args[1]) is str:
-        return find_method(reading, *args)
+    if len(args) == 2 and type(args[0]) in context.shapes and type(args[1]) is str:
+        return find_method(context, *args)
     if len(args) == 2 and type(args[0]) is Constructor and type(args[1]) is str:  # str.lower
         if args[0].name == _ZONE_INFO and args[1] == "_unpickle":
             return Constructor("a time zone", _make_zone_info)
-        function = find_function(reading, "builtins", "%s.%s" % (args[0].name, args[1]))
+        function = find_function(context, "builtins", f"{args[0].name}.{args[1]}")
         if function is not None:
             return function
     if len(args) != 2 or not issubclass(type(args[0]), Shape) or type(args[1]) is not str:
@@ -140,38 +140,38 @@ def _find_attribute(reading: Reading, args: Tuple[Any, ...]) -> Any:
     shape, name = args
     if type(shape) is Enumeration and name in shape.names:
         return shape.names[name]
-    return find_global(reading, shape.cls.__module__, "%s.%s" % (shape.cls.__qualname__, name))
+    return find_global(context, shape.cls.__module__, f"{shape.cls.__qualname__}.{name}")
 
 
-def _combine_flags(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
     # Some Python 3.11s write a combination of flags as or_(FIRST, SECOND).
-    shape = reading.shapes.get(type(args[0])) if len(args) == 2 else None
+    shape = context.shapes.get(type(args[0])) if len(args) == 2 else None
     if type(shape) is not Enumeration or type(args[1]) not in (shape.cls, int):
         raise Refusal("operator.or_ of something that is not a flag")
     bits = [each if type(each) is int else each._value_ for each in args]
     if type(bits[0]) is not int or type(bits[1]) is not int:
         raise Refusal("operator.or_ of something that is not a flag")
-    return shape.call((bits[0] | bits[1],), reading)
+    return shape.call((bits[0] | bits[1],), context)
 
 
-def _make_ordered_dict(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_ordered_dict(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from collections import OrderedDict
 
     check_types("OrderedDict", args)
     return OrderedDict()
 
 
-def _make_counter(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_counter(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from collections import Counter
 
     (counts,) = check_types("Counter", args, dict)
-    reading.charge(64 * len(counts))
+    context.charge(64 * len(counts))
     counter: Any = Counter()
     dict.update(counter, counts)
     return counter
 
 
-def _make_deque(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_deque(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from collections import deque
 
     if not args:
@@ -180,18 +180,18 @@ def _make_deque(reading: Reading, args: Tuple[Any, ...]) -> Any:
     return deque(args[0][:0], longest)
 
 
-def _make_defaultdict(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_defaultdict(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from collections import defaultdict
 
     if not args or (len(args) == 1 and args[0] is None):
         return defaultdict()
     (constructor,) = check_types("defaultdict", args, Constructor)
     if constructor.factory is None:
-        raise Refusal("a defaultdict of %s" % constructor.name)
+        raise Refusal(f"a defaultdict of {constructor.name}")
     return defaultdict(constructor.factory)
 
 
-def _make_date(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_date(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import date
 
     (raw,) = check_types("date", args, bytes)
@@ -200,7 +200,7 @@ def _make_date(reading: Reading, args: Tuple[Any, ...]) -> Any:
     return date(year_high * 256 + year_low, month, day)
 
 
-def _make_datetime(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_datetime(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import datetime
 
     zone = _check_zone(args)
@@ -212,7 +212,7 @@ def _make_datetime(reading: Reading, args: Tuple[Any, ...]) -> Any:
     return datetime(year, month & 127, day, hour, minute, second, micros, zone, fold=month >> 7)
 
 
-def _make_time(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import time
 
     zone = _check_zone(args)
@@ -227,7 +227,7 @@ def _read_microseconds(raw: Any) -> int:
     return int(first * 65536 + second * 256 + third)
 
 
-def _check_zone(args: Tuple[Any, ...]) -> Any:
+def _check_zone(args: tuple[Any, ...]) -> Any:
     from datetime import tzinfo
 
     if len(args) == 1:
@@ -238,7 +238,7 @@ def _check_zone(args: Tuple[Any, ...]) -> Any:
     return zone
 
 
-def _make_zone_info(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_zone_info(context: LoadContext, args: tuple[Any, ...]) -> Any:
     try:
         from zoneinfo import ZoneInfo  # novm  # the refusal below is for Python 3.8
     except ImportError:
@@ -246,12 +246,12 @@ def _make_zone_info(reading: Reading, args: Tuple[Any, ...]) -> Any:
     name, _ = check_types("ZoneInfo", args, str, int)
     # It names a file, and zoneinfo looks for that in its own folders alone.
     if len(name) > MAX_NAME_LENGTH or not _ZONE_CHARACTERS.issuperset(name):
-        raise Refusal("a time zone called %s" % safe_repr(name))
+        raise Refusal(f"a time zone called {safe_repr(name)}")
     VALUE_TYPES.add(ZoneInfo)
     return ZoneInfo(name)
 
 
-def _make_struct_time(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_struct_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from time import struct_time
 
     fields, other_fields = check_types("struct_time", args, tuple, dict)
@@ -263,54 +263,54 @@ def _make_struct_time(reading: Reading, args: Tuple[Any, ...]) -> Any:
     return struct_time(fields + zone)
 
 
-def _make_timedelta(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_timedelta(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import timedelta
 
     VALUE_TYPES.add(timedelta)
     return timedelta(*check_types("timedelta", args, int, int, int))
 
 
-def _make_timezone(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_timezone(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import timedelta, timezone
 
     VALUE_TYPES.add(timezone)
     check_types("timezone", args, timedelta, *[str] * (len(args) - 1))
     if len(args) > 1 and len(args[1]) > MAX_NAME_LENGTH:
-        raise Refusal("a time zone with a name of %d characters" % len(args[1]))
+        raise Refusal(f"a time zone with a name of {len(args[1])} characters")
     return timezone(*args)
 
 
-def _make_decimal(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_decimal(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from decimal import Decimal
 
     (text,) = check_types("Decimal", args, str)
     if len(text) > MAX_NAME_LENGTH or not text.isascii():
-        raise Refusal("a Decimal of %d characters" % len(text))
+        raise Refusal(f"a Decimal of {len(text)} characters")
     VALUE_TYPES.add(Decimal)
     return Decimal(text)
 
 
-def _make_fraction(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_fraction(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from fractions import Fraction
 
     if len(args) == 1:  # "1/3", as Python 3.8 to 3.10 write it
         (text,) = check_types("Fraction", args, str)
         if len(text) > 2 * MAX_NAME_LENGTH:
-            raise Refusal("a Fraction of %d characters" % len(text))
+            raise Refusal(f"a Fraction of {len(text)} characters")
         args = tuple(int(each) for each in text.split("/", 1))
     else:
         check_types("Fraction", args, int, int)
-    reading.charge(sum(each.bit_length() for each in args) ** 2 >> 14)  # as its gcd costs
+    context.charge(sum(each.bit_length() for each in args) ** 2 >> 14)  # as its gcd costs
     VALUE_TYPES.add(Fraction)
     return Fraction(*args)
 
 
 def _path_maker(kind: str) -> Call:
-    def make(reading: Reading, args: Tuple[Any, ...]) -> Any:
+    def make(context: LoadContext, args: tuple[Any, ...]) -> Any:
         import pathlib
 
         check_types("a path", args, *[str] * len(args))
-        reading.charge(64 * len(args))
+        context.charge(64 * len(args))
         # A file that a master on Linux names is one for a slave on Windows, too.
         path = getattr(pathlib, kind if kind.startswith("Pure") else "Path")(*args)
         VALUE_TYPES.add(type(path))
@@ -320,7 +320,7 @@ def _path_maker(kind: str) -> Call:
 
 
 class _PendingRandom(PendingValue):
-    def build(self, state: Any, reading: Reading) -> Any:
+    def build(self, state: Any, context: LoadContext) -> Any:
         from random import Random
 
         refusal = Refusal("the state of a random.Random is not what Python writes")
@@ -333,20 +333,20 @@ class _PendingRandom(PendingValue):
             raise refusal
         if min(numbers) < 0 or max(numbers) >= 2**32 or numbers[-1] > 624:
             raise refusal
-        reading.charge(8_000)
+        context.charge(8_000)
         made = Random()
         made.setstate(state)
         VALUE_TYPES.add(Random)
         return made
 
 
-def _make_random(reading: Reading, args: Tuple[Any, ...]) -> Any:
+def _make_random(context: LoadContext, args: tuple[Any, ...]) -> Any:
     check_types("random.Random", args)
-    return _PendingRandom(reading)
+    return _PendingRandom(context)
 
 
 class _PendingUuid(PendingValue):
-    def build(self, state: Any, reading: Reading) -> Any:
+    def build(self, state: Any, context: LoadContext) -> Any:
         from uuid import UUID
 
         number = state.get("int") if type(state) is dict else None
@@ -359,15 +359,15 @@ class _PendingUuid(PendingValue):
 class UuidConstructor(Constructor):
     """UUID is made by NEWOBJ and filled by BUILD."""
 
-    def new(self, reading: Reading, args: Tuple[Any, ...]) -> Any:
+    def new(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         check_types("UUID", args)
-        return _PendingUuid(reading)
+        return _PendingUuid(context)
 
 
-def _constructors() -> Dict[Tuple[str, str], Constructor]:
+def _constructors() -> dict[tuple[str, str], Constructor]:
     import collections
 
-    builtins: Dict[str, Tuple[Call, Optional[type]]] = {
+    builtins: dict[str, tuple[Call, type | None]] = {
         "set": (_make_set, set),
         "frozenset": (_make_frozenset, frozenset),
         "bytes": (_make_bytes, bytes),
@@ -387,7 +387,7 @@ def _constructors() -> Dict[Tuple[str, str], Constructor]:
         "tuple": (refuse_call, tuple),
         "dict": (refuse_call, dict),
     }
-    standard: Dict[Tuple[str, str], Tuple[Call, Optional[type]]] = {
+    standard: dict[tuple[str, str], tuple[Call, type | None]] = {
         ("_codecs", "encode"): (_encode_latin1, None),
         ("_operator", "or_"): (_combine_flags, None),
         ("operator", "or_"): (_combine_flags, None),

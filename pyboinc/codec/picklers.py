@@ -22,12 +22,12 @@ from pickle import Pickler
 from types import ModuleType
 
 from pyboinc.codec import table_parts
-from pyboinc.codec.classes import SCALARS, has_more_than_fields
-from pyboinc.codec.reading import PROTOCOL
+from pyboinc.codec.class_checks import SCALARS, has_more_than_fields
+from pyboinc.codec.load_context import PROTOCOL
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, ClassVar, Dict, Optional, Tuple
+    from typing import Any, Callable, ClassVar, Dict, Tuple
 
     SortKeys = Dict[int, Tuple[bytes, Any]]  # by the id of a set's item: its pickle, and the item
 
@@ -36,7 +36,7 @@ _PYTHON_DISPATCH: Any = pickle._Pickler.dispatch
 _TYPING_ATTRIBUTE = "__orig_class__"
 
 
-def dumps(value: Any, part_name: Optional[Callable[[Any], Optional[str]]] = None) -> bytes:
+def dumps(value: Any, part_name: Callable[[Any], str | None] | None = None) -> bytes:
     """As `table_parts.dumps`, with members of enumerations as every Python reads them."""
     return table_parts.dumps(value, part_name, _PortablePickler)
 
@@ -46,7 +46,7 @@ def dumps_in_order(value: Any) -> bytes:
     return table_parts.dumps(value, None, _SortingPickler)
 
 
-def parts_of_named_tuple(item: Any) -> Tuple[Any, ...]:
+def parts_of_named_tuple(item: Any) -> tuple[Any, ...]:
     """How *item*, a named tuple of scipy's with other attributes, is written: as any object.
 
     Some have a module among their attributes.  They find it again if None is in its place.
@@ -106,7 +106,7 @@ class _SortingPickler(pickle._Pickler):
     dispatch: ClassVar[Any] = _PYTHON_DISPATCH.copy()
     memo: Any
 
-    def __init__(self, file: Any, protocol: int, sort_keys: Optional[SortKeys] = None) -> None:
+    def __init__(self, file: Any, protocol: int, sort_keys: SortKeys | None = None) -> None:
         super().__init__(file, protocol)
         self._sort_keys: SortKeys = {} if sort_keys is None else sort_keys
 

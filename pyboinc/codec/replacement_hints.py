@@ -14,9 +14,8 @@ from collections.abc import (
     MutableSet,
     ValuesView,
 )
-from typing import Optional
 
-from pyboinc.codec.classes import full_name
+from pyboinc.codec.class_checks import full_name
 from pyboinc.codec.registry import why_not_users_class
 
 _FILE_HINT = "send what is in the file, or its name and open it where it is used"
@@ -97,7 +96,7 @@ _HINTS_BY_TYPE = (
 )
 
 
-def suggest_replacement(cls: type) -> Optional[str]:
+def suggest_replacement(cls: type) -> str | None:
     """What to send instead of an instance of *cls*, a class that can not travel.
 
     None if there is no better advice than the reason itself gives.
@@ -114,7 +113,7 @@ def suggest_replacement(cls: type) -> Optional[str]:
         name for name in _CONVERTING_METHODS if any(name in vars(base) for base in cls.__mro__)
     ]
     if methods:
-        return "send what its %s returns" % " or ".join(name + "()" for name in methods[:2])
+        return "send what its {} returns".format(" or ".join(name + "()" for name in methods[:2]))
     for kinds, hint in _HINTS_BY_TYPE:
         if issubclass(cls, kinds):
             return hint
