@@ -11,7 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyboinc.worker.channel import Channel, Receiver, open_channel, pack
+from pyboinc.worker.channel import Channel, open_channel
+from pyboinc.worker.framing import Receiver, pack
 
 FIELDS = st.one_of(st.text(), st.binary(max_size=300), st.integers(), st.none(), st.booleans())
 

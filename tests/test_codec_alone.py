@@ -61,7 +61,7 @@ ALLOWED = {
         )
         for use in ("marshal.loads", "pickle.Unpickler")
     },
-    ("pyboinc/worker/channel.py", "marshal.loads"): (
+    ("pyboinc/worker/framing.py", "marshal.loads"): (
         "messages between our own processes, over sockets and pipes that no slave has"
     ),
     ("simulator/pyboinc_simulator/processes.py", "multiprocessing.*"): (

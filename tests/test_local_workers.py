@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from pyboinc import config
-from pyboinc.backends.local import LocalBackend, workers
-from pyboinc.backends.local.workers import QUEUE_SECONDS, Workers
+from pyboinc.backends.local import LocalBackend, worker_pool
+from pyboinc.backends.local.worker_pool import QUEUE_SECONDS, WorkerPool
 from pyboinc.jobdir import JobDirectory
 from pyboinc.worker.worker import EndedInstance
 
@@ -57,7 +57,7 @@ class Desk:
 
     def __init__(self, path: Path, number: int) -> None:
         options = LocalBackend(JobDirectory(path), config.load(path, environ={})).options()
-        self.workers = Workers(replace(options, workers=number))
+        self.workers = WorkerPool(replace(options, workers=number))
         self.workers.boot()
         self.given = 0
 
@@ -92,8 +92,8 @@ class Desk:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    monkeypatch.setattr(workers, "time", clock)
-    monkeypatch.setattr(workers, "Worker", Recorder)
+    monkeypatch.setattr(worker_pool, "time", clock)
+    monkeypatch.setattr(worker_pool, "Worker", Recorder)
     return clock
 
 

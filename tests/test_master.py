@@ -31,7 +31,7 @@ from pyboinc.master import handlers, master
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 from pyboinc.master.progress import Display
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.worker import module_variables
+from pyboinc.worker import import_probe
 
 
 @pytest.fixture
@@ -1044,7 +1044,7 @@ def test_what_is_set_in_a_module_of_volunteers(
         "import pyboinc, rates\nprint(rates.rate, __name__, __file__)\n"
     )
     monkeypatch.syspath_prepend(directory)
-    monkeypatch.setattr(module_variables, "_MAX_SECONDS", 0.5 if "pause" in text else 60)
+    monkeypatch.setattr(import_probe, "_MAX_SECONDS", 0.5 if "pause" in text else 60)
     rates = importlib.import_module("rates")
     monkeypatch.setitem(sys.modules, "rates", rates)  # and not for other tests
     vars(rates).update(program_sets)

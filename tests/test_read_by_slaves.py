@@ -9,7 +9,7 @@ import pytest
 from masters import Place
 
 from pyboinc.app.file_contents import key_of_content
-from pyboinc.worker import read_by_slaves
+from pyboinc.worker import read_recorder
 
 MASTER = """
 import os, pathlib, shutil
@@ -182,4 +182,4 @@ def test_only_digests_are_kept_where_nobody_else_can_read_them(data: Path) -> No
 
 def test_slaves_and_master_have_the_same_key_for_a_large_file(data: Path) -> None:
     os.truncate(data, 256_000_001)
-    assert read_by_slaves.key_of_content(str(data)) == key_of_content(str(data))
+    assert read_recorder.key_of_content(str(data)) == key_of_content(str(data))

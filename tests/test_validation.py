@@ -24,9 +24,9 @@ from pyboinc.codec import encode
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.project import Outcome, ValidateState
-from pyboinc.worker import validator as judge_module
+from pyboinc.worker import isolated_validator as judge_module
+from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import wrong
-from pyboinc.worker.validator import Validator
 
 MAX_OUTPUT = 10_000
 

@@ -2,7 +2,7 @@
 
 A slave reads such a module from its file, so it doesn't see ``app_types.RATE = 0.5``.  What it has
 instead the first slave on this computer writes down (:mod:`pyboinc.slave.module_variables`).  If
-all slaves run elsewhere, :mod:`pyboinc.worker.module_variables` finds it out before the first job.
+all slaves run elsewhere, :mod:`pyboinc.worker.import_probe` finds it out before the first job.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.printed import shorten_list
 from pyboinc.slave.module_variables import plain_variables
 from pyboinc.users_files import users_file
-from pyboinc.worker.module_variables import variables_in_slave
+from pyboinc.worker.import_probe import variables_in_slave
 
 _MAX_VARIABLES_SHOWN = 3
 """How many variables a note names."""

@@ -1,6 +1,6 @@
 """Compares the files that slaves on this computer have read outside their slots.
 
-:mod:`pyboinc.worker.read_by_slaves` writes the record.  Here an entry may get more keys: those of
+:mod:`pyboinc.worker.read_recorder` writes the record.  Here an entry may get more keys: those of
 changes that the user has accepted.
 """
 
@@ -20,7 +20,7 @@ from pyboinc.reuse.listener import may_be_data
 from pyboinc.reuse.path_keys import PathKeys
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.slave import READ_BY_SLAVES
-from pyboinc.worker.read_by_slaves import WRITTEN_SUFFIX
+from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
 
 _GONE = "is gone"
 

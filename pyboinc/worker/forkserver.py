@@ -29,9 +29,9 @@ from pyboinc.slave.program import Program
 from pyboinc.slave.runner import run as run_slave
 from pyboinc.slave.stdout import send_to_stderr
 from pyboinc.worker import processes, slave_faults
-from pyboinc.worker.channel import Receiver, pack
+from pyboinc.worker.framing import Receiver, pack
 from pyboinc.worker.processes import LIFELINE
-from pyboinc.worker.read_by_slaves import SlaveReads
+from pyboinc.worker.read_recorder import SlaveReads
 from pyboinc.worker.run_request import RunRequest
 
 TYPE_CHECKING = False

@@ -23,7 +23,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.spool_and_journal import checksum
-from pyboinc.worker.validator import Validator
+from pyboinc.worker.isolated_validator import Validator
 
 PROTOCOL = 1
 """The version of the messages between masters and labs; a lab answers all earlier ones."""

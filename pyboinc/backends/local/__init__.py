@@ -7,7 +7,7 @@ This module is the master's end.  The project itself is a process of its own:
     store.py       its database
     hosts.py       its hosts, which fail as often as the user wants
     instances.py   what happens to each instance
-    workers.py     the processes that run the instances (:mod:`pyboinc.worker.worker`)
+    worker_pool.py the processes that run the instances (:mod:`pyboinc.worker.worker`)
 
 The master starts this process, and it ends with the master.  But if ``pyboinc serve`` runs already,
 the master uses that server (:mod:`~pyboinc.backends.local.finding_shared_server`).

@@ -1,8 +1,8 @@
 """Runs instances on the emulated hosts: starts them, injects faults, and reports how they ended.
 
-Each instance is sent to a host, and one of the :class:`~pyboinc.backends.local.workers.Workers`
-runs it in a slot.  When it has ended, the host reports that at once, late, twice or never, or
-reports another outcome, as its :class:`~pyboinc.backends.local.hosts.InstancePlan` says.
+Each instance is sent to a host, and a worker of the pool runs it in a slot.  When it has ended, the
+host reports that at once, late, twice or never, or reports another outcome, as its
+:class:`~pyboinc.backends.local.hosts.InstancePlan` says.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION, Emulated
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import Execution, JobResult, StoredJob
 from pyboinc.backends.local.stored_stderr import exit_status, stderr_to_store
-from pyboinc.backends.local.workers import Computer, Workers
+from pyboinc.backends.local.worker_pool import Computer, WorkerPool
 from pyboinc.disk import AppendLog
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
@@ -77,7 +77,7 @@ class InstanceRunner:
     """Gives instances to the *workers* and reports how they ended; has their slots and timers."""
 
     def __init__(
-        self, emulator: Emulator, workers: Workers, spool: AppendLog, options: ServerOptions
+        self, emulator: Emulator, workers: WorkerPool, spool: AppendLog, options: ServerOptions
     ) -> None:
         faults = FaultPlan(options.failure_rate, parse_faults(options.faults), options.seed)
         state_folder = f"{options.directory}/.pyboinc"

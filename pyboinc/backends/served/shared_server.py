@@ -42,7 +42,8 @@ from pyboinc.jobdir import JobDirectory, copies, locks, ownership
 from pyboinc.log import log, start_log
 from pyboinc.printed import shell_quote
 from pyboinc.worker import processes
-from pyboinc.worker.channel import Channel, Receiver, open_channel, pack
+from pyboinc.worker.channel import Channel, open_channel
+from pyboinc.worker.framing import Receiver, pack
 
 _FIRST_MESSAGE_SECONDS = 1.0
 """How long a master may take to send its first message after it has connected."""

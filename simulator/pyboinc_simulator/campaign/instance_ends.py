@@ -19,8 +19,8 @@ from pyboinc.faults import ACCOMPANYING_KINDS, FaultKind, FaultPlan
 from pyboinc.faults.garbage import choose_variant
 from pyboinc.jobdir.spool_and_journal import SpooledCall
 from pyboinc.project import NEVER, Outcome, Result
+from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
-from pyboinc.worker.validator import Validator
 from pyboinc_simulator.campaign.slaves import DistinctJob, SlaveExit, Slaves
 from pyboinc_simulator.world.jobs import NEVER_REPORTED, EndOnHost, Job
 from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event

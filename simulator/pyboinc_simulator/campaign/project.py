@@ -29,7 +29,7 @@ from pyboinc.faults.draws import uniforms
 from pyboinc.jobdir import ownership
 from pyboinc.jobdir.spool_and_journal import read_calls, read_input
 from pyboinc.worker.channel import Channel
-from pyboinc.worker.validator import Validator
+from pyboinc.worker.isolated_validator import Validator
 from pyboinc_simulator.campaign.instance_ends import InstanceEnds, ProgramJob, SentInstance
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers

@@ -36,7 +36,7 @@ from pyboinc.errors import BackendError, PyboincError, RejectedResult
 from pyboinc.jobdir.run_record import parse_record
 from pyboinc.log import say
 from pyboinc.printed import shell_quote
-from pyboinc.worker.validator import NoAnswer, ask_apart
+from pyboinc.worker.isolated_validator import NoAnswer, ask_apart
 
 YES, LATER, BROKEN, NO = 0, 3, 4, 20
 

@@ -70,7 +70,7 @@ class _InstanceAtWorker:
     deaths: int = 0
 
 
-class Workers:
+class WorkerPool:
     """All workers of an emulated project; there are none before :meth:`boot`."""
 
     def __init__(self, options: ServerOptions) -> None:

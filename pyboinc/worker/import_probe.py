@@ -40,7 +40,7 @@ def variables_in_slave(directory: Path, archive: Path, slave: str, *modules: str
         folders = dict.fromkeys([IN_SLOT, "HOME", "TMPDIR"], slot)
         with processes.start_python(
             "the process that imports a slave's modules",
-            *["-m", "pyboinc.worker.module_variables", str(archive), slave, *modules],
+            *["-m", "pyboinc.worker.import_probe", str(archive), slave, *modules],
             cwd=slot,
             env={**processes.slave_environment(str(directory)), **folders},
             **dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.DEVNULL),
