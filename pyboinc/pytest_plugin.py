@@ -104,7 +104,7 @@ class EmulatedProject:
         from pyboinc_simulator.campaign.program import Program
 
         from pyboinc.errors import ConfigurationError
-        from pyboinc.master.program import read_source
+        from pyboinc.master.program_runner import read_source
 
         __tracebackhide__ = True
         path = self._find(os.fspath(program))

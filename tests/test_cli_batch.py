@@ -19,8 +19,8 @@ from cli_apps import MASTER, copy_of, make_app, master_at_work, python, typed, v
 
 from pyboinc.backends import Counts
 from pyboinc.cli import status as module
-from pyboinc.cli.job_directory import Batch
 from pyboinc.cli.status import Status
+from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import OutcomeFile, locks
 from pyboinc.master import progress
@@ -161,16 +161,16 @@ def test_status_measures_the_rate_of_the_last_minute(half: Path) -> None:
         for n, path in enumerate(sorted((half / "old").iterdir())):
             age = 10 if n < 6 else 40  # six of them by this master
             os.utime(path, (now - age, now - age))
-        with_rate = module.status_of(Batch(half), now)
+        with_rate = module.status_of(StoredBatch(half), now)
         os.utime(half / ".pyboinc" / "lock", (now - 0.5, now - 0.5))
-        too_early = module.status_of(Batch(half), now)
+        too_early = module.status_of(StoredBatch(half), now)
     finally:
         os.close(lock)
     assert with_rate.process == os.getpid()
     assert with_rate.rate == pytest.approx(6 / 30)
     assert with_rate.time_left == pytest.approx(1 / (6 / 30))
     assert (too_early.rate, too_early.time_left) == (None, None)
-    shown = module.describe(with_rate, Batch(half), now)
+    shown = module.describe(with_rate, StoredBatch(half), now)
     assert f"(running, process {os.getpid()})" in shown
     assert " % done, 12.0 jobs/min, 30 s so far, 5.0 s left" in shown
 
@@ -205,7 +205,7 @@ def test_status_and_errors_beside_a_real_master(tmp_path: Path) -> None:
 
 def test_status_names_a_job_that_may_never_end(done: Path) -> None:
     """status: an endless loop in one job is found by its number."""
-    batch = Batch(done)
+    batch = StoredBatch(done)
     status = a_status(9, longest_running=("3", 1000.0))
     command = f"pyboinc output 3{batch.directory_suffix}"
     line = f"  job 3 was sent 9 min 30 s ago and is not back: {command}"
@@ -354,7 +354,7 @@ def test_without_failures_there_is_nothing_to_show(done: Path, tmp_path: Path) -
     assert (result.exit_code, result.stdout) == (0, "No job has failed.\n")
     (app / "old" / "1_3.error").unlink()
     assert verb("errors", app).stdout == "No job has failed.\n"
-    assert Batch(app)._read_failure(OutcomeFile("1_3.error", 3, "error")) is None
+    assert StoredBatch(app)._read_failure(OutcomeFile("1_3.error", 3, "error")) is None
 
 
 def test_errors_of_a_batch_that_never_failed(tmp_path: Path) -> None:
@@ -382,14 +382,14 @@ pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 @pytest.mark.parametrize("given", ["3", "1_3", "1_3.out", "new/1_3.error", "03"])
 def test_a_job_is_named_by_index_name_or_file(given: str, done: Path) -> None:
     """JOB: whatever is on the screen can be copied."""
-    assert Batch(done).find_job(given) == 3
+    assert StoredBatch(done).find_job(given) == 3
 
 
 @pytest.mark.parametrize("given", ["", "x", "-1", "2_3", "1_", "_3x", "3.5", "\u0663", "8", "1_8"])
 def test_what_names_no_job_is_refused(given: str, done: Path) -> None:
     """JOB: another batch, a number too large, or no number at all, each named in a sentence."""
     with pytest.raises(ConfigurationError, match=r"names no job of batch 1|there is no job 8"):
-        Batch(done).find_job(given)
+        StoredBatch(done).find_job(given)
 
 
 def test_a_moved_directory_is_still_readable(

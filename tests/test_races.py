@@ -22,7 +22,7 @@ from sweep.races import GATED, VERBS, wrong
 from ticks import dates_kept
 
 from pyboinc import disk
-from pyboinc.cli.job_directory import open_to_read
+from pyboinc.cli.stored_batch import open_to_read
 from pyboinc.errors import DirectoryBusy, DirectoryDamaged, JobDirectoryError
 from pyboinc.jobdir import JobDirectory, locks
 

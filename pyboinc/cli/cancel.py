@@ -6,8 +6,8 @@ from pathlib import Path
 
 import click
 
-from pyboinc.cli.job_directory import open_to_change
 from pyboinc.cli.options import directory_argument, echo
+from pyboinc.cli.stored_batch import open_to_change
 from pyboinc.master.uncalled import redo_chosen_jobs
 from pyboinc.printed import pluralize
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import click
 
 from pyboinc.backends.local.finding_shared_server import refuse_beside
-from pyboinc.cli.job_directory import Batch
 from pyboinc.cli.options import confirm, directory_argument, echo
+from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import CheckpointMismatch, ConfigurationError, DirectoryDamaged
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.master.next_command import directory_suffix
@@ -54,20 +54,20 @@ def command(directory: Path, yes: bool) -> None:
     echo("Removed.")
 
 
-def _batch_if_readable(directory: Path, job_directory: JobDirectory) -> Batch | None:
+def _batch_if_readable(directory: Path, job_directory: JobDirectory) -> StoredBatch | None:
     """Return the batch, or None if none was begun; if it is damaged, say so and return None."""
     try:
         job_directory.load()
         if job_directory.record is None:
             return None
         _ = job_directory.journal  # it is read here, so that damage to it is noticed
-        return Batch(directory, job_directory)
+        return StoredBatch(directory, job_directory)
     except (DirectoryDamaged, CheckpointMismatch) as error:
         echo(f"pyboinc: {error}", err=True)
         return None
 
 
-def _describe_jobs(batch: Batch) -> None:
+def _describe_jobs(batch: StoredBatch) -> None:
     """Print how many jobs the batch has, and what becomes of those that are not handled yet."""
     journal = batch.directory.journal
     calls, handled = journal.calls, len(journal.handled)
@@ -99,7 +99,7 @@ def _size_of_files(directory: Path) -> int:
     return sum(path.lstat().st_size for path in paths)
 
 
-def _cancel_jobs(batch: Batch) -> None:
+def _cancel_jobs(batch: StoredBatch) -> None:
     """Cancel the jobs that are not done, unless the batch belongs to the original of this copy."""
     journal = batch.directory.journal
     if copies.original_of(batch.directory) is not None:

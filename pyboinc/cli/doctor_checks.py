@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from pyboinc import config, disk
 from pyboinc.cli.init import APP_FILES, EXPECTED_ANSWER, read_template
-from pyboinc.cli.job_directory import Batch
+from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
 from pyboinc.jobdir import copies, locks
@@ -252,12 +252,12 @@ def check_state(path: Path) -> Iterator[Finding]:
         yield Finding.ok("no batch has been begun here")
         return
     try:
-        yield from _check_batch(Batch(path))
+        yield from _check_batch(StoredBatch(path))
     except PyboincError as error:
         yield Finding.fault("the batch here can not be read", str(error))
 
 
-def _check_batch(batch: Batch) -> Iterator[Finding]:
+def _check_batch(batch: StoredBatch) -> Iterator[Finding]:
     calls, handled = batch.journal.calls, len(batch.journal.handled)
     yield Finding.ok(f"batch {batch.record.batch or '-'}: {handled} of {calls} handled")
     if project := batch.record.project.get("project_dir"):
@@ -288,7 +288,7 @@ def _check_batch(batch: Batch) -> Iterator[Finding]:
         )
 
 
-def _remedy_for_changes(batch: Batch) -> str:
+def _remedy_for_changes(batch: StoredBatch) -> str:
     """Return what to do after a slave was changed."""
     if batch.command == RUN_CELL_AGAIN:
         return "the next run of the cell has the changed slave do these jobs"

@@ -15,8 +15,8 @@ import click
 from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.app.shown_values import tracebacks_in
 from pyboinc.backends import Attempt, Failure
-from pyboinc.cli.job_directory import Batch, open_to_read
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
+from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobdir import OUTPUT, output_of
 from pyboinc.master.failures_text import (
     cause_as_data,
@@ -77,7 +77,7 @@ class Errors:
     """Errors of single instances whose jobs are being tried again."""
 
 
-def _retried_errors(batch: Batch, failures: list[Failure]) -> Iterator[tuple[int, Failure]]:
+def _retried_errors(batch: StoredBatch, failures: list[Failure]) -> Iterator[tuple[int, Failure]]:
     """Yield the errors of jobs that have not failed themselves, each with the job's number."""
     failed = {failure.name for failure in failures}
     for name, attempts in batch.ask_project("retried") or ():
@@ -87,7 +87,7 @@ def _retried_errors(batch: Batch, failures: list[Failure]) -> Iterator[tuple[int
             yield from ((job, failure) for failure in failures_before_success(call, name, attempts))
 
 
-def _calls_that_raised(batch: Batch) -> Iterator[Failure]:
+def _calls_that_raised(batch: StoredBatch) -> Iterator[Failure]:
     """Yield a failure for each call of an executor that has raised an exception."""
     spool = batch.directory.spool
     if not any(slave.endswith(FUNCTION_SUFFIX) for slave in spool.archives):
@@ -119,7 +119,7 @@ def _with_short_names(text: str, folder: str) -> str:
     return re.sub('File "(/[^"]+)"', shortened, text)
 
 
-def _print_data(batch: Batch, errors: Errors, include_retried: bool) -> None:
+def _print_data(batch: StoredBatch, errors: Errors, include_retried: bool) -> None:
     def as_data(failures: list[Failure]) -> list[Mapping[str, Any]]:
         return [cause_as_data(cause, batch.directory_suffix) for cause in group_by_cause(failures)]
 
@@ -137,7 +137,7 @@ def _print_data(batch: Batch, errors: Errors, include_retried: bool) -> None:
     echo_json(data)
 
 
-def _print_text(batch: Batch, errors: Errors, include_retried: bool) -> None:
+def _print_text(batch: StoredBatch, errors: Errors, include_retried: bool) -> None:
     def describe(headline: str, failures: list[Failure]) -> list[str]:
         """Return a paragraph for each cause below the headline; nothing if nothing failed."""
         causes = [

@@ -13,8 +13,8 @@ import click
 from pyboinc.app.shown_values import JobTexts, program_name, texts_of_job
 from pyboinc.backends import WITHDRAWN, Attempt
 from pyboinc.backends.pace import span_text
-from pyboinc.cli.job_directory import Batch, open_to_read
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
+from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobdir import OUTPUT, output_of
 from pyboinc.master.failures_text import describe_ending
 from pyboinc.printed import excerpt
@@ -57,7 +57,7 @@ def command(job: str, directory: Path, as_json: bool) -> None:
     sys.exit({"done": 0, "failed": 1}.get(job_found.state, 3))
 
 
-def _read_job(batch: Batch, sequence: int) -> Job:
+def _read_job(batch: StoredBatch, sequence: int) -> Job:
     """Return what is known about job *sequence*, which may still be running."""
     call = batch.directory.spool.call(sequence)
     name = f"{batch.record.batch}_{sequence}"

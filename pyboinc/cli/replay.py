@@ -22,8 +22,8 @@ from pyboinc import disk, slave
 from pyboinc.app import bundle
 from pyboinc.app.shown_values import program_name, texts_of_job, tracebacks_in
 from pyboinc.cli import replay_at_home
-from pyboinc.cli.job_directory import Batch, open_to_read
 from pyboinc.cli.options import directory_argument, echo
+from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.spool_and_journal import SpooledCall
@@ -83,7 +83,9 @@ def _scratch_slot() -> Iterator[Path]:
         shutil.rmtree(slot, ignore_errors=True)
 
 
-def _archive_to_run(batch: Batch, call: SpooledCall, current: bool, slot: Path) -> tuple[Path, str]:
+def _archive_to_run(
+    batch: StoredBatch, call: SpooledCall, current: bool, slot: Path
+) -> tuple[Path, str]:
     """Return the archive to run, and a note that says which version of the slave it has.
 
     The slave as it lies in the job directory is run if the call had the same one, if the user has

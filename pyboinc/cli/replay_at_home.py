@@ -11,8 +11,8 @@ from zipfile import ZipFile
 
 from pyboinc import codec, disk
 from pyboinc.app.shown_values import texts_of_job, tracebacks_in
-from pyboinc.cli.job_directory import Batch
 from pyboinc.cli.options import echo
+from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.replayed import DEBUG_FILE, FUNCTION_FILE, SLOT_VARIABLE, function_id
 from pyboinc.jobdir import output_of
@@ -22,7 +22,7 @@ from pyboinc.slave.calls.jobs import CALLS_BUDGET, KEY_BYTES, calls_and_attachme
 from pyboinc.slave.calls.script import EDITION_FILE
 
 
-def prepare_slot(batch: Batch, call: SpooledCall, slot: Path, pdb: bool) -> bytes:
+def prepare_slot(batch: StoredBatch, call: SpooledCall, slot: Path, pdb: bool) -> bytes:
     """Write one call of a job into *slot*, where its program finds it; return the encoded call.
 
     That is the first call that has raised an exception, or else the first call.
@@ -50,7 +50,7 @@ def prepare_slot(batch: Batch, call: SpooledCall, slot: Path, pdb: bool) -> byte
     return job_input
 
 
-def run_program(batch: Batch, call: SpooledCall, slot: Path, job_input: bytes) -> int:
+def run_program(batch: StoredBatch, call: SpooledCall, slot: Path, job_input: bytes) -> int:
     """Run the program until it has done the call in *slot*; return its exit status."""
     words = batch.command_words
     if not words:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from pyboinc.cli.job_directory import Batch, open_to_change
 from pyboinc.cli.options import JobsAndDirectory, echo, jobs_and_directory_argument
+from pyboinc.cli.stored_batch import StoredBatch, open_to_change
 from pyboinc.jobdir import OutcomeFile
 from pyboinc.jobdir.compact import as_ranges, jobs_in
 from pyboinc.master.next_command import RUN_CELL_AGAIN
@@ -50,7 +50,7 @@ def command(directory: JobsAndDirectory, failed: bool, flagged: tuple[str, ...])
             echo(f"{pluralize(len(ended), 'job')} will be done again.  Now {do}{command}")
 
 
-def _redo(batch: Batch, jobs: set[int], outcomes: Mapping[OutcomeFile, Path]) -> None:
+def _redo(batch: StoredBatch, jobs: set[int], outcomes: Mapping[OutcomeFile, Path]) -> None:
     """Let the next master have these *jobs* done again, with its own slave and limits.
 
     The order of the steps matters if this process is killed between two of them.  As long as the

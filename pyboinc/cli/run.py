@@ -9,7 +9,7 @@ import click
 
 from pyboinc import config
 from pyboinc.cli.options import settings_options
-from pyboinc.master.program import run
+from pyboinc.master.program_runner import run
 
 
 @click.command(

@@ -13,7 +13,7 @@ from pyboinc.backends.served import check_installed
 from pyboinc.cli.options import settings_options
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
-from pyboinc.master.program import run
+from pyboinc.master.program_runner import run
 
 _ANY_FREE_PORT = "127.0.0.1:0"
 _OTHER_SERVER_SETTINGS = ("quiet", "verbose", "accept_copy", "backend")

@@ -14,8 +14,8 @@ import click
 from pyboinc import disk
 from pyboinc.backends import Counts
 from pyboinc.backends.pace import counts_text, percent_text, rate_text, span_text, time_left
-from pyboinc.cli.job_directory import Batch, open_to_read
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
+from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.master.progress import Display
 from pyboinc.printed import excerpt_line, pluralize
 
@@ -102,7 +102,7 @@ class Status:
         }
 
 
-def status_of(batch: Batch, now: float) -> Status:
+def status_of(batch: StoredBatch, now: float) -> Status:
     """Return how far *batch* is at the time *now* (seconds since the epoch)."""
     journal = batch.journal
     handled, calls = len(journal.handled), journal.calls
@@ -135,7 +135,7 @@ def status_of(batch: Batch, now: float) -> Status:
     )
 
 
-def _jobs_per_second(batch: Batch, started: float, now: float) -> float | None:
+def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | None:
     """Return how many jobs per second had an outcome in the last minute, or since the start.
 
     The files of the outcomes tell it.  They keep their time when they are moved, so the rate does
@@ -148,7 +148,7 @@ def _jobs_per_second(batch: Batch, started: float, now: float) -> float | None:
     return recent / window if window >= 1.0 and recent >= 3 else None
 
 
-def _longest_running(batch: Batch) -> tuple[str, float] | None:
+def _longest_running(batch: StoredBatch) -> tuple[str, float] | None:
     job_and_time = batch.ask_project("longest_running")
     return None if job_and_time is None else (batch.display_name(job_and_time[0]), job_and_time[1])
 
@@ -160,12 +160,12 @@ def _time_written(path: Path) -> float:
         return 0.0
 
 
-def _number_quarantined(batch: Batch) -> int:
+def _number_quarantined(batch: StoredBatch) -> int:
     place = batch.directory.state / "quarantine"
     return sum(name.endswith(".reason") for name in disk.listing_if_any(place))
 
 
-def describe(status: Status, batch: Batch, now: float) -> str:
+def describe(status: Status, batch: StoredBatch, now: float) -> str:
     """Return *status* at the time *now* (s) as text; the last lines say what to do next."""
     master = "not running"
     if status.process is not None:
@@ -197,7 +197,7 @@ def describe(status: Status, batch: Batch, now: float) -> str:
     return "\n".join(lines + [f"  {advice}" for advice in _advice(status, batch)])
 
 
-def _advice(status: Status, batch: Batch) -> list[str]:
+def _advice(status: Status, batch: StoredBatch) -> list[str]:
     advice = []
     jobs_to_retry = 0 if status.running else batch.count_jobs_to_retry()
     if jobs_to_retry:

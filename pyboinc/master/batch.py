@@ -27,12 +27,12 @@ from pyboinc.jobdir import JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.log import log, start_log
 from pyboinc.master import own_faults
-from pyboinc.master.begin_or_go_on import BatchOpening
+from pyboinc.master.batch_opening import BatchOpening
 from pyboinc.master.caller import Caller
 from pyboinc.master.calls import Calls
 from pyboinc.master.exits import Interrupts
 from pyboinc.master.next_command import master_command
-from pyboinc.master.outcomes import OutcomeLoader
+from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
 from pyboinc.master.uncalled import UncalledJobs, redo_chosen_jobs
 from pyboinc.printed import ending_without_reader
@@ -135,7 +135,7 @@ class Batch:
         opening = BatchOpening(
             directory, settings, self.calls, self.caller.program, compares_slaves
         )
-        self.backend = opening.begin_or_go_on(fresh)
+        self.backend = opening.open(fresh)
         if fresh:
             _runs_with_fresh[directory.path] = run
         record = directory.run_record

@@ -30,7 +30,7 @@ from pyboinc.master.files_to_include import (
     is_safe_relative_path,
     patterns_to_include,
 )
-from pyboinc.master.program import needs_public_names
+from pyboinc.master.program_runner import needs_public_names
 from pyboinc.printed import shell_quote
 
 RUN_CELL_AGAIN = "run the cell again"

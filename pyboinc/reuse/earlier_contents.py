@@ -1,6 +1,6 @@
 """Remembers which files and databases had something in them that an earlier run has left.
 
-``notes_on_doubled_results.py`` warns of those that may have results twice now.
+``doubled_results.py`` warns of those that may have results twice now.
 """
 
 from __future__ import annotations

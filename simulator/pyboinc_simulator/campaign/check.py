@@ -20,7 +20,7 @@ from pyboinc.config.limits import LIMIT_READERS
 from pyboinc.config.readers import format_value
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.faults import FaultKind, FaultPlan
-from pyboinc.master.program import read_source
+from pyboinc.master.program_runner import read_source
 from pyboinc.printed import excerpt, pluralize, shell_quote
 from pyboinc_simulator.campaign.campaign import Campaign, Run
 from pyboinc_simulator.campaign.compare import HANDLED_TWICE, Comparison, compare, end_of_stderr

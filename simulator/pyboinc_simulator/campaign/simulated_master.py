@@ -33,7 +33,7 @@ from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.log import say
 from pyboinc.master.calls import Calls
-from pyboinc.master.program import run
+from pyboinc.master.program_runner import run
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, channel_to_parent
 from pyboinc_simulator.campaign.crashes import KillPoint

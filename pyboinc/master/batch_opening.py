@@ -45,7 +45,7 @@ class BatchOpening:
     program: Path | None
     compares_slaves: bool
 
-    def begin_or_go_on(self, fresh: bool) -> Backend:
+    def open(self, fresh: bool) -> Backend:
         """Lock the directory, begin or continue its batch (M0 and M1), and return its backend.
 
         With *fresh* the batch that is there is given up.  Raises :class:`CheckpointMismatch` if the

@@ -47,7 +47,7 @@ _say_once = cache(say)
 """Says a line once, although each question, and each round of ``status --watch``, says it again."""
 
 
-class Batch:
+class StoredBatch:
     """The batch in the job directory *path*, which is only read: a master may be running."""
 
     def __init__(self, path: Path, directory: JobDirectory | None = None) -> None:
@@ -287,7 +287,7 @@ def no_batch_error(path: Path) -> ConfigurationError:
 
 
 @contextmanager
-def open_to_read(path: Path) -> Iterator[Batch]:
+def open_to_read(path: Path) -> Iterator[StoredBatch]:
     """Open the batch in *path* to read it.
 
     ``--fresh`` and ``pyboinc clean`` remove the files of a batch one after another, so it may look
@@ -296,7 +296,7 @@ def open_to_read(path: Path) -> Iterator[Batch]:
     """
     before = _folder_signature(path)
     try:
-        with closing(Batch(path)) as batch:
+        with closing(StoredBatch(path)) as batch:
             yield batch
     except DirectoryDamaged as damage:
         holder = locks.lock_holder(path / ".pyboinc" / "lock")
@@ -323,7 +323,7 @@ def _folder_signature(path: Path) -> tuple[dict[str, int], int, int] | None:
 
 
 @contextmanager
-def open_to_change(path: Path) -> Iterator[Batch]:
+def open_to_change(path: Path) -> Iterator[StoredBatch]:
     """Open the batch in *path* to change it, and keep masters out meanwhile."""
     directory = JobDirectory(path.absolute())
     if not directory.state.is_dir():
@@ -331,7 +331,7 @@ def open_to_change(path: Path) -> Iterator[Batch]:
     with closing(directory):
         directory.lock()
         directory.load()
-        with closing(Batch(path, directory)) as batch:
+        with closing(StoredBatch(path, directory)) as batch:
             if not batch.settings.accept_copy:
                 fresh_command = command_for_new_batch(batch.command, batch.record)
                 copies.refuse_copy(directory, command_accepting_copy(batch.command), fresh_command)
