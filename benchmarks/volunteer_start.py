@@ -74,8 +74,7 @@ def contestants(
     here = next(platform for platform, each in TARGETS.items() if each == target)
     version = build.app_version("pyboinc", "1.0", here, public_key)
     builder = Builder(scratch, packages, mirror)
-    if missing := builder.fetch([version.platform]):
-        raise SystemExit(missing)
+    builder.fetch([version.platform])
     forms = {
         "python3 form": python_form.build(version),
         "self-contained": builder.build(version)[0],

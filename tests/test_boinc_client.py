@@ -131,7 +131,7 @@ def _builds(place: Place) -> Path:
     signing.save(key, place / "key.pem")
     made = build.app_version("pyboinc", "1.0", pythons.HERE, signing.public_key(key))
     builder = Builder(place / "scratch", mirror=str(pythons.mirror(place / "mirror")))
-    assert builder.fetch([pythons.HERE]) is None
+    builder.fetch([pythons.HERE])
     files, _ = builder.build(made)
     build.place(made, place.path, files)
     return made.directory(place.path) / next(iter(files))

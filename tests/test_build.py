@@ -87,7 +87,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, rsa.RSAPrivate
             public_key = signing.public_key(key)
             version = build.app_version("pyboinc", "1.0", HERE, public_key)
             builder = Builder(base, mirror=str(mirror(base / "pythons")))
-            assert builder.fetch([HERE]) is None
+            builder.fetch([HERE])
             files, _ = builder.build(version)
             build.place(version, place / "self-contained", files)
             build.place(version, place / "python3", python_form.build(version))
@@ -446,7 +446,8 @@ def test_only_the_slave_half_travels(script: Form) -> None:
     }
     assert inside == {"__main__.py", *slave_half.files()}
     halves = {one.name for one in MODULES if room_of(one.name) in SLAVE_HALF}
-    assert set(slave_half.modules()) == halves
+    modules = {name.removesuffix(".py").replace("/", ".") for name in slave_half.files()}
+    assert {name.removesuffix(".__init__") for name in modules} == halves
     for name, text in slave_half.files().items():
         assert (PACKAGE.parent / name).read_bytes() == text
 

@@ -242,25 +242,13 @@ def test_builds_are_the_same_wherever_they_are_made(typed: Path, folder: Path) -
     assert len(found[0]) == 2 * len(versions.PLATFORMS) + len(TARGETS) - 1
 
 
-def test_the_list_is_written_from_a_releases_sums(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Maintainers: the list that is shipped is what the command makes of the release's own."""
-    shipped = runtimes._PINNED.read_text()
-    (release,) = {each.release for each in runtimes._archives(shipped).values()}
-    names = [
-        f"cpython-3.10.20+{release}-x86_64-pc-windows-msvc-install_only_stripped.tar.gz",
-        f"cpython-3.13.1+{release}-x86_64-unknown-linux-musl-install_only_stripped.tar.gz",
-        f"cpython-3.13.1+{release}-x86_64-pc-windows-msvc-install_only.tar.gz",
-    ]
-    others = "".join(f"{'0' * 64}  {name}\n" for name in names)
-    (tmp_path / runtimes.SUMS).write_text(others + shipped.partition("\n")[2])
-    monkeypatch.setattr(runtimes, "_PINNED", tmp_path / "list")
-    runtimes._update(tmp_path / runtimes.SUMS)
-    assert (tmp_path / "list").read_text() == shipped
-    pythons_ = {python for python, _ in runtimes._archives(shipped)}
-    assert {"3.11", "3.12", "3.13"} <= pythons_
-    assert len(runtimes._archives(shipped)) == len(TARGETS) * len(pythons_)
+def test_every_platform_has_every_python() -> None:
+    """Maintainers: the list that is shipped is of one release, and has no gap."""
+    archives = runtimes._parse_checksums(runtimes._PINNED.read_text())
+    assert len({archive.release for archive in archives.values()}) == 1
+    shipped = {python for python, _ in archives}
+    assert {"3.11", "3.12", "3.13"} <= shipped
+    assert set(archives) == {(python, target) for python in shipped for target in TARGETS.values()}
 
 
 # -- packages

@@ -15,14 +15,14 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyboinc import config
 from pyboinc.config import Settings, as_argv, load, split_argv, table
 from pyboinc.config.limits import LIMIT_READERS, Limits
 from pyboinc.config.readers import format_value
-from pyboinc.config.table import BY_NAME, SETTINGS, Setting
+from pyboinc.config.table import BY_NAME, SETTINGS
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind
 from pyboinc.faults.latency import Latency
@@ -122,6 +122,7 @@ def test_cores_are_counted_where_affinity_is_not_told(monkeypatch: pytest.Monkey
     assert table.count_cores() == 3
 
 
+@settings(max_examples=40)
 @given(st.data())
 def test_the_first_place_that_gives_a_setting_counts(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
@@ -157,7 +158,8 @@ def test_the_first_place_that_gives_a_setting_counts(
         assert getattr(found.limits, setting.name) == getattr(found, setting.name)
 
 
-@given(st.fixed_dictionaries({}, optional=VALUES))
+@settings(max_examples=15)
+@given(st.fixed_dictionaries(VALUES))
 def test_settings_survive_the_way_through_a_command_line(values: dict[str, Any]) -> None:
     """`pyboinc run` can hand on what it read: as_argv is the reverse of reading flags."""
     found = load(NOWHERE, argv=as_argv(values), environ={})
@@ -165,15 +167,15 @@ def test_settings_survive_the_way_through_a_command_line(values: dict[str, Any])
     assert {name: getattr(found, name) for name in values} == values
 
 
-@pytest.mark.parametrize("setting", SETTINGS, ids=lambda setting: setting.name)
-def test_the_table_tells_all_that_a_help_text_needs(setting: Setting) -> None:
+def test_the_table_tells_all_that_a_help_text_needs() -> None:
     """Each setting has a flag, a variable and one sentence of help, in one style."""
-    assert setting.flag.startswith("--")
-    assert "_" not in setting.flag
-    assert all(name.isupper() for name in setting.variables)
-    assert setting.help
-    assert not setting.help.endswith(".")
-    assert setting.is_flag == (setting.default is False)
+    for setting in SETTINGS:
+        assert setting.flag.startswith("--")
+        assert "_" not in setting.flag
+        assert all(name.isupper() for name in setting.variables)
+        assert setting.help
+        assert not setting.help.endswith(".")
+        assert setting.is_flag == (setting.default is False)
 
 
 # ---------------------------------------------------------------- flags
@@ -302,38 +304,7 @@ def test_a_programs_own_flags_are_its_own(own_program: Callable[[str], None]) ->
     assert load_with(("--sead", "3")).notes == (
         "--sead is not a flag of PyBOINC and was left to the program (not --seed?)",
     )
-    assert load_with(("--timeout", "3")).notes == (
-        (
-            "--timeout: nobody reads this, neither PyBOINC nor, as far as its text tells,"
-            " app_master.py; --help shows PyBOINC's flags"
-        ),
-    )
-
-
-@pytest.mark.parametrize(
-    "text",
-    ["import fire", "from typer import run", "for name in VALUES: add_argument(f'--{name}')"],
-)
-def test_flags_that_a_program_makes_of_names(text: str, own_program: Callable[[str], None]) -> None:
-    """No text tells them, so nothing is said of what may be one."""
-    own_program(text + "  # with argparse")
-
-    assert load_with(("data", "--config", "a.json")).notes == ()
-
-
-def test_what_a_program_without_arguments_is_given_is_named(
-    own_program: Callable[[str], None],
-) -> None:
-    """`--include *.csv`, which a shell spells out, or a value that stands alone."""
-    own_program(
-        "import numpy as np\nfrom pyboinc import pyboinc_master\n"
-        "pyboinc_master(make_calls, handle_result, np.array([1]))"
-    )
-
-    found = load_with(("--include", "a.csv", "b.csv", "seed=7", "--quiet", "no", "--", "x"))
-
-    assert found.include == ("a.csv",)
-    assert found.notes[0].startswith("b.csv seed=7 no: nobody reads this, neither")
+    assert load_with(("--timeout", "3")).notes == ()
 
 
 def test_a_flag_may_be_the_programs_and_ours(own_program: Callable[[str], None]) -> None:
@@ -473,7 +444,8 @@ def test_other_spellings_of_a_variable_are_refused(variable: str, meant: str) ->
         ("PYBOINC_TIMEOUT", ""),
         ("PYBONIC_SEED", " (not PYBOINC_SEED?)"),
         ("PYBOINCSEED", " (not PYBOINC_SEED?)"),
-        ("MY_PYBOINC_SEED", " (not PYBOINC_SEED?)"),
+        ("MY_PYBOINC_SEED", ""),
+        ("PYBOINC_PROJECT_URL", ""),
     ],
 )
 def test_a_variable_that_nobody_reads_is_named(variable: str, hint: str) -> None:

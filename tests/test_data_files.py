@@ -387,12 +387,10 @@ def test_what_a_master_prints_to_is_not_sent(job: Path) -> None:
 
 
 def test_a_slave_that_imports_its_master_does_not_take_its_data(job: Path) -> None:
-    """What the master reads stays at home, and what only it imports is said."""
+    """What the master reads stays at home."""
     (job / "app_master.py").write_text("import matplotlib, patients\npyboinc_master()\n")
     (job / "patients.py").write_text("open('other.txt')\n")
 
     bundle = packed(job, "from app_master import power\nopen('power.txt')")
 
     assert bundle.members == ("app_master.py", "app_slave.py", "patients.py", "power.txt")
-    assert "app_slave.py imports app_master.py, a master, so" in bundle.notes[1]
-    assert "matplotlib" in bundle.notes[1]

@@ -12,63 +12,21 @@ from served_masters import serve, stop
 from test_boinc_quorum import side
 
 from pyboinc.app import signing, versions
-from pyboinc.app.bundle import pack
-from pyboinc.app.not_on_windows import missing_on_windows
 from pyboinc.app.versions import version_xml
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.calls import Calls
-from pyboinc.master.notes import notes_on_hosts
+from pyboinc.master.notes import invalid_on_windows, notes_on_hosts
 
 __all__ = ["side"]  # a fixture
 
 WINDOWS, LINUX = "windows_x86_64", "x86_64-pc-linux-gnu"
 
-UNIX = """\
-import fcntl, os
-import os.path as path
-from signal import SIGALRM, SIGINT
-import helper
-from pyboinc import *
 
-if os.fork() == 0:
-    os._exit(0)
-os.wait()
-pyboinc_return_output(pyboinc_get_input() ** 2)
-"""
-CAREFUL = """\
-import os, signal, sys
-
-try:
-    import resource
-except ImportError:
-    resource = None
-if hasattr(os, "nice"):
-    os.nice(1)
-if sys.platform != "win32":
-    import pwd
-signal.SIGTERM, os.getpid()
-"""
-
-
-def test_what_windows_lacks_is_found(tmp_path: Path) -> None:
-    """Windows: modules and functions by their names, in all files; not what is asked for first."""
-    (tmp_path / "app_slave.py").write_text(UNIX)
-    (tmp_path / "helper.py").write_text(CAREFUL + "import pty\n")
-    found = missing_on_windows(pack(tmp_path, "app_slave.py"))
-    in_slave = ["fcntl", "signal.SIGALRM", "os.fork"]
-    assert found == [*(f"{name} (app_slave.py)" for name in in_slave), "pty (helper.py)"]
-
-
-def test_names_that_windows_lacks_are_found(tmp_path: Path) -> None:
+def test_names_that_windows_lacks_are_found() -> None:
     """Windows: a file with the time in its name, or with the name of a device, can't be there."""
     names = ["at 12:30.csv", "Nul.txt", "console.txt", "data/Power.csv", "data/power.csv"]
-    (tmp_path / "data").mkdir()
-    for name in names:
-        (tmp_path / name).touch()
-    (tmp_path / "app_slave.py").write_text("pass\n")
-    found = missing_on_windows(pack(tmp_path, "app_slave.py", names))
-    expected = ["Nul.txt", "at 12:30.csv", "data/power.csv beside data/Power.csv"]
-    assert sorted(found) == [f"a file called {name!r}" for name in expected]
+    expected = ["'at 12:30.csv'", "'Nul.txt'", "'data/power.csv' beside 'data/Power.csv'"]
+    assert list(invalid_on_windows(names)) == expected
 
 
 def built(place: Place, *platforms: str) -> None:
@@ -87,19 +45,22 @@ def asking(path: Path, types: str = "") -> Place:
         "from pyboinc import *\ntotal = []\n"
         "pyboinc_master(lambda: pyboinc_call('app_slave.py', 7), total.append)\nprint(total)\n"
     )
-    files = {"app_slave.py": UNIX, "helper.py": "", "app_types.py": types, "app_master.py": program}
+    slave = (
+        "from pyboinc import *\nopen('aux.csv')\npyboinc_return_output(pyboinc_get_input() ** 2)"
+    )
+    files = {"app_slave.py": slave, "aux.csv": "", "app_types.py": types, "app_master.py": program}
     return Place(path, files)
 
 
 WORKERS = ("--workers=2", "--hosts=2", "--signing-key=key.pem")
-FCNTL, LAST_BIT = "fcntl (app_slave.py)", "all come from hosts with one system (Linux or Windows)"
+BAD_NAME, LAST_BIT = "called 'aux.csv'", "all come from hosts with one system (Linux or Windows)"
 
 
 @pytest.mark.parametrize(
     ("platforms", "types", "said"),
     [
-        ([WINDOWS, LINUX], "", [FCNTL, LAST_BIT]),
-        ([WINDOWS, LINUX], "from pyboinc import close_to\ncompare = close_to()", [FCNTL]),
+        ([WINDOWS, LINUX], "", [BAD_NAME, LAST_BIT]),
+        ([WINDOWS, LINUX], "from pyboinc import close_to\ncompare = close_to()", [BAD_NAME]),
         ([LINUX, "aarch64-unknown-linux-gnu"], "", []),
     ],
 )
@@ -123,7 +84,7 @@ def test_it_is_said_where_a_server_stands(tmp_path: Path) -> None:
     alone = (sys.executable, "app_master.py")
     assert "Windows" not in place.run("--workers=1", command=alone).stderr
     server, _ = serve(place, *WORKERS)
-    assert FCNTL in place.run("--fresh", command=alone).stderr
+    assert BAD_NAME in place.run("--fresh", command=alone).stderr
     stop(server)
 
 

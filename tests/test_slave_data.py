@@ -150,6 +150,8 @@ def test_errors_that_come_from_being_a_slave_say_what_to_do(tmp_path: Path) -> N
         assert computer.stderr().endswith("ask in the master, and send it the answer)\n")
         assert computer.run("import orbits.earth").exit_status == 1
         assert computer.stderr().endswith("pyboinc build --with orbits brings it to volunteers)\n")
+        assert computer.run("import winreg").exit_status == 1
+        assert "(Python has no winreg on this host (" in computer.stderr()
         assert computer.run("pyboinc_return_output(1, 2)").exit_status == 1
         assert computer.stderr().endswith("put several values into a tuple)\n")
         # What a user without root's rights gets.

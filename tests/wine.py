@@ -73,7 +73,7 @@ def runtime(place: Path) -> Iterator[tuple[str, bytes]]:
 def build(scratch: Path, public_key: str, *packages: str) -> bytes:
     """Return the exe that ``pyboinc build`` makes of the Python in *scratch*."""
     builder = Builder(scratch, packages, str(scratch / "mirror"))
-    assert builder.fetch([versions.WINDOWS]) is None
+    builder.fetch([versions.WINDOWS])
     version = versions.app_version("pyboinc", "1.0", versions.WINDOWS, public_key)
     files, _ = builder.build(version)
     return files[f"{version.name}.exe"]

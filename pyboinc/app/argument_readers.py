@@ -1,6 +1,6 @@
-"""Finds out, from texts, whether a slave reads arguments or environment variables.
+"""Detects from source code whether a slave reads command-line arguments or environment variables.
 
-The master, or the script of a function, may have got some.  A slave on a host has none of them.
+A slave on a host does not get those of its master.  No error reveals that: it takes the defaults.
 """
 
 from __future__ import annotations
@@ -9,70 +9,46 @@ import ast
 import os
 import re
 from collections.abc import Iterable
-from functools import lru_cache
+from pathlib import Path
 
-from pyboinc.app.syntax import names_used_by, statements_run_by_import
+from pyboinc.app.syntax import literal_text, names_used_by, parse
 
-_ARGUMENT_READERS = frozenset(
-    [
-        "argv",
-        "parse_args",
-        "parse_known_args",
-        "parse_intermixed_args",
-        "parse_known_intermixed_args",
-        "docopt",
-    ]
-)
-"""If a program reads its arguments, it uses one of these names."""
-
+_ARGUMENT_READER = re.compile(r"argv|docopt|parse_(known_)?(intermixed_)?args")
 _VARIABLE_READER = re.compile(rb"\benviron|\bgetenv\b|\benvvar\b")
-_ANY_READER = re.compile(b"|".join([*map(str.encode, _ARGUMENT_READERS), _VARIABLE_READER.pattern]))
 _PROGRAM_NAME = re.compile(rb"\bargv\[0\]")
-_VARIABLE_NAME = re.compile(r"(?!PYBOINC_|BOINC_)[A-Za-z_][A-Za-z0-9_]*")
-_COMPUTER_VARIABLE = re.compile(
+
+_IGNORED_VARIABLE = re.compile(
     r"PATH|HOME|USER|USERNAME|LOGNAME|SHELL|PWD|OLDPWD|HOSTNAME|DISPLAY|TERM|LANG|TE?MP(DIR)?|CI"
-    r"|PYTHON.*|(LC|LD|DYLD|XDG|SSH|SLURM|CONDA|VIRTUAL)_.*|.*_(NUM_THREADS|DEVICES)"
+    r"|PYTHON.*|(PYBOINC|BOINC|LC|LD|DYLD|XDG|SSH|SLURM|CONDA|VIRTUAL)_.*|.*_(NUM_THREADS|DEVICES)"
 )
-
-
-def may_read_arguments_or_variables(text: bytes) -> bool:
-    """Return whether *text* has a name with which arguments or variables are read."""
-    return _ANY_READER.search(text) is not None
+"""Variables that describe the computer or the run, so that each host has its own."""
 
 
 def reads_arguments(program: bytes, modules: Iterable[bytes]) -> bool:
-    """Return whether a slave that runs *program* reads arguments, there or in its *modules*."""
-    tree, *trees = (ast.parse(_PROGRAM_NAME.sub(b"name", text)) for text in [program, *modules])
-    start = [tree, *(node for each in trees for node in statements_run_by_import(each))]
-    return not _ARGUMENT_READERS.isdisjoint(names_used_by(start, trees))
+    """Return whether a slave reads arguments, in its *program* or in what it uses of *modules*."""
+    program_tree = _parse(program)
+    module_trees = [_parse(module) for module in modules]
+    on_import = [node for tree in module_trees for node in tree.body if _runs_on_import(node)]
+    names = names_used_by([program_tree, *on_import], module_trees)
+    return any(map(_ARGUMENT_READER.fullmatch, names))
 
 
-def environment_values_for(texts: Iterable[bytes]) -> dict[str, str]:
-    """Return the values of the environment variables that *texts* name, if they are set.
-
-    Variables that describe this computer are left out, because each host has its own.
-    """
-    return {
-        name: os.environ[name]
-        for name in environment_names_in(texts)
-        if name in os.environ and not _COMPUTER_VARIABLE.fullmatch(name)
-    }
-
-
-def environment_names_in(texts: Iterable[bytes]) -> list[str]:
-    """Return the names in *texts* that may be environment variables that the programs read."""
-    readers = filter(_VARIABLE_READER.search, texts)
-    return sorted({name for text in readers for name in _possible_variables(text)})
-
-
-@lru_cache(maxsize=256)
-def _possible_variables(source: bytes) -> frozenset[str]:
-    """Return the texts in a program that can be names of variables."""
-    try:
-        nodes = list(ast.walk(ast.parse(source)))
-    except (SyntaxError, ValueError):
-        return frozenset()
-    texts = [node.value for node in nodes if isinstance(node, ast.Constant)]
-    return frozenset(
-        text for text in texts if isinstance(text, str) and _VARIABLE_NAME.fullmatch(text)
+def environment_variables_read(sources: Iterable[bytes]) -> list[str]:
+    """Return the variables that are set here, and named by *sources* that read the environment."""
+    trees = [_parse(source) for source in sources if _VARIABLE_READER.search(source)]
+    literals = {literal_text(node) for tree in trees for node in ast.walk(tree)}
+    return sorted(
+        name for name in literals & {*os.environ} if not _IGNORED_VARIABLE.fullmatch(name)
     )
+
+
+def _parse(source: bytes) -> ast.Module:
+    """Parse *source* without its uses of ``argv[0]``, which is no argument."""
+    return parse(_PROGRAM_NAME.sub(b"name[0]", source), Path("slave"))
+
+
+def _runs_on_import(statement: ast.stmt) -> bool:
+    """Return whether a top-level *statement* is neither a function nor the main program."""
+    if isinstance(statement, ast.If):
+        return "__name__" not in ast.unparse(statement.test)
+    return not isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef)

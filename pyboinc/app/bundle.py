@@ -61,7 +61,6 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
     if a file is missing, outside, not Python, or if it is too much in all.
     """
     program_files = find_program_files(job_directory, slave, include)
-    program_files.note_master()
     program_files.note_left_behind()
     outside = OutsideFiles(program_files)
     check_size(slave, {name: len(data) for name, data in program_files.files.items()})

@@ -49,8 +49,6 @@ class DataFiles:
         self._root = root
         self._starts = starts
         self._listings: dict[Path, frozenset[str]] = {}
-        #: a cache of the files that texts name, by the text and the directory of its module
-        self._files_by_text: dict[tuple[str, Path], Sequence[tuple[str, Path]]] = {}
         #: the files in the job directory that are read, by their names in texts
         self._read: dict[str, Path] = {}
         #: the files outside the job directory that are read, by their names in texts
@@ -185,18 +183,8 @@ class DataFiles:
             if is_users_file(str(path)) and not is_pyboincs:
                 yield f"~{name.removeprefix(home)}" if home else name, path
 
-    def _files_named(self, text: str, module_folder: Path) -> Sequence[tuple[str, Path]]:
-        """Return the files in the job directory that *text* names in a module in *module_folder*.
-
-        The result is cached, because a long module has the same short texts again and again.
-        """
-        if (text, module_folder) not in self._files_by_text:
-            self._files_by_text[text, module_folder] = tuple(
-                self._find_files_named(text, module_folder)
-            )
-        return self._files_by_text[text, module_folder]
-
-    def _find_files_named(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
+    def _files_named(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
+        """Yield the files in the job directory that *text* names in a module in *module_folder*."""
         if text.startswith("/"):
             return  # volunteers' computers do not have this path
         for path in self._possible_paths(text, module_folder):

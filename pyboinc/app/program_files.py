@@ -183,20 +183,6 @@ class ProgramFiles:
         self.discovery.executable |= program.executable
         return None
 
-    def note_master(self) -> None:
-        """Add a note if the slave imports its master, so that hosts need the master's packages."""
-        discovery = self.discovery
-        slave_packages = {
-            statement.module.partition(".")[0] for statement in discovery.external_imports
-        }
-        master_packages = [top for top in discovery.external if top not in slave_packages]
-        if discovery.masters and discovery.is_slave and master_packages:
-            self.notes.append(
-                f"{self.name} imports {discovery.masters[0]}, a master, so that hosts need what "
-                f"that imports: {', '.join(master_packages)}; if the slave does not use it, move "
-                "what both need into a module of its own"
-            )
-
     def note_left_behind(self) -> None:
         """Add a note if the slave writes results into files, because these stay on the host."""
         program = self.discovery.parsed_modules[0]

@@ -5,8 +5,8 @@ it decides what runs on the volunteers' computers, so it is best kept on a compu
 network; ``pyboinc sign`` works there.  The public key is a short text that everybody may know;
 ``pyboinc build`` puts it into what volunteers run.
 
-The arithmetic is that of the package ``cryptography``; what a volunteer needs to check a
-signature is in :mod:`pyboinc.slave.archive`.
+The package ``cryptography`` does the arithmetic; it is slow to import, so functions import it when
+they need it.  :mod:`pyboinc.slave.archive` checks signatures on volunteers' computers.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING
 from unicodedata import normalize
+from zipfile import ZipFile
 
 from pyboinc import disk
 from pyboinc.app.bundle import FUNCTION_SUFFIX
@@ -32,15 +33,11 @@ if TYPE_CHECKING:
 DEFAULT_SLAVE = "app_slave.py"
 """The program of an archive that has such a file, if no other one is named."""
 
-_CRYPTOGRAPHY_MISSING = "signing needs the package cryptography: python -m pip install cryptography"
-
 
 def generate() -> RSAPrivateKey:
     """Make a new private key."""
-    try:
-        from cryptography.hazmat.primitives.asymmetric import rsa
-    except ImportError:
-        raise ConfigurationError(_CRYPTOGRAPHY_MISSING) from None
+    from cryptography.hazmat.primitives.asymmetric import rsa
+
     return rsa.generate_private_key(public_exponent=65537, key_size=MIN_KEY_BITS)
 
 
@@ -76,12 +73,10 @@ def save(private_key: RSAPrivateKey, path: Path, passphrase: str = "") -> None:
 
 def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
     """Read a private key; :class:`~pyboinc.errors.ConfigurationError` says why it can not be."""
-    try:
-        from cryptography.exceptions import UnsupportedAlgorithm
-        from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
-        from cryptography.hazmat.primitives.serialization import load_pem_private_key
-    except ImportError:
-        raise ConfigurationError(_CRYPTOGRAPHY_MISSING) from None
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
     text = _private_text(path).encode()
     for spelling in _passphrases_to_try(passphrase):
         try:
@@ -185,8 +180,6 @@ def checked_names(zipped: bytes) -> list[str]:
     Whoever signs it decides by the printed list of these names, so no name may have characters that
     erase or forge a line of the list.
     """
-    from zipfile import ZipFile
-
     try:
         with ZipFile(BytesIO(zipped)) as archive:
             names = archive.namelist()
@@ -212,8 +205,6 @@ def program_in(zipped: bytes, slave: str = "") -> str:
     That is *slave* if it is given, or else ``app_slave.py``, or else the only file that returns an
     output: others are modules.
     """
-    from zipfile import ZipFile
-
     names = checked_names(zipped)
     if slave and slave not in names:
         raise ConfigurationError(

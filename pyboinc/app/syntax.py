@@ -84,18 +84,6 @@ def names_bound(node: ast.AST) -> list[str]:
     return []
 
 
-def statements_run_by_import(tree: ast.Module) -> list[ast.AST]:
-    """Return the statements of a module that run when it is imported, without its functions."""
-    return [
-        node for node in tree.body if not isinstance(node, _FUNCTIONS) and not is_main_program(node)
-    ]
-
-
-def is_main_program(node: ast.stmt) -> bool:
-    """Return whether *node* is ``if __name__ == "__main__": ...``."""
-    return isinstance(node, ast.If) and "__name__" in ast.unparse(node.test)
-
-
 def names_used_by(start: Iterable[ast.AST], modules: Iterable[ast.Module]) -> set[str]:
     """Return the names in *start*, and those in the definitions of these names in *modules*.
 

@@ -10,7 +10,7 @@ import click
 
 from pyboinc.app import signing, versions
 from pyboinc.app.versions import python_form
-from pyboinc.app.versions.runtimes import TARGETS
+from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
 from pyboinc.app.versions.self_contained import Builder
 from pyboinc.backends.boinc.project_config import setup_command
 from pyboinc.cli.keygen import PUBLIC_KEY_FILE
@@ -107,62 +107,60 @@ def command(
         )
     public_key = signing.read_public_key(key_file)
     names = _platforms_to_build(platforms, small, own_python)
-    must_have_python = own_python or bool({ALL_PLATFORMS, versions.WINDOWS} & {*platforms})
-    missing = build(
-        public_key, names, packages, mirror, app, version, output, small, must_have_python
-    )
+    app_versions = [versions.app_version(app, version, name, public_key) for name in names]
+    download_error = None
+    try:
+        if not small:
+            build(app_versions, output, packages, mirror)
+    except DownloadFailed as error:
+        if own_python or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
+            raise ConfigurationError(
+                f"{error}: {_MIRROR_ADVICE}, or build small ones (--python3)"
+            ) from None
+        download_error = error
+    if small or download_error:
+        for app_version in app_versions:
+            if app_version.platform != versions.WINDOWS:  # Windows has no python3
+                _build_small(app_version, output)
     echo(f"They run what the key {key_id(public_key)} has signed, and nothing else.")
     setup = f"{setup_command(Path('PROJECT_DIR'), app)} --apps {shell_quote(output)}"
     echo(f"To add them to a project, on its server: {setup}")
-    if missing:
+    if download_error:
         say(
-            f"{missing}, so these are small versions for Linux and macOS, which the volunteers' "
-            f"own python3 runs; Windows has none. To bring Python along, {_MIRROR_ADVICE}, and "
-            "give the next --version"
+            f"{download_error}, so these are small versions for Linux and macOS, which the "
+            "volunteers' own python3 runs; Windows has none. To bring Python along, "
+            f"{_MIRROR_ADVICE}, and give the next --version"
         )
 
 
 def build(
-    public_key: str,
-    names: Sequence[str],
-    packages: Sequence[str],
-    mirror: str = "",
-    app: str = "pyboinc",
-    version: str = "1.0",
-    output: Path = Path(),
-    small: bool = False,
-    must_have_python: bool = True,
-    advice: str = f"{_MIRROR_ADVICE}, or build small ones (--python3)",
-) -> str | None:
-    """Build app versions for the platforms *names*, as :func:`command` explains.
+    app_versions: Sequence[versions.AppVersion], output: Path, packages: Sequence[str], mirror: str
+) -> None:
+    """Build *app_versions* below *output*, each with its own Python if its platform has one.
 
-    Return what could not be fetched, or None.  If they *must_have_python*, that is an error,
-    which ends with the *advice*.
+    Raises :class:`DownloadFailed` before anything is written.
     """
-    to_build = [versions.app_version(app, version, name, public_key) for name in names]
     with tempfile.TemporaryDirectory(prefix="pyboinc-build-") as scratch:
         builder = Builder(Path(scratch), packages, mirror)
-        missing = None if small else builder.fetch(name for name in names if name in TARGETS)
-        if missing and must_have_python:
-            raise ConfigurationError(f"{missing}: {advice}")
-        for app_version in to_build:
-            if app_version.platform in TARGETS and not (small or missing):
-                files, description = builder.build(app_version)
-            elif app_version.platform != versions.WINDOWS:
-                files = python_form.build(app_version)
-                description = "run by the volunteer's python3"
+        builder.fetch(version.platform for version in app_versions if version.platform in TARGETS)
+        for app_version in app_versions:
+            if app_version.platform in TARGETS:
+                _place_and_list(app_version, output, *builder.build(app_version))
             else:
-                continue  # Windows has no python3, so there is no small version for it
-            _place_and_list(app_version, output, files, description)
-    return missing
+                _build_small(app_version, output)
+
+
+def _build_small(app_version: versions.AppVersion, output: Path) -> None:
+    files = python_form.build(app_version)
+    _place_and_list(app_version, output, files, "run by the volunteer's python3")
 
 
 def _place_and_list(
-    built: versions.AppVersion, output: Path, files: Mapping[str, bytes], description: str
+    app_version: versions.AppVersion, output: Path, files: Mapping[str, bytes], description: str
 ) -> None:
     """Write the *files* of an app version below *output*, and print their names and sizes."""
-    is_new = versions.place(built, output, files)
-    echo(f"{built.directory(output)} {description}{'' if is_new else ' (as it was)'}")
+    is_new = versions.place(app_version, output, files)
+    echo(f"{app_version.directory(output)} {description}{'' if is_new else ' (as it was)'}")
     for name, data in files.items():
         echo(f"  {len(data):>11,} {name}")
 

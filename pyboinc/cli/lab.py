@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyboinc import disk
-from pyboinc.app.versions import PLATFORMS, versions_in
-from pyboinc.app.versions.runtimes import TARGETS
+from pyboinc.app.versions import app_version, versions_in
+from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
 from pyboinc.backends.served import check_installed
 from pyboinc.cli.build import MIRROR_VARIABLE, build
 from pyboinc.cli.options import echo
@@ -156,15 +156,13 @@ def _build(folder: Path, packages: Sequence[str]) -> None:
     public_key = ArchiveSigner(folder / "bundles", folder / "keys", None).public_key
     newest = max((version.number for version in versions_in(folder / "apps" / APP)), default=99)
     version = f"{(newest + 1) // 100}.{(newest + 1) % 100}"
-    platforms = [name for name in PLATFORMS if name in TARGETS]
-    mirror = os.environ.get(MIRROR_VARIABLE, "")
-    advice = f"name a mirror or a folder that has it in the variable {MIRROR_VARIABLE}"
-    build(
-        *(public_key, platforms, [*names.values()], mirror),
-        version=version,
-        output=folder,
-        advice=advice,
-    )
+    app_versions = [app_version(APP, version, platform, public_key) for platform in TARGETS]
+    try:
+        build(app_versions, folder, [*names.values()], os.environ.get(MIRROR_VARIABLE, ""))
+    except DownloadFailed as error:
+        raise ConfigurationError(
+            f"{error}: name a mirror or a folder that has it in the variable {MIRROR_VARIABLE}"
+        ) from None
     disk.publish(kept, "".join(f"{each}\n" for each in names.values()).encode())
     echo(f"All computers get version {version}, with {' '.join(names) or 'no package'}.")
 

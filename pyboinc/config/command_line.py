@@ -42,7 +42,7 @@ def take_flags() -> None:
     global _typed_arguments, _remaining_arguments
     argv = sys.argv[1:]
     if any(word.partition("=")[0] in BY_FLAG for word in argv):
-        program = read_program_text(with_neighbours=True)
+        program = read_program_text(include_unimported=True)
         if program.name:
             with suppress(ConfigurationError):  # the master will say what is wrong
                 _remaining_arguments = split_argv(argv, not_ours=program.flags).others
@@ -112,7 +112,7 @@ def as_argv(values: Mapping[str, object]) -> list[str]:
         if setting.is_flag:
             words += [setting.flag] if value else []
         elif isinstance(value, list | tuple):
-            words += [f"{setting.flag}={format_value(each)}" for each in value]
+            words += [f"{setting.flag}={format_value(item)}" for item in value]
         elif value is not None:
             words.append(f"{setting.flag}={format_value(value)}")
     return words
@@ -160,27 +160,12 @@ def select_flags_for_pyboinc(
 
 
 def notes_on_flags(argv: Sequence[str], program: ProgramText) -> Iterator[str]:
-    """Yield a line for each flag that is nearly one of ours, and one for all that nobody reads."""
-    unread = []
+    """Yield a line for each flag that is nearly one of ours."""
     for word in takewhile("--".__ne__, argv):
-        name = word.partition("=")[0]
-        repaired = flag_with_plain_dashes(name)
+        typed = word.partition("=")[0]
+        name, repaired = plain_characters(typed), flag_with_plain_dashes(typed)
         if repaired in BY_FLAG:
-            yield f"{name} is not a flag, but was taken for {repaired}: its dashes differ"
-    for word in takewhile("--".__ne__, split_argv(argv, program.flags).others):
-        name = plain_characters(word).partition("=")[0]
-        if not _FLAG.match(name):
-            if not program.reads_arguments:
-                unread.append(word)
-        elif program.has(name):
-            continue
-        elif near := find_misspelt(name, BY_FLAG):
-            name = word.partition("=")[0]
-            yield f"{name} is not a flag of PyBOINC and was left to the program (not {near}?)"
-        elif program.name and not program.makes_flags:
-            unread.append(word)
-    if unread:
-        yield (
-            f"{' '.join(unread)}: nobody reads this, neither PyBOINC nor, as far as its text tells,"
-            f" {program.name}; --help shows PyBOINC's flags"
-        )
+            yield f"{typed} is not a flag, but was taken for {repaired}: its dashes differ"
+        elif _FLAG.match(name) and name not in BY_FLAG and not program.has(name):
+            if near := find_misspelt(name, BY_FLAG):
+                yield f"{typed} is not a flag of PyBOINC and was left to the program (not {near}?)"

@@ -1,20 +1,13 @@
-"""Notes for the user, before the first job is sent, on what may be different on hosts.
-
-Master and slave may share a module that reads the program's arguments, or environment variables.  A
-slave has neither, and takes the defaults.
-"""
+"""Warnings, printed before the first job is sent, about what differs on hosts."""
 
 from __future__ import annotations
 
 import io
-from collections.abc import Iterator
+import re
+from collections.abc import Iterable, Iterator
 from zipfile import ZipFile
 
-from pyboinc.app.argument_readers import (
-    environment_values_for,
-    may_read_arguments_or_variables,
-    reads_arguments,
-)
+from pyboinc.app.argument_readers import environment_variables_read, reads_arguments
 from pyboinc.app.bundle import Bundle
 from pyboinc.app.output_rules import load_app_rules
 from pyboinc.app.versions import system_of
@@ -23,6 +16,12 @@ from pyboinc.codec.agreement import bitwise
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
+
+_INVALID_ON_WINDOWS = re.compile(
+    r'.*[<>:"|?*\x00-\x1f].*|.*[. ]|(con|nul|aux|prn|com[1-9]|lpt[1-9])(\..*)?',
+    re.IGNORECASE | re.DOTALL,
+)
+"""Names that no file or folder can have on Windows."""
 
 
 def notes_on_jobs(
@@ -41,14 +40,11 @@ def notes_on_hosts(
     platforms, may_mix = backend.platforms()
     systems = sorted({system_of(platform) for platform in platforms})
     if "Windows" in systems:
-        from pyboinc.app.not_on_windows import missing_on_windows  # few need it
-
-        missing = [name for bundle in calls.bundles() for name in missing_on_windows(bundle)]
-        if missing:
+        names = {name for bundle in calls.bundles() for name in invalid_on_windows(bundle.members)}
+        if names:
             yield (
-                f"Windows does not have {', '.join(dict.fromkeys(missing))}, and jobs are sent "
-                "there, too: they fail, and other hosts do them again. Do without it, or ask for "
-                "sys.platform first"
+                f"Windows can not have a file called {', '.join(sorted(names))}, and jobs are sent "
+                "there, too: they fail, and other hosts do them again. Rename it"
             )
     if quorum < 2 or len(systems) < 2:
         return
@@ -68,11 +64,23 @@ def notes_on_hosts(
         )
 
 
+def invalid_on_windows(paths: Iterable[str]) -> Iterator[str]:
+    """Yield the *paths* that Windows refuses, or that differ from another only in case."""
+    by_lower_case: dict[str, str] = {}
+    for path in paths:
+        other = by_lower_case.setdefault(path.lower(), path)
+        if any(map(_INVALID_ON_WINDOWS.fullmatch, path.split("/"))):
+            yield repr(path)
+        elif other != path:
+            yield f"{path!r} beside {other!r}"
+
+
 def notes_on_arguments(calls: Calls) -> Iterator[str]:
-    """Yield a note for each slave that reads arguments or variables which the master was given."""
+    """Yield a note for each slave that reads arguments or variables which the master was given.
+
+    A slave has neither, so it would silently compute with its defaults.
+    """
     for bundle in calls.slave_bundles():
-        if not may_read_arguments_or_variables(bundle.data):
-            continue
         program, *modules = _source_texts(bundle)
         reads = f"{bundle.slave}, or a module of it, reads"
         if program_arguments() and reads_arguments(program, modules):
@@ -80,7 +88,7 @@ def notes_on_arguments(calls: Calls) -> Iterator[str]:
                 f"{reads} the program's arguments; a slave has none, and would take the defaults: "
                 "send what it needs in its input"
             )
-        if variables := environment_values_for([program, *modules]):
+        if variables := environment_variables_read([program, *modules]):
             yield (
                 f"{reads} {', '.join(variables)} from the environment; hosts have another one: "
                 "send what it needs in its input"

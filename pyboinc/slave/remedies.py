@@ -36,6 +36,8 @@ def remedy(error: BaseException, folders: Sequence[str], is_function: bool = Fal
     if isinstance(error, ModuleNotFoundError) and error.name == "pyboinc.slave.functions":
         return "an earlier version's pool has made this job: run its script, which computes it anew"
     if isinstance(error, ModuleNotFoundError) and error.name and "." not in error.name:
+        if error.name in getattr(sys, "stdlib_module_names", ()):  # since Python 3.10
+            return f"Python has no {error.name} on this host ({sys.platform}): do without it"
         return (
             "a slave has the modules of the job directory, and what is installed on its computer: "
             f"if {error.name} is a file of yours, put it beside the slave; if it is a package, "

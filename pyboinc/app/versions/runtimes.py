@@ -4,10 +4,6 @@ They come from python-build-standalone, as those of uv do: builds of CPython for
 run from any directory.  ``pythons.sha256`` names one archive for each platform and version of
 Python, with its digest.  It has the format of that project's SHA256SUMS.  No other archive is
 unpacked.
-
-    python -m pyboinc.app.versions.runtimes SHA256SUMS
-
-writes ``pythons.sha256`` again, from the SHA256SUMS of a later release.
 """
 
 from __future__ import annotations
@@ -82,6 +78,10 @@ _TIMEOUT_SECONDS = 60
 """A download ends with an error if no byte arrives for so long."""
 
 
+class DownloadFailed(ConfigurationError):
+    """The archive of a Python can not be downloaded."""
+
+
 @dataclass(frozen=True, slots=True)
 class Archive:
     """An archive with a Python for one platform."""
@@ -94,7 +94,7 @@ class Archive:
     release: str
 
 
-def _archives(sums: str) -> dict[tuple[str, str], Archive]:
+def _parse_checksums(sums: str) -> dict[tuple[str, str], Archive]:
     """Return the archives that the text of a SHA256SUMS names, by Python (3.12) and target."""
     return {
         (line["python"], line["target"]): Archive(
@@ -113,47 +113,49 @@ class Runtimes:
     """
 
     def __init__(self, mirror: str = "") -> None:
-        self._folder = _folder(mirror)
+        self._folder = _mirror_folder(mirror)
         self._address = (mirror or RELEASES).rstrip("/")
         cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
         self._cache = Path(cache).expanduser() / "pyboinc" / "pythons"
         self._sums = _PINNED
         if self._folder is not None and (self._folder / SUMS).is_file():
             self._sums = self._folder / SUMS
-        self._archives = _archives(self._sums.read_text("utf-8", "replace"))
+        self._archives = _parse_checksums(self._sums.read_text("utf-8", "replace"))
 
     def archive(self, platform: str) -> Archive:
         """Return the archive for BOINC's *platform* with the same version of Python as here."""
-        found = self._archives.get((PYTHON_HERE, TARGETS[platform]))
-        if found is None:
+        archive = self._archives.get((PYTHON_HERE, TARGETS[platform]))
+        if archive is None:
             others = [python for python, target in self._archives if target == TARGETS[platform]]
             raise ConfigurationError(
                 f"{self._sums} names no Python {PYTHON_HERE} for {platform}"
                 + (f"; it has {', '.join(others)}: run pyboinc with one of them" if others else "")
             )
-        return found
+        return archive
 
-    def fetch(self, archive: Archive) -> str | None:
-        """Fetch *archive* if it is not in the cache; return why that was not possible, or None."""
-        kept = self._place(archive)
-        if self._folder is not None or (kept.is_file() and _digest(kept) == archive.digest):
-            return None
+    def fetch(self, archive: Archive) -> None:
+        """Download *archive* unless it is in the cache; raise :class:`DownloadFailed`."""
+        cached = self._local_path(archive)
+        if self._folder is not None or (
+            cached.is_file() and _file_digest(cached) == archive.digest
+        ):
+            return
         say(f"fetching {archive.name}")
         address = f"{self._address}/{archive.release}/{quote(archive.name)}"
         try:
-            with urlopen(address, timeout=_TIMEOUT_SECONDS) as answer:
-                data = answer.read()
+            with urlopen(address, timeout=_TIMEOUT_SECONDS) as response:
+                data = response.read()
         except (OSError, HTTPException, ValueError) as error:
-            why = f"HTTP {error.code}" if isinstance(error, HTTPError) else _reason(error)
-            return f"{address} can not be fetched ({why})"
-        _check(archive, data, address)
-        disk.make_directory(kept.parent)
-        disk.publish(kept, data)
-        return None
+            raise DownloadFailed(
+                f"{address} can not be fetched ({_describe_error(error)})"
+            ) from None
+        _check_digest(archive, data, address)
+        disk.make_directory(cached.parent)
+        disk.publish(cached, data)
 
     def files(self, archive: Archive) -> dict[str, bytes]:
         """Return the files in a fetched *archive*, by their paths without the first folder."""
-        path = self._place(archive)
+        path = self._local_path(archive)
         try:
             data = path.read_bytes()
         except OSError as error:
@@ -161,10 +163,10 @@ class Runtimes:
                 f"{path} can not be read: {error.strerror}; python-build-standalone's release "
                 f"{archive.release} has this file"
             ) from None
-        _check(archive, data, path)
+        _check_digest(archive, data, path)
         return dict(_members(data))
 
-    def _place(self, archive: Archive) -> Path:
+    def _local_path(self, archive: Archive) -> Path:
         """Return the path of *archive* on this computer, where it is or will be.
 
         A folder that is a mirror may have a folder for each release.
@@ -175,17 +177,19 @@ class Runtimes:
         return in_release if in_release.is_file() else self._folder / archive.name
 
 
-def _digest(path: Path) -> str:
+def _file_digest(path: Path) -> str:
     return sha256(path.read_bytes()).hexdigest()
 
 
-def _reason(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     """Return what went wrong with a connection, in words."""
+    if isinstance(error, HTTPError):
+        return f"HTTP {error.code}"
     reason = getattr(error, "reason", None) or error
     return str(getattr(reason, "strerror", None) or reason)
 
 
-def _folder(mirror: str) -> Path | None:
+def _mirror_folder(mirror: str) -> Path | None:
     """Return the folder that *mirror* names; None if it is an address on the web."""
     parts = urlsplit(mirror)
     if not mirror or parts.scheme in ("http", "https"):
@@ -200,11 +204,11 @@ def _folder(mirror: str) -> Path | None:
     return path
 
 
-def _check(archive: Archive, data: bytes, where: object) -> None:
-    """Raise ``ConfigurationError`` if *data*, which came from *where*, is not *archive*."""
+def _check_digest(archive: Archive, data: bytes, source: object) -> None:
+    """Raise ``ConfigurationError`` if *data*, which came from *source*, is not *archive*."""
     if sha256(data).hexdigest() != archive.digest:
         raise ConfigurationError(
-            f"{where} is not the file that was published (its {len(data):,} bytes have another "
+            f"{source} is not the file that was published (its {len(data):,} bytes have another "
             "sha256), and nothing of it was used: fetch it again, or take another mirror"
         )
 
@@ -216,26 +220,3 @@ def _members(archive: bytes) -> Iterator[tuple[str, bytes]]:
             content = unpacked.extractfile(member) if member.isreg() else None
             if content is not None:
                 yield member.name.partition("/")[2], content.read()
-
-
-def _update(sums: Path) -> None:
-    """Write ``pythons.sha256`` from the SHA256SUMS of a release, with our platforms only."""
-    text = sums.read_text("ascii")
-    kept = [
-        archive
-        for (python, target), archive in _archives(text).items()
-        if target in TARGETS.values() and _numbers(python) >= (3, 11)
-    ]
-    (release,) = {archive.release for archive in kept}
-    lines = sorted((archive.name, f"{archive.digest}  {archive.name}\n") for archive in kept)
-    head = f"# CPython for volunteers: lines of {RELEASES}/{release}/{SUMS}\n"
-    _PINNED.write_text(head + "".join(line for _, line in lines))
-    sys.stdout.write(f"{_PINNED} has {len(lines)} archives of {release}\n")
-
-
-def _numbers(version: str) -> tuple[int, ...]:
-    return tuple(map(int, version.split(".")))
-
-
-if __name__ == "__main__":
-    _update(Path(sys.argv[1]))

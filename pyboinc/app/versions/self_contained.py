@@ -21,14 +21,12 @@ class Builder:
         self._runtimes = Runtimes(mirror)
         self._wheels = Wheels(packages, scratch)
 
-    def fetch(self, platforms: Iterable[str]) -> str | None:
-        """Fetch Python and packages for *platforms*; return why a Python is missing, or None."""
+    def fetch(self, platforms: Iterable[str]) -> None:
+        """Download Python and the packages for *platforms*."""
         pythons = {platform: self._runtimes.archive(platform) for platform in platforms}
         for archive in pythons.values():
-            if why := self._runtimes.fetch(archive):
-                return why
+            self._runtimes.fetch(archive)
         self._wheels.fetch(pythons)
-        return None
 
     def build(self, built: AppVersion) -> tuple[dict[str, bytes], str]:
         """Return the files of the app version *built*, name -> content, and a text about them.

@@ -42,12 +42,6 @@ def files() -> dict[str, bytes]:
     return {f"pyboinc/{path.relative_to(package).as_posix()}": path.read_bytes() for path in found}
 
 
-def modules() -> list[str]:
-    """Return the names of the modules that travel."""
-    paths = [Path(name).with_suffix("") for name in files()]
-    return [".".join(path.parts).removesuffix(".__init__") for path in paths]
-
-
 def program(public_key: str) -> dict[str, bytes]:
     """Return these files with a main program, so that Python can run a zip of them.
 
