@@ -54,7 +54,7 @@ def __getattr__(name: str) -> Any:
         else:
             if IN_SLOT not in os.environ and MODULE_BY_NAME[name] in ("backends", *_MASTER_MODULES):
                 import_module("pyboinc.master").refuse_windows()
-                import_module("pyboinc.app.namesakes").explain_namesake_errors()
+                import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
             value = getattr(import_module("pyboinc." + MODULE_BY_NAME[name]), name)
     except ModuleNotFoundError as error:
         if not (error.name or "").startswith("pyboinc."):
@@ -99,7 +99,7 @@ def _record_reads_of_master() -> None:
         return
     if is_master:
         try:
-            import_module("pyboinc.app.namesakes").explain_namesake_errors()
+            import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
             import_module("pyboinc.reuse.program_reads").start_recording()
         except ModuleNotFoundError:  # a volunteer's computer has the slave's half alone
             pass

@@ -23,7 +23,7 @@ from pyboinc_simulator.campaign.volunteers import OneFastComputer
 
 from pyboinc import codec, config
 from pyboinc.app import bundle
-from pyboinc.app.classes import Classes
+from pyboinc.app.user_classes import Classes
 from pyboinc.backends import Backend, Failure, failure_from_bytes
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.simulated import SOCKET_VARIABLE

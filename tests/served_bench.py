@@ -18,8 +18,8 @@ from served_masters import put_keys
 
 from pyboinc import codec
 from pyboinc.app.bundle import uncompressed_zip
-from pyboinc.app.classes import Classes
 from pyboinc.app.output_rules import AppRules, Rules
+from pyboinc.app.user_classes import Classes
 from pyboinc.backends.causes import FirstErrors
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store

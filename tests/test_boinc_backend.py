@@ -63,7 +63,7 @@ def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
 def square(data: bytes) -> bytes:
     """What the slave does, without a slave: the inputs are plain numbers."""
     from pyboinc import codec
-    from pyboinc.app.classes import Classes
+    from pyboinc.app.user_classes import Classes
 
     number: Any = Classes(Path()).call_with_registry(lambda registry: codec.decode(data, registry))
     if number == 13:

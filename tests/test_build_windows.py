@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from pyboinc.app import signing
-from pyboinc.app.versions import windows
+from pyboinc.app.versions import windows_exe
 from pyboinc.errors import ConfigurationError
 
 COMPILER = "x86_64-w64-mingw32-gcc"
@@ -43,7 +43,7 @@ def public_key() -> str:
 
 def test_the_exe_has_a_whole_python_and_nothing_that_no_slave_needs(public_key: str) -> None:
     """Build: the launcher, and behind it a zip that anybody can look into."""
-    made = windows.executable(RUNTIME, {"numpy/__init__.py": b"1\n"}, public_key)
+    made = windows_exe.executable(RUNTIME, {"numpy/__init__.py": b"1\n"}, public_key)
     assert made.startswith(b"MZ")
     with zipfile.ZipFile(io.BytesIO(made)) as members:
         names = {name for name in members.namelist() if not name.endswith("/")}
@@ -73,8 +73,8 @@ def test_the_exe_has_a_whole_python_and_nothing_that_no_slave_needs(public_key: 
 def test_the_exe_is_the_same_wherever_it_is_made(public_key: str) -> None:
     """Build: volunteers who have a file of a name never fetch another one."""
     another_order = dict(reversed(RUNTIME.items()))
-    made = windows.executable(RUNTIME, {}, public_key)
-    assert made == windows.executable(another_order, {}, public_key)
+    made = windows_exe.executable(RUNTIME, {}, public_key)
+    assert made == windows_exe.executable(another_order, {}, public_key)
 
 
 @pytest.mark.parametrize("missing", ["python.exe", "python311.dll", "Lib/os.py"])
@@ -82,17 +82,17 @@ def test_a_runtime_that_is_none_is_refused(public_key: str, missing: str) -> Non
     """Bad input: a Python for another platform, or a folder too high."""
     runtime = {name: data for name, data in RUNTIME.items() if name != missing}
     with pytest.raises(ConfigurationError, match="no CPython for Windows"):
-        windows.executable(runtime, {}, public_key)
+        windows_exe.executable(runtime, {}, public_key)
 
 
 @pytest.mark.skipif(shutil.which(COMPILER) is None, reason=f"there is no {COMPILER}")
 def test_the_launcher_is_what_its_source_says(tmp_path: Path) -> None:
     """Build: who doubts the exe that is shipped compiles launcher.c, and gets the same bytes."""
-    source = windows.LAUNCHER.with_suffix(".c")
+    source = windows_exe.LAUNCHER.with_suffix(".c")
     text = source.read_text()
     version = subprocess.check_output([COMPILER, "-dumpfullversion"], text=True).strip()
     if f"GCC {version}," not in text:
         pytest.skip(f"launcher.exe was compiled by another GCC than {version}")
     command = [COMPILER, *text.partition(f"{COMPILER} ")[2].partition("*/")[0].split()]
     subprocess.run([*command, "-o", tmp_path / "launcher.exe"], cwd=source.parent, check=True)
-    assert (tmp_path / "launcher.exe").read_bytes() == windows.LAUNCHER.read_bytes()
+    assert (tmp_path / "launcher.exe").read_bytes() == windows_exe.LAUNCHER.read_bytes()

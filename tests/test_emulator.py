@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from pyboinc import codec, disk
-from pyboinc.app.classes import Classes
 from pyboinc.app.output_rules import AppRules, Rules
+from pyboinc.app.user_classes import Classes
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
 from pyboinc.backends.local import new_limits

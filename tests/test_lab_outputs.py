@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pyboinc.app.classes import Classes
+from pyboinc.app.user_classes import Classes
 from pyboinc.lab.outputs import OutputsWithoutClasses
 
 

@@ -11,7 +11,7 @@ from zipfile import ZipFile
 import pytest
 from masters import Place
 
-from pyboinc.app import data_files, file_contents, outside
+from pyboinc.app import data_files, file_contents, outside_files
 from pyboinc.app.bundle import Bundle, pack
 
 MASTER = """
@@ -198,9 +198,9 @@ def test_old_and_new_answers_are_not_mixed(shared: Path, name: str, slave: str, 
 
 def test_an_archive_of_data_outside(shared: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of thousands of files that a slave may open, none is read, and a line says so."""
-    monkeypatch.setattr(outside, "MAX_FILES_COMPARED", 3)
+    monkeypatch.setattr(outside_files, "MAX_FILES_COMPARED", 3)
     monkeypatch.setattr(data_files, "MAX_FILES_COMPARED", 3)
-    monkeypatch.setattr(outside, "needs_digest", pytest.fail)
+    monkeypatch.setattr(outside_files, "needs_digest", pytest.fail)
     for number in range(9):
         (shared / f"day_{number}.csv").touch()
     bundle = packed(shared, "def f(n): open(f'SHARED/day_{n}.csv')")

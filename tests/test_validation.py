@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 from masters import PATIENCE, SLAVE, TYPES, Place
 
-from pyboinc.app.classes import Classes
 from pyboinc.app.output_rules import AppRules, Rules, defined_rules, load_app_rules
+from pyboinc.app.user_classes import Classes
 from pyboinc.backends.local.store import Store, Tally
 from pyboinc.codec import encode
 from pyboinc.errors import ConfigurationError

@@ -1,14 +1,15 @@
-"""Finds, packs, signs and validates the files of the user's that travel to volunteers.
+"""Finds, packs, signs and validates the user's files that travel to volunteers.
 
-A slave's archive is made by ``bundle.py``, of the files that ``program_files.py`` brings together:
+``bundle.py`` makes a slave's archive of the files that ``program_files.py`` collects:
 
 * ``discovery.py`` finds the modules that the slave imports (``imports.py``, ``module_search.py``);
-* ``data_files.py`` finds the files that their text names (``path_texts.py``), ``included.py`` those
-  that the user asks for, and ``outside.py`` those that no volunteer has;
-* ``expression_texts.py`` tells what a name is that a program puts together;
-* ``may_travel.py`` decides what stays at home;
-* ``signing.py`` signs the archive, and ``versions/`` makes the programs that run it.
+* ``data_files.py`` finds the files that their source names (``path_expressions.py``,
+  ``string_evaluator.py``, ``output_paths.py``);
+* ``include_patterns.py`` finds those that the user asks for;
+* ``outside_files.py`` finds those that no volunteer has;
+* ``may_travel.py`` decides which must not be sent.
 
-``classes.py`` has the classes that inputs and outputs may be made of, ``output_rules.py`` the
-user's ``validate`` and ``compare``.
+``signing.py`` signs the archive, and ``versions/`` builds the programs that run it.
+``user_classes.py`` loads the classes of inputs and outputs, ``output_rules.py`` the user's
+``validate`` and ``compare``.
 """

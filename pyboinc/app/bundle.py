@@ -17,7 +17,7 @@ from pathlib import Path, PurePosixPath
 from zlib import crc32
 
 from pyboinc.app.archive_size import check_member_count, check_size
-from pyboinc.app.outside import OutsideFiles, digest_members
+from pyboinc.app.outside_files import OutsideFiles, digest_members
 from pyboinc.app.program_files import find_program_files
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 

@@ -1,6 +1,6 @@
 """Finds the data files that a slave, or a module of it, names in its text.
 
-:mod:`pyboinc.app.path_texts` reads the text.  Files that the slave writes are left out.
+:mod:`pyboinc.app.path_expressions` reads the text.  Files that the slave writes are left out.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from unicodedata import normalize
 
-from pyboinc.app.expression_texts import ANY_DEPTH, MODULE_FOLDER, UNKNOWN, PossibleTexts
-from pyboinc.app.included import MASTER_FUNCTIONS
+from pyboinc.app.include_patterns import MASTER_FUNCTIONS
 from pyboinc.app.may_travel import fault_in_name, is_pyboinc_file, is_secret
-from pyboinc.app.path_texts import PathInText, PathUse, paths_in, paths_in_script
+from pyboinc.app.path_expressions import PathExpression, PathUse, paths_in, paths_in_script
+from pyboinc.app.string_evaluator import ANY_DEPTH, MODULE_FOLDER, UNKNOWN, StringEvaluator
 from pyboinc.app.syntax import called_names
 from pyboinc.users_files import is_users_file
 
@@ -85,11 +85,11 @@ class DataFiles:
 
         So ``OUTPUT = "sum.txt"`` is no data, even in a module that a master shares with its slaves.
         """
-        texts = PossibleTexts(tree)
+        texts = StringEvaluator(tree)
         for name, value in _values_by_name(tree):
             if f".{name}" in names:
                 self._note_files(
-                    PathInText(PathUse.WRITTEN, partial(texts.evaluate, value)), module.parent
+                    PathExpression(PathUse.WRITTEN, partial(texts.evaluate, value)), module.parent
                 )
 
     def has_files_found_by_pattern(self) -> bool:
@@ -108,7 +108,7 @@ class DataFiles:
         for path_in_text in paths_in_script(text):
             self._note_files(path_in_text, script.parent)
 
-    def _note_files(self, path_in_text: PathInText, module_folder: Path) -> bool:
+    def _note_files(self, path_in_text: PathExpression, module_folder: Path) -> bool:
         """Note the files that an expression names; return whether it names any.
 
         *module_folder* is the directory of its module.
@@ -345,7 +345,7 @@ def needs_digest(name: str, path: Path) -> bool:
 
 
 def may_be_named_by(file: str, text: str) -> bool:
-    """Return whether *text*, from :mod:`pyboinc.app.path_texts`, may name the *file* of a slave."""
+    """Return whether *text*, a value of a path expression, may name the *file* of a slave."""
     path = posixpath.normpath(text.rpartition(MODULE_FOLDER)[2]).lstrip("./~")
     if not is_specific(path, is_listed=True):
         return False

@@ -31,9 +31,9 @@ from typing import NamedTuple
 
 from pyboinc.app import archive_size
 from pyboinc.app.archive_size import check_size
-from pyboinc.app.expression_texts import MODULE_FOLDER
 from pyboinc.app.imports import ALL_MODULES, Import, imports_in, names_in_all
-from pyboinc.app.included import MASTER_FUNCTIONS, masters_in
+from pyboinc.app.include_patterns import MASTER_FUNCTIONS, masters_in
+from pyboinc.app.job_files import program_path, read_inside
 from pyboinc.app.module_search import (
     FoundModule,
     ModuleSearch,
@@ -41,8 +41,8 @@ from pyboinc.app.module_search import (
     package_name_at,
     search_folders_below,
 )
-from pyboinc.app.path_texts import PathUse, paths_used
-from pyboinc.app.places import program_path, read_inside
+from pyboinc.app.path_expressions import PathUse, paths_used
+from pyboinc.app.string_evaluator import MODULE_FOLDER
 from pyboinc.app.syntax import called_names, parse
 from pyboinc.errors import ConfigurationError
 

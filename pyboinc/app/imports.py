@@ -12,7 +12,7 @@ import ast
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from pyboinc.app.expression_texts import MODULE_FOLDER, UNKNOWN, PossibleTexts
+from pyboinc.app.string_evaluator import MODULE_FOLDER, UNKNOWN, StringEvaluator
 from pyboinc.app.syntax import last_name, literal_text, walk_in_order
 
 ALL_MODULES = "**"
@@ -38,7 +38,7 @@ def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[
     the package around it, which relative imports with several dots may lead to.
     """
     imports: list[Import] = []
-    texts = PossibleTexts(tree, package)
+    texts = StringEvaluator(tree, package)
     for node, is_deferred in walk_in_order(tree):
         if isinstance(node, ast.Import):
             imports += [Import(alias.name, (), is_deferred) for alias in node.names]
@@ -52,7 +52,7 @@ def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[
 
 
 def _imports_by_call(
-    call: ast.Call, package: str, texts: PossibleTexts
+    call: ast.Call, package: str, texts: StringEvaluator
 ) -> Iterator[tuple[str, tuple[str, ...]]]:
     """Yield the modules that *call* imports, each with the names that it takes from there."""
     function, first = last_name(call.func), call.args[0]

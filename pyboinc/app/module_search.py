@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from pyboinc.app.job_files import unreadable_file_error
 from pyboinc.app.may_travel import SKIPPED_FOLDERS, is_hidden
-from pyboinc.app.places import unreadable_file_error
 from pyboinc.errors import ConfigurationError
 from pyboinc.users_files import is_users_file
 

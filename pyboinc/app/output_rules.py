@@ -28,10 +28,10 @@ from types import ModuleType
 from typing import Any, NoReturn, Protocol
 
 from pyboinc import codec
-from pyboinc.app.classes import TYPES_FILE, Classes
 from pyboinc.app.discovery import package_name_of
-from pyboinc.app.module_for_a_class import first_line, import_as_package
+from pyboinc.app.partial_import import first_line, import_as_package
 from pyboinc.app.syntax import module_level_nodes, names_bound
+from pyboinc.app.user_classes import TYPES_FILE, Classes
 from pyboinc.codec.agreement import bitwise, close_to
 from pyboinc.errors import ConfigurationError, RejectedResult
 from pyboinc.log import say

@@ -8,10 +8,9 @@ from hashlib import sha256
 from pathlib import Path
 
 from pyboinc.app.archive_size import TooMuchForHosts, check_member_count
-from pyboinc.app.classes import TYPES_FILE
 from pyboinc.app.data_files import DataFiles
 from pyboinc.app.discovery import Discovery
-from pyboinc.app.included import IncludedFiles, is_master, masters_in
+from pyboinc.app.include_patterns import IncludedFiles, is_master, masters_in
 from pyboinc.app.may_travel import (
     PRIVATE_KEY_REASON,
     RequestedBy,
@@ -19,8 +18,9 @@ from pyboinc.app.may_travel import (
     is_pyboinc_file,
     reason_not_to_send,
 )
-from pyboinc.app.output_names import output_names
-from pyboinc.app.path_texts import results_left_behind
+from pyboinc.app.output_paths import output_names
+from pyboinc.app.path_expressions import results_left_behind
+from pyboinc.app.user_classes import TYPES_FILE
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import pluralize, printable_line, shorten_list
 from pyboinc.slave.files_left import STAYS_THERE

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pyboinc.config import file, limits, program_text
+from pyboinc.config import limits, program_text, settings_file
 from pyboinc.config.command_line import (
     as_argv,
     notes_on_flags,
@@ -30,10 +30,10 @@ from pyboinc.config.command_line import (
     typed_behind_program,
 )
 from pyboinc.config.environment import notes_on_variables, settings_from_environment
-from pyboinc.config.file import FILE_NAME
 from pyboinc.config.limits import Limits
 from pyboinc.config.program_text import ProgramText
 from pyboinc.config.readers import format_value
+from pyboinc.config.settings_file import FILE_NAME
 from pyboinc.config.table import BY_NAME, SETTINGS, GivenValue, Setting
 from pyboinc.config.usage import asks_for_help, usage
 from pyboinc.errors import ConfigurationError
@@ -194,12 +194,12 @@ def load(
     flags_for_pyboinc, notes_on_shared = select_flags_for_pyboinc(
         after_program, program, settled_names
     )
-    path, notes_on_files = file.find_settings_file(Path(job_directory))
+    path, notes_on_files = settings_file.find_settings_file(Path(job_directory))
     sources = (
         from_arguments,
         settings_from_flags([*before_program, *flags_for_pyboinc]),
         settings_from_environment(environ),
-        file.settings_from_file(path),
+        settings_file.settings_from_file(path),
     )
     values, origins = {}, {}
     for setting in SETTINGS:

@@ -166,6 +166,7 @@ def notes_on_flags(argv: Sequence[str], program: ProgramText) -> Iterator[str]:
         name, repaired = plain_characters(typed), flag_with_plain_dashes(typed)
         if repaired in BY_FLAG:
             yield f"{typed} is not a flag, but was taken for {repaired}: its dashes differ"
-        elif _FLAG.match(name) and name not in BY_FLAG and not program.has(name):
-            if near := find_misspelt(name, BY_FLAG):
-                yield f"{typed} is not a flag of PyBOINC and was left to the program (not {near}?)"
+        elif not _FLAG.match(name) or name in BY_FLAG or program.has(name):
+            continue
+        elif near := find_misspelt(name, BY_FLAG):
+            yield f"{typed} is not a flag of PyBOINC and was left to the program (not {near}?)"

@@ -17,7 +17,7 @@ from typing import Any, cast
 from pyboinc import codec
 from pyboinc.app.archive_size import MAX_ARCHIVE_BYTES
 from pyboinc.app.bundle import Bundle
-from pyboinc.app.included import IncludedFiles
+from pyboinc.app.include_patterns import IncludedFiles
 from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.archive_for_volunteers import Needs, pack_archive, reuse_archive

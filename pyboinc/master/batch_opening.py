@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc import __version__
-from pyboinc.app.included import IncludedFiles
+from pyboinc.app.include_patterns import IncludedFiles
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.config import Settings

@@ -18,8 +18,8 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle, pack
-from pyboinc.app.classes import Classes
 from pyboinc.app.output_rules import load_app_rules
+from pyboinc.app.user_classes import Classes
 from pyboinc.config.limits import read_limits
 from pyboinc.errors import RejectedResult, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, JobDirectory

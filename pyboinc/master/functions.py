@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from pyboinc.app.module_for_a_class import check_master_may_start
+from pyboinc.app.partial_import import check_master_may_start
 from pyboinc.backends import Failure
 from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.master import exits

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from pyboinc.app.classes import Classes
+from pyboinc.app.user_classes import Classes
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir.compact import ProgramCalls
 from pyboinc.jobdir.spool_and_journal import Spool, SpooledCall, checksum

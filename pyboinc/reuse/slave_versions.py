@@ -19,7 +19,7 @@ from zipfile import BadZipFile, ZipFile
 
 from pyboinc.app.code_keys import key_of_file
 from pyboinc.app.data_files import may_be_named_by
-from pyboinc.app.path_texts import optional_paths
+from pyboinc.app.path_expressions import optional_paths
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.slave.program import OUTSIDE_FOLDER, PACKAGE_FILE, SEARCH_PATH_FILE

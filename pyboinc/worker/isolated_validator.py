@@ -18,8 +18,8 @@ from itertools import chain
 from pathlib import Path
 from typing import NoReturn
 
-from pyboinc.app.classes import TYPES_FILE, Classes
 from pyboinc.app.output_rules import AppRules, Rules, load_app_rules
+from pyboinc.app.user_classes import TYPES_FILE, Classes
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say

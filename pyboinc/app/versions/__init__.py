@@ -6,7 +6,7 @@
 
 There are two forms.  The *self-contained* form carries its own Python, and packages such as numpy,
 for Linux and macOS (:mod:`pyboinc.app.versions.self_contained`) and for Windows
-(:mod:`pyboinc.app.versions.windows`); all are built on any computer.  The *python3* form is one
+(:mod:`pyboinc.app.versions.windows_exe`); all are built on any computer.  The *python3* form is one
 file of 300 kB with the slave half of PyBOINC; the volunteer's computer has the Python that runs it
 (:mod:`pyboinc.app.versions.python_form`).
 

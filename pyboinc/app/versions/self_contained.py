@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from pyboinc.app.versions import WINDOWS, AppVersion, unix, version_xml, windows
+from pyboinc.app.versions import WINDOWS, AppVersion, unix, version_xml, windows_exe
 from pyboinc.app.versions.bytecode import with_compiled
 from pyboinc.app.versions.runtimes import Runtimes
 from pyboinc.app.versions.wheels import Wheels
@@ -39,7 +39,7 @@ class Builder:
         modules = with_compiled(packages.files)
         if built.platform == WINDOWS:
             name = f"{built.name}.exe"
-            program = windows.executable(python, modules, built.public_key)
+            program = windows_exe.executable(python, modules, built.public_key)
             files = {name: program, "version.xml": version_xml(built, name, (), modules)}
         else:
             files = unix.build(built, python, modules)

@@ -13,8 +13,8 @@ from dataclasses import asdict
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.classes import Classes
 from pyboinc.app.output_rules import load_app_rules
+from pyboinc.app.user_classes import Classes
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.lab.joined import joined_lab
 from pyboinc.backends.lab.requests import Away, LabRequests, unpack

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 from pyboinc import disk
 from pyboinc.app.bundle import FUNCTION_SUFFIX
-from pyboinc.app.classes import Classes
 from pyboinc.app.differences import describe_difference
+from pyboinc.app.user_classes import Classes
 from pyboinc.backends import failure_to_bytes
 from pyboinc.backends.local.attempts import attempts_of, failure_of
 from pyboinc.backends.local.hosts import check_quorum

@@ -10,6 +10,7 @@ from itertools import takewhile
 from pathlib import Path
 from unicodedata import normalize
 
+from pyboinc.app.job_files import read_inside
 from pyboinc.app.may_travel import (
     PRIVATE_KEY_REASON,
     RequestedBy,
@@ -17,7 +18,6 @@ from pyboinc.app.may_travel import (
     is_pyboinc_file,
     reason_not_to_send,
 )
-from pyboinc.app.places import read_inside
 from pyboinc.app.syntax import called_names, parse
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import printable_line, shorten_list

@@ -24,7 +24,7 @@ ANY_DEPTH = "\1"
 #: A sign in a text for the directory of the module itself.
 MODULE_FOLDER = "\2"
 
-#: The kinds of expressions that :class:`PossibleTexts` can evaluate.
+#: The kinds of expressions that :class:`StringEvaluator` can evaluate.
 TEXT_EXPRESSIONS = (
     *(ast.Constant, ast.Name, ast.JoinedStr, ast.BinOp, ast.IfExp, ast.BoolOp),
     *(ast.Attribute, ast.Subscript, ast.Call),
@@ -45,7 +45,7 @@ _PACKAGE_DATA_FUNCTIONS = frozenset(
 )
 
 
-class PossibleTexts:
+class StringEvaluator:
     """Evaluates expressions in *tree*, a module of *package*."""
 
     def __init__(self, tree: ast.AST, package: str = "") -> None:

@@ -24,7 +24,7 @@ _PYBOINC_FOLDER = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _original_hooks: list[object] = []
 
 
-def explain_namesake_errors() -> None:
+def explain_shadowing_errors() -> None:
     """Let errors that come from such a file end the program with a message that names the file."""
     if _original_hooks:
         return

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from pyboinc import codec
-from pyboinc.app.module_for_a_class import class_names, import_as_package, import_for_class
+from pyboinc.app.partial_import import class_names, import_as_package, import_for_class
 from pyboinc.codec.load_context import NotInstalled
 from pyboinc.codec.registry import shape_of_result
 from pyboinc.codec.shapes import Shape

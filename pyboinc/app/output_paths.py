@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import cache
 
-from pyboinc.app.path_texts import path_written
+from pyboinc.app.path_expressions import path_written
 from pyboinc.app.syntax import last_name
 
 _FUNCTION_NODES = ast.FunctionDef | ast.AsyncFunctionDef

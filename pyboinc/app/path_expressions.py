@@ -14,14 +14,14 @@ from enum import Enum, auto
 from functools import cached_property, partial
 from itertools import islice, product
 
-from pyboinc.app.expression_texts import (
+from pyboinc.app.string_evaluator import (
     ANY_DEPTH,
     LISTING_FUNCTIONS,
     MAX_TEXTS,
     MODULE_FOLDER,
     TEXT_EXPRESSIONS,
     UNKNOWN,
-    PossibleTexts,
+    StringEvaluator,
 )
 from pyboinc.app.syntax import called_names, last_name, literal_text
 
@@ -79,7 +79,7 @@ class PathUse(Enum):
 
 
 @dataclass
-class PathInText:
+class PathExpression:
     """An expression that may be a path, and how the program uses it."""
 
     use: PathUse
@@ -94,9 +94,9 @@ class PathInText:
         return tuple(self.evaluate())
 
 
-def paths_in(tree: ast.AST) -> Iterator[PathInText]:
+def paths_in(tree: ast.AST) -> Iterator[PathExpression]:
     """Yield each expression of *tree* that may be a path, and then its parts."""
-    texts = PossibleTexts(tree)
+    texts = StringEvaluator(tree)
     pending: list[ast.AST] = [tree]
     while pending:
         node = pending.pop()
@@ -111,15 +111,17 @@ def paths_in(tree: ast.AST) -> Iterator[PathInText]:
                 path_written(node),
             )
             for other, path in _special_uses(node):
-                yield PathInText(other, partial(texts.evaluate, path))
+                yield PathExpression(other, partial(texts.evaluate, path))
             if written is not None:
-                yield PathInText(PathUse.WRITTEN, partial(texts.evaluate, written))
+                yield PathExpression(PathUse.WRITTEN, partial(texts.evaluate, written))
             elif name in _COMMAND_FUNCTIONS and node.args:
-                yield PathInText(PathUse.READ, partial(_words_of_command, texts, node.args[0]))
-                yield PathInText(PathUse.WRITTEN, partial(_outputs_of_command, texts, node.args[0]))
+                yield PathExpression(PathUse.READ, partial(_words_of_command, texts, node.args[0]))
+                yield PathExpression(
+                    PathUse.WRITTEN, partial(_outputs_of_command, texts, node.args[0])
+                )
             use = PathUse.LISTED if name in LISTING_FUNCTIONS else use
         if isinstance(node, TEXT_EXPRESSIONS) and written is None:
-            path_in_text = PathInText(use, partial(texts.evaluate, node))
+            path_in_text = PathExpression(use, partial(texts.evaluate, node))
             yield path_in_text
             if path_in_text.is_file:
                 continue
@@ -180,7 +182,7 @@ def results_left_behind(tree: ast.AST) -> list[str]:
     ]
 
 
-def paths_in_script(text: str) -> Iterator[PathInText]:
+def paths_in_script(text: str) -> Iterator[PathExpression]:
     """Yield each word of a shell script, as a path that may begin in the folder of the script."""
     for line in text.splitlines():
         command = _SHELL_COMMENT.sub("", line)
@@ -190,7 +192,7 @@ def paths_in_script(text: str) -> Iterator[PathInText]:
         for word in {*_COMMAND_WORDS.findall(command), *written}:
             below = word.removeprefix(f"{UNKNOWN}/")
             use = PathUse.WRITTEN if word in written else PathUse.READ
-            yield PathInText(use, partial(tuple, (below, f"{MODULE_FOLDER}/{below}")))
+            yield PathExpression(use, partial(tuple, (below, f"{MODULE_FOLDER}/{below}")))
 
 
 def optional_paths(tree: ast.AST) -> set[str]:
@@ -207,7 +209,7 @@ def optional_paths(tree: ast.AST) -> set[str]:
             )
         elif path_in_text.use in (PathUse.LISTED, PathUse.CHECKED):
             paths.update(path_in_text.texts)
-    texts = PossibleTexts(tree)
+    texts = StringEvaluator(tree)
     for node in ast.walk(tree):
         if isinstance(node, ast.Try) and any(map(_catches_missing_file, node.handlers)):
             calls = [call for part in node.body for call in ast.walk(part)]
@@ -262,7 +264,7 @@ def _path_updated(call: ast.Call) -> ast.expr | None:
     return arguments[0] if modes else None
 
 
-def _words_of_command(texts: PossibleTexts, command: ast.expr) -> tuple[str, ...]:
+def _words_of_command(texts: StringEvaluator, command: ast.expr) -> tuple[str, ...]:
     """Return the words of a command line, which may be files."""
     nodes = command.elts if isinstance(command, ast.List | ast.Tuple) else [command]
     return tuple(
@@ -273,7 +275,7 @@ def _words_of_command(texts: PossibleTexts, command: ast.expr) -> tuple[str, ...
     )
 
 
-def _outputs_of_command(texts: PossibleTexts, command: ast.expr) -> tuple[str, ...]:
+def _outputs_of_command(texts: StringEvaluator, command: ast.expr) -> tuple[str, ...]:
     """Return the files that a command line writes in one of the usual forms: ``> x``, ``-o x``."""
     nodes = command.elts if isinstance(command, ast.List | ast.Tuple) else [command]
     lines = islice(product(*map(texts.evaluate, nodes)), MAX_TEXTS)
