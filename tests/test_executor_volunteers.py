@@ -14,7 +14,7 @@ from boinc_project.world import World
 from cli_apps import verb
 
 from pyboinc import config
-from pyboinc.executor.sizes import CallTime, JobSizes
+from pyboinc.executor.job_sizes import CallTime, JobSizes
 
 MANY = """
 import pyboinc

@@ -448,9 +448,9 @@ def test_a_database_that_calls_open(tmp_path: Path) -> None:
 
 ELSEWHERE = """
 from pyboinc import Executor
-from pyboinc.executor import function_for_volunteers, jobs_for_volunteers
+from pyboinc.executor import function_for_volunteers, volunteer_call_queue
 
-function_for_volunteers.LINUX = jobs_for_volunteers.LINUX = False
+function_for_volunteers.LINUX = volunteer_call_queue.LINUX = False
 
 def total(name):
     with open(name) as file, open("bias.txt") as bias:

@@ -17,8 +17,8 @@ from pyboinc.codec.registry import Registry
 from pyboinc.codec.shapes import Shape
 from pyboinc.errors import RejectedResult
 from pyboinc.printed import excerpt_line, printable
-from pyboinc.slave.calls.jobs import calls_and_attachments
-from pyboinc.slave.calls.places import is_encoded_path
+from pyboinc.slave.calls.call_runner import calls_and_attachments
+from pyboinc.slave.calls.portable_paths import is_encoded_path
 
 if TYPE_CHECKING:
     from pathlib import Path

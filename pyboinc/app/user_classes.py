@@ -14,7 +14,7 @@ from pyboinc.codec.load_context import NotInstalled
 from pyboinc.codec.registry import shape_of_result
 from pyboinc.codec.shapes import Shape
 from pyboinc.errors import EncodeError, RejectedResult
-from pyboinc.slave.calls import places
+from pyboinc.slave.calls import portable_paths
 
 #: Where the design puts the classes of inputs and outputs: it travels with every slave.
 TYPES_FILE = "app_types.py"
@@ -203,8 +203,8 @@ class _Registry(codec.Registry):
     def part(self, name: str) -> Any:
         """Return the path that a result of a pool names, as seen from the job directory."""
         return (
-            places.decode_path(name, self.folder)
-            if places.is_encoded_path(name)
+            portable_paths.decode_path(name, self.folder)
+            if portable_paths.is_encoded_path(name)
             else super().part(name)
         )
 

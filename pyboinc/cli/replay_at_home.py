@@ -14,11 +14,11 @@ from pyboinc.app.shown_values import texts_of_job, tracebacks_in
 from pyboinc.cli.options import echo
 from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import ConfigurationError
-from pyboinc.executor.replayed import DEBUG_FILE, FUNCTION_FILE, SLOT_VARIABLE, function_id
+from pyboinc.executor.call_replay import DEBUG_FILE, FUNCTION_FILE, SLOT_VARIABLE, function_id
 from pyboinc.jobdir import output_of
 from pyboinc.jobdir.spool_and_journal import SpooledCall
 from pyboinc.slave import INPUT
-from pyboinc.slave.calls.jobs import CALLS_BUDGET, KEY_BYTES, calls_and_attachments
+from pyboinc.slave.calls.call_runner import CALLS_BUDGET, KEY_BYTES, calls_and_attachments
 from pyboinc.slave.calls.script import EDITION_FILE
 
 

@@ -8,16 +8,16 @@ These files handle a call, in this order:
   ``program_state.py`` do that;
 * ``session.py`` runs the master in a thread, and ``inbox.py`` hands the call over to it;
 * ``pool_master.py`` takes the result of an earlier run if that still holds
-  (``earlier_results.py``).  Otherwise it makes a job with as many calls as ``sizes.py`` says
-  (``program_jobs.py``);
+  (``earlier_results.py``).  Otherwise it makes a job with as many calls as ``job_sizes.py`` says
+  (``call_queue.py``);
 * ``program_calls.py`` does the call in the job, which is a fork of the copy;
 * ``pool_master.py`` gives the future its result, or an exception (``exceptions.py``).
 
 Volunteers' computers have no copy of the program.  For them
 
 * ``function_for_volunteers.py`` encodes calls (``call_encoder.py``);
-* ``jobs_for_volunteers.py`` packs the script with everything that the function needs
-  (``archive_for_volunteers.py``, ``program_folder.py``), and tells the user what that is
+* ``volunteer_call_queue.py`` packs the script with everything that the function needs
+  (``archive_for_volunteers.py``, ``program_files.py``), and tells the user what that is
   (``what_travels.py``).  It tries some calls on this computer before anything is sent
   (``trials.py``);
 * :mod:`pyboinc.slave.calls` does the calls there.

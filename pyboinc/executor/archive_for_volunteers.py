@@ -23,12 +23,12 @@ from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
 from pyboinc.executor import what_travels
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
-from pyboinc.executor.program_folder import ProgramFiles
+from pyboinc.executor.program_files import ProgramFiles
 from pyboinc.master.caller import program_arguments
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.heard import Reads
+from pyboinc.reuse.call_recorder import Reads
 from pyboinc.slave.calls import script
-from pyboinc.slave.calls.places import absolute_path, relative_name
+from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 
 _MAX_FILES_SHOWN = 5
 

@@ -28,8 +28,13 @@ from pyboinc.codec.shapes import Functions, Shape, shape_of
 from pyboinc.errors import EncodeError
 from pyboinc.executor.program_calls import Arguments
 from pyboinc.executor.program_state import is_users_path
-from pyboinc.slave.calls import places
-from pyboinc.slave.calls.jobs import CALLS_BUDGET, EncodedNamespace, NamedClass, replace_items
+from pyboinc.slave.calls import portable_paths
+from pyboinc.slave.calls.call_runner import (
+    CALLS_BUDGET,
+    EncodedNamespace,
+    NamedClass,
+    replace_items,
+)
 
 LARGE_VALUE_BYTES = 1 << 12
 """From this size on a value is encoded separately."""
@@ -66,11 +71,11 @@ class _PathEncoder(Registry):
         """Return the text that stands for a path; None if *item* is none."""
         if isinstance(item, str | Path) and _is_file(str(item)):
             self.files.add(os.path.abspath(item))
-        return places.encode_path(item, self._job_directory, is_users_path)
+        return portable_paths.encode_path(item, self._job_directory, is_users_path)
 
     def part(self, name: str) -> Any:
         """Return the path for which *name* stands."""
-        return places.decode_path(name, self._job_directory)
+        return portable_paths.decode_path(name, self._job_directory)
 
 
 class CallEncoder(_PathEncoder):

@@ -20,7 +20,7 @@ class SlaveTraceback(PyboincError):
 
 
 def rebuild_exception(encoded: tuple[Any, ...]) -> BaseException:
-    """Return the exception that :mod:`pyboinc.slave.calls.jobs` has encoded.
+    """Return the exception that :mod:`pyboinc.slave.calls.call_runner` has encoded.
 
     It is a ``PyboincError`` if this program has no such class, or if the exception would end the
     program without a word.

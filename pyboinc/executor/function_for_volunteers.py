@@ -19,10 +19,10 @@ from pyboinc.errors import EncodeError
 from pyboinc.executor import surroundings
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
 from pyboinc.executor.program_calls import Arguments, Call, ProgramFunction
-from pyboinc.executor.program_folder import ProgramFiles
+from pyboinc.executor.program_files import ProgramFiles
 from pyboinc.executor.program_state import pickle_with_variables
-from pyboinc.executor.targets import unwrap
 from pyboinc.executor.trials import MAX_TRIAL_SECONDS
+from pyboinc.executor.unwrapping import unwrap
 from pyboinc.reuse.object_keys import Reached, is_users
 from pyboinc.slave.calls.random_streams import generators_in, state_digest
 from pyboinc.worker.own_files import OwnFiles

@@ -35,16 +35,16 @@ from pyboinc.executor.pickles import (
     unseal,
 )
 from pyboinc.master.caller import arguments_if_running
+from pyboinc.reuse.call_recorder import CallRecorder, Reads, read_by_program
 from pyboinc.reuse.function_keys import function_name, reach
-from pyboinc.reuse.heard import CallRecorder, Reads, read_by_program
 from pyboinc.reuse.object_keys import Reached, digest, key_of, text_of
 from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
-from pyboinc.slave.calls.jobs import KEY_BYTES, CallInstance, calls_and_attachments
+from pyboinc.slave.calls.call_runner import KEY_BYTES, CallInstance, calls_and_attachments
 from pyboinc.slave.calls.random_streams import Streams, generators_in, seed_for_call, state_digest
 from pyboinc.slave.calls.script import EDITION_FILE
 from pyboinc.users_files import users_file
+from pyboinc.worker.inherited_files import Texts
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
-from pyboinc.worker.open_files import Texts
 from pyboinc.worker.own_files import FOLDER, Change, OwnFiles
 from pyboinc.worker.program_copy import ProgramCopy
 

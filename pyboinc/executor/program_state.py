@@ -25,7 +25,7 @@ from pyboinc import codec
 from pyboinc.codec.class_checks import loaded
 from pyboinc.reuse.object_keys import Reached, is_importable
 from pyboinc.slave.calls import by_value
-from pyboinc.slave.calls.places import encode_path
+from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.calls.random_streams import class_names, is_generator, module_of_generator
 from pyboinc.users_files import is_users_file
 

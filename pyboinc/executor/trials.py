@@ -22,7 +22,7 @@ from pyboinc.executor.surroundings import PACKAGE_SEPARATOR
 from pyboinc.printed import excerpt, shorten_list
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
-from pyboinc.slave.calls.jobs import CALLS_BUDGET
+from pyboinc.slave.calls.call_runner import CALLS_BUDGET
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import STDERR
 from pyboinc.worker.worker import EndedInstance, Worker
@@ -156,7 +156,7 @@ class Trials:
         settings = self._settings
         # A fork has all of the program's memory.
         memory = math.inf if state_folder else settings.memory
-        preload = () if state_folder else ("pyboinc.executor.trial",)
+        preload = () if state_folder else ("pyboinc.executor.trial_sandbox",)
         with tempfile.TemporaryDirectory(
             prefix="pyboinc-try-", ignore_cleanup_errors=True
         ) as folder:

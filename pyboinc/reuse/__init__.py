@@ -6,7 +6,7 @@ Would the program make other calls now?
 
 * ``listener.py`` hears what a process reads, by ``os_hooks.py`` and ``call_stack.py``.  It tells a
   recorder: ``program_reads.py`` for the program, ``handler_recorder.py`` for its handlers, and
-  ``heard.py`` for a call of a pool.
+  ``call_recorder.py`` for a call of a pool.
 * ``origin.py`` compares all that with the earlier run, by keys from ``path_keys.py``.  It also
   compares the code, without what only handles results (``without_handlers.py``).
 * ``function_keys.py`` finds what a function depends on in memory (``object_keys.py``): one that a

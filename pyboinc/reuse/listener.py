@@ -22,7 +22,7 @@ from pyboinc.jobdir.ownership import is_left_by_runs
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.users_files import is_users_file
-from pyboinc.worker.files_opened import FilesOpened
+from pyboinc.worker.folder_watcher import FolderWatcher
 
 WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 
@@ -80,7 +80,7 @@ class Listener:
 
     def __init__(self, recorder: Recorder | None = None) -> None:
         self.recorder = recorder
-        self._files_opened: FilesOpened | None = None
+        self._files_opened: FolderWatcher | None = None
         self._folders_seen: set[str] = set()
         self._busy_threads: set[int] = set()  # those in which PyBOINC is at work, not the program
         # What is called for an event, with the recorder and the arguments of that event.
@@ -174,7 +174,7 @@ class Listener:
         That goes for folders elsewhere, too, from when the program first asks for something there.
         """
         with self.paused_in_this_thread():
-            self._files_opened = FilesOpened([folder])
+            self._files_opened = FolderWatcher([folder])
             self._files_opened.begin(changes=True)
             self._folders_seen = {folder}
 

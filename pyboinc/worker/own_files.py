@@ -32,8 +32,8 @@ from urllib.parse import unquote
 
 from pyboinc.removal import remove
 from pyboinc.worker import overlays
-from pyboinc.worker.files_opened import FilesOpened
-from pyboinc.worker.open_files import OwnEnds
+from pyboinc.worker.folder_watcher import FolderWatcher
+from pyboinc.worker.inherited_files import OwnEnds
 from pyboinc.worker.overlays import Overlay
 
 REMOVED, FOLDER, LINK, FILE, SHARED = "removed", "folder", "link", "file", "shared"
@@ -80,7 +80,7 @@ def keep_apart(folders: Iterable[str], shared: Iterable[str], scratch: str) -> O
     if not sys.platform.startswith("linux"):
         return None
     folders, shared = list(folders), list(shared)
-    opened = FilesOpened(folders)  # now: nobody may look into an overlay between jobs
+    opened = FolderWatcher(folders)  # now: nobody may look into an overlay between jobs
     child = os.fork()
     if child == 0:  # tries it: a step may be refused after others that can't be undone
         try:
@@ -97,7 +97,7 @@ class OwnFiles:
     """The files of one job after the other; raises ``OSError`` where the system refuses a step."""
 
     def __init__(
-        self, folders: Iterable[str], shared: Iterable[str], scratch: str, opened: FilesOpened
+        self, folders: Iterable[str], shared: Iterable[str], scratch: str, opened: FolderWatcher
     ) -> None:
         self._opened = opened
         self._here = os.getcwd()

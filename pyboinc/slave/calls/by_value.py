@@ -16,7 +16,7 @@ from types import CodeType, FunctionType
 from pyboinc import codec
 from pyboinc.codec.class_checks import loaded
 
-from .places import decode_path
+from .portable_paths import decode_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this

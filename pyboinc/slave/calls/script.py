@@ -24,7 +24,7 @@ from pyboinc.slave.program import PARTS_FOLDER, compile_file, copy_or_link
 
 from .by_value import Unpickler
 from .missing_packages import stand_in_for
-from .places import absolute_path, relative_name
+from .portable_paths import absolute_path, relative_name
 from .random_streams import Streams, new_generator
 
 TYPE_CHECKING = False

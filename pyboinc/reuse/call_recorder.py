@@ -21,7 +21,7 @@ from pyboinc.reuse.listener import LISTENER, STREAMS, Listener, Recorder, may_be
 from pyboinc.reuse.path_keys import PathKeys
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.users_files import LOG_FILE_NAME, is_users_file
-from pyboinc.worker.open_files import files_open
+from pyboinc.worker.inherited_files import files_open
 from pyboinc.worker.overlays import as_programs_see
 from pyboinc.worker.own_files import OwnFiles
 

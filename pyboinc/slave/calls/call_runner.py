@@ -22,7 +22,7 @@ from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.files_left import files_in, report_new_files
 from pyboinc.slave.remedies import remedy
 
-from . import places
+from . import portable_paths
 from .by_value import SIGNED_BUDGET
 from .random_streams import generators_in, seed_for_call
 from .script import (
@@ -128,8 +128,8 @@ class CallClasses(slave.Classes):
         """
         if name in self._definitions:
             return self._definitions[name]
-        if places.is_encoded_path(name):
-            return places.decode_path(name, self.program_folder)
+        if portable_paths.is_encoded_path(name):
+            return portable_paths.decode_path(name, self.program_folder)
         if name in self.attachments:
             return self.decode(self.attachments[name], CALLS_BUDGET)
         folder = self.shared_values_folder
@@ -177,7 +177,7 @@ class CallClasses(slave.Classes):
         return registry
 
     def _encode_path(self, value: Any) -> str | None:
-        return places.encode_path(value, self.program_folder, self._is_in_job_folder)
+        return portable_paths.encode_path(value, self.program_folder, self._is_in_job_folder)
 
     def _refuse_path(self, value: Any) -> None:
         if self._encode_path(value):
@@ -238,7 +238,7 @@ def calls_and_attachments(value: Any) -> tuple[Sequence[Call], Mapping[str, byte
 def _write_files(attachments: Mapping[str, bytes], program_folder: str, job_folder: str) -> None:
     """Write the files among the *attachments* to where calls look for them, in *job_folder*."""
     for name in [name for name in attachments if name.startswith(FILE_PREFIX)]:
-        path = places.absolute_path(name[len(FILE_PREFIX) :], program_folder)
+        path = portable_paths.absolute_path(name[len(FILE_PREFIX) :], program_folder)
         if not path.startswith(os.path.join(job_folder, "")):
             raise SlaveError("a file of a call is not in the folder of the job: " + name)
         os.makedirs(os.path.dirname(path), exist_ok=True)

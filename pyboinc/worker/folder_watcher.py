@@ -36,7 +36,7 @@ def _folders_in(tops: Iterable[str]) -> Iterator[str]:
             names[:] = [name for name, path in paths.items() if is_users_file(path)]
 
 
-class FilesOpened:
+class FolderWatcher:
     """Notes which files in the folders *tops* are opened in the jobs of a server.
 
     All have one queue, as the kernel takes 10 ms to close one.

@@ -17,8 +17,8 @@ from typing import Any
 from pyboinc import codec
 from pyboinc.app.bundle import Bundle
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
+from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.program_calls import Call, JobOutput, ProgramFunction
-from pyboinc.executor.sizes import CallTime
 from pyboinc.master.calls import Calls
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.function_keys import display_name

@@ -10,7 +10,7 @@ from types import ModuleType
 from typing import Any
 
 from pyboinc.reuse.object_keys import is_importable, is_users
-from pyboinc.slave.calls.places import absolute_path, relative_name
+from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.users_files import is_users_file, users_file
 
 

@@ -22,17 +22,17 @@ from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.archive_for_volunteers import Needs, pack_archive, reuse_archive
 from pyboinc.executor.call_encoder import LargeValue
+from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, SentCall
 from pyboinc.executor.program_calls import Call
-from pyboinc.executor.program_jobs import CallQueue
 from pyboinc.executor.trials import Trial, Trials
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.heard import ARGUMENTS, first_change, state_of, without_written
-from pyboinc.slave.calls.jobs import FILE_PREFIX
-from pyboinc.slave.calls.places import relative_name
+from pyboinc.reuse.call_recorder import ARGUMENTS, first_change, state_of, without_written
+from pyboinc.slave.calls.call_runner import FILE_PREFIX
+from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files_left import STAYS_THERE
 from pyboinc.worker.own_files import FOLDER
 from pyboinc.worker.processes import LINUX
