@@ -51,6 +51,7 @@ def test_the_volunteers_benchmark_compares_with_a_bare_interpreter(tmp_path: Pat
         )
 
 
+@pytest.mark.sweep
 def test_the_start_benchmark_compares_with_a_bare_interpreter() -> None:
     """import pyboinc and ten jobs: each in ms, and as a multiple of python -c pass."""
     printed = run("startup.py", "--rounds", "1")
@@ -62,6 +63,7 @@ def test_the_start_benchmark_compares_with_a_bare_interpreter() -> None:
     assert re.search(r"^(met   |MISSED)  ten jobs, start to end: ", printed, re.MULTILINE)
 
 
+@pytest.mark.sweep
 def test_the_benchmark_of_pools_compares_with_that_of_python() -> None:
     """Small rounds and longer calls: the seconds of both pools, and their ratio."""
     printed = run("pool_rounds.py", "--rounds", "1", "--work", "0.1")

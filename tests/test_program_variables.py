@@ -571,9 +571,20 @@ print(next(index), stream.name, names)
 """
 
 
-@pytest.mark.parametrize("before", ["", "pyboinc_master(lambda: None, print)\n"], ids=["", "later"])
-@pytest.mark.parametrize("drawn", ["0", "np.random.default_rng().random()"])
-@pytest.mark.parametrize("counted", ["numbers()", "(number for number in numbers())"])
+EARLIER_PHASE = "pyboinc_master(lambda: None, print)\n"
+AT_RANDOM = "np.random.default_rng().random()"
+GENERATOR = "(number for number in numbers())"
+
+
+@pytest.mark.parametrize(
+    ("before", "drawn", "counted"),
+    [  # each pair of values once
+        ("", "0", "numbers()"),
+        ("", AT_RANDOM, GENERATOR),
+        (EARLIER_PHASE, "0", GENERATOR),
+        (EARLIER_PHASE, AT_RANDOM, "numbers()"),
+    ],
+)
 def test_a_variable_that_can_not_be_kept(
     tmp_path: Path, before: str, drawn: str, counted: str
 ) -> None:

@@ -110,21 +110,21 @@ def find_changes_since_format_1(path: Path, record: RunRecord) -> list[str] | No
 
 
 def origin_of_program(
-    directory: JobDirectory, program: Path | None, then: Origin | None, edition: int
+    directory: JobDirectory, program: Path | None, previous: Origin | None, edition: int
 ) -> Origin:
-    """Return what the calls of *program* depend on now; *then* is that for those of *edition*."""
+    """Return what the calls of *program* depend on now; *previous* is that of *edition*."""
     arguments = () if program is None else program_arguments()
     existed_before = open_handler_log(directory, edition).changes_kept_by_user()
-    return find_origin(directory.path, program, arguments, then, existed_before)
+    return find_origin(directory.path, program, arguments, previous, existed_before)
 
 
 def find_program_changes(directory: JobDirectory, program: Path | None) -> list[str]:
     """Return what has changed that the recorded calls depend on, except for slaves."""
     edition = directory.journal.edition
-    then = Origin.from_data(directory.run_record.origins.get(str(edition)))
-    if then is None or program is None:
+    previous = Origin.from_data(directory.run_record.origins.get(str(edition)))
+    if previous is None or program is None:
         return []
-    return then.changes(origin_of_program(directory, program, then, edition))
+    return previous.changes(origin_of_program(directory, program, previous, edition))
 
 
 def change_phrases(names: Iterable[str]) -> set[str]:

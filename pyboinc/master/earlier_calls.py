@@ -39,9 +39,9 @@ class Comparison:
 
     directory: JobDirectory
     origin: OriginOfCalls
-    then: Origin | None
+    previous: Origin | None
     """What the recorded calls depended on; None if the first release or a pool has made them."""
-    now: Origin
+    current: Origin
     program_changes: list[str]
     """A phrase for each difference in the program, its arguments and what it reads."""
     slave_changes: list[str]
@@ -55,36 +55,38 @@ class Comparison:
         find_changes = find_relevant_slave_changes if origin.program else find_slave_changes
         slave_changes = find_changes(directory, phase=1)
         edition = directory.journal.edition
-        if (then := origin.recorded(edition)) is not None:
-            now = origin.find(then, edition)
-            changes = then.changes(now)
+        if (previous := origin.recorded(edition)) is not None:
+            current = origin.find(previous, edition)
+            changes = previous.changes(current)
         else:
-            now = Origin()
-            by_files = find_changes_since_format_1(directory.path, directory.run_record)
+            current = Origin()
+            changed_files = find_changes_since_format_1(directory.path, directory.run_record)
             unknown = _OTHER_PHASE if origin.follows_executors else _OTHER_CALLS
-            changes = [unknown] if by_files is None else by_files
-        return cls(directory, origin, then, now, changes, slave_changes, random_states())
+            changes = [unknown] if changed_files is None else changed_files
+        return cls(directory, origin, previous, current, changes, slave_changes, random_states())
 
     def program_facts(self, settings: Settings) -> ProgramFacts:
         """Return what decides whether ``make_calls`` is called again."""
         return ProgramFacts(
             wants_new_calls=settings.keep_results,
             wants_recorded_calls=settings.accept_changes and not self._other_program_exists(),
-            has_accepted_before=self.then is not None and self.then.is_accepted,
+            has_accepted_before=self.previous is not None and self.previous.is_accepted,
             program_changed=bool(self.program_changes),
             slave_changed=bool(self.slave_changes),
-            is_of_first_release=self.then is None,
-            reads_incomparable_data=bool(self.now.others or (self.then and self.then.others)),
+            is_of_first_release=self.previous is None,
+            reads_incomparable_data=bool(
+                self.current.others or (self.previous and self.previous.others)
+            ),
             may_begin_elsewhere=self._has_other_first_function() or self._may_skip_phases(),
         )
 
-    def call_facts(self, known: ProgramFacts, recorded: ProgramCalls) -> CallFacts:
+    def call_facts(self, program_facts: ProgramFacts, recorded: ProgramCalls) -> CallFacts:
         """Return what decides whether the calls that were just made replace the *recorded* ones."""
         directory, calls = self.directory, self.directory.program
         jobs, recorded_jobs = calls.jobs(), recorded.jobs(0, directory.journal.phases[1])
         done = [outcome.sequence for outcome in directory.outcomes() if outcome.kind == OUTPUT]
         return CallFacts(
-            before=known,
+            before=program_facts,
             makes_same_calls=jobs == recorded_jobs,
             makes_no_calls=not jobs,
             makes_all_recorded_calls=all(calls.call_of(job) is not None for job in recorded_jobs),
@@ -112,18 +114,18 @@ class Comparison:
 
     def handlers_may_differ(self) -> bool:
         """Whether handlers and later phases may make other calls of the same results."""
-        if self.program_changes or self.then is None:
+        if self.program_changes or self.previous is None:
             return bool(self.program_changes)
         return (
-            any(self.then.code.get(name) != key for name, key in self.now.code.items())
+            any(self.previous.code.get(name) != key for name, key in self.current.code.items())
             or open_handler_log(self.directory).have_inputs_changed()
         )
 
     def _has_other_first_function(self) -> bool:
         """Whether another function of this program has made the recorded calls."""
-        if self.then is None or self.then.program != self.now.program:
+        if self.previous is None or self.previous.program != self.current.program:
             return False
-        return self.then.function not in ("", self.now.function)
+        return self.previous.function not in ("", self.current.function)
 
     def _may_skip_phases(self) -> bool:
         """Whether the program has saved something after a phase, and looks for it now."""
@@ -131,7 +133,7 @@ class Comparison:
         has_ended_phase = directory.is_handled(1) or bool(directory.run_record.again)
         may_have_more_phases = len(directory.journal.phases) > 1 or not handler_log.has_ended()
         return (
-            self.then is not None
+            self.previous is not None
             and has_ended_phase
             and may_have_more_phases
             and handler_log.changed_between_phases(PROGRAM_READS.patterns_looked_for())
@@ -147,7 +149,7 @@ class Comparison:
         )
 
     def _is_of_later_phase(self) -> bool:
-        return self.then is not None and LATER_PHASE in self.then.others
+        return self.previous is not None and LATER_PHASE in self.previous.others
 
     def _is_of_executor(self, calls: ProgramCalls) -> bool:
         """Whether an ``Executor`` has made *calls*, in this program or another one."""
@@ -161,9 +163,9 @@ class Comparison:
 
     def _other_program(self) -> str | None:
         """Return the name of the program that has made the recorded calls, if it is another one."""
-        if self.then is None or self.then.program == self.now.program:
+        if self.previous is None or self.previous.program == self.current.program:
             return None
-        return self.then.program or None
+        return self.previous.program or None
 
     def _other_program_exists(self) -> bool:
         """Whether another program has made the recorded calls, and is not just this one renamed."""
@@ -172,7 +174,7 @@ class Comparison:
 
     # Messages.
 
-    def fill_in(self, message: str, **more: str) -> str:
+    def fill_in(self, message: str, **extra_fields: str) -> str:
         """Return the *message* of a case with the numbers, reasons and commands of this run."""
         if not message:
             return message
@@ -186,7 +188,7 @@ class Comparison:
             if total - earlier == 1
             else f"{total - earlier:,} are new jobs",
             fresh_command=command_for_new_batch(command, self.directory.run_record),
-            **more,
+            **extra_fields,
         )
 
     def _describe_changes(self) -> str:

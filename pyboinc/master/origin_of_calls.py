@@ -44,9 +44,9 @@ class OriginOfCalls:
         """Return what the calls of *edition* depended on; None if the first release made them."""
         return Origin.from_data(self._directory.run_record.origins.get(str(edition)))
 
-    def find(self, then: Origin | None, edition: int) -> Origin:
-        """Return what the calls of now depend on; *then* is the same for those of *edition*."""
-        origin = origin_of_program(self._directory, self.program, then, edition)
+    def find(self, previous: Origin | None, edition: int) -> Origin:
+        """Return what the calls of now depend on; *previous* is the same for those of *edition*."""
+        origin = origin_of_program(self._directory, self.program, previous, edition)
         origin.function, origin.early = self._function_name, self._early_keys
         if self._notebook_keys is not None:
             origin.code, hides_files = self._notebook_keys

@@ -166,16 +166,16 @@ class ProgramVariables:
         keys = keys_by_name(
             {name: variables[name] for name in recorded["digests"] if name in variables}
         )
-        others = [name for name, key in keys.items() if key != recorded["digests"][name]]
+        mismatched = [name for name, key in keys.items() if key != recorded["digests"][name]]
         advice = "set them in make_calls, or draw from a seed"
         notes = {
             "are those of the recorded calls again, but what the program has made of the others "
             f"before is not: {advice}": values,
-            f"are not what the calls were made with, and can't be set again; {advice}": others,
+            f"are not what the calls were made with, and can't be set again; {advice}": mismatched,
         }
         return [
-            f"this run gave other values to {', '.join(names)}; these {what}"
-            for what, names in notes.items()
+            f"this run gave other values to {', '.join(names)}; these {explanation}"
+            for explanation, names in notes.items()
             if names
         ]
 
@@ -185,7 +185,7 @@ class ProgramVariables:
         The record of the journal's current edition stays until the journal has the new one.
         """
         record, current = self._directory.run_record, self._directory.journal.edition
-        now = record.variables.get(f"{current}.{phase}")
+        current_digest = record.variables.get(f"{current}.{phase}")
         kept = {
             name: data
             for name, data in record.variables.items()
@@ -197,9 +197,12 @@ class ProgramVariables:
         if self._make_calls is not None:
             changes = self._changes_by(self._make_calls)
             data = json.dumps({**changes, "read": self._inputs_of(self._make_calls)}).encode()
-            now = sha256(data).hexdigest()
-            write_if_changed(self._files / now, data)
-        record.variables = {**kept, **({f"{edition}.{phase}": now} if now else {})}
+            current_digest = sha256(data).hexdigest()
+            write_if_changed(self._files / current_digest, data)
+        record.variables = {
+            **kept,
+            **({f"{edition}.{phase}": current_digest} if current_digest else {}),
+        }
 
     def restore(
         self, make_calls: Callable[[], object], phase: int, has_set_unrecorded: bool = False

@@ -1,9 +1,8 @@
-"""Finds out who has asked for a file, a folder or a variable, from the functions on the stack.
+"""Inspects the call stack to find out who has requested a file, a folder or a variable.
 
-The rule: go outward from the question.  The modules of Python's library that come first are the
-*way* of the question, and their names tell what it is for.  The first other module is its *caller*:
-the program, or a package that the program has called.  It is nobody's question if PyBOINC comes
-first, or if an import comes before the program.
+The stack is walked outward.  The frames of Python's library come first, and their names tell what
+the request is for.  The first other frame is the caller: the program, or a package that it has
+called.  The request is nobody's if PyBOINC comes first, or an import comes before the program.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _EXISTENCE_TESTS = frozenset(
 
 
 class Requester(Enum):
-    """Who asks for something."""
+    """The origin of a request."""
 
     PROGRAM = auto()
     PACKAGE = auto()
@@ -37,57 +36,59 @@ class Requester(Enum):
 
 
 class Request(NamedTuple):
-    """Who asks, and by which *way*: modules and functions of Python, the innermost first."""
+    """A caller, and the *library_frames* that it went through: (module, function), inner first."""
 
     caller: Requester
-    way: list[tuple[str, str]]
+    library_frames: list[tuple[str, str]]
 
     @property
     def requester(self) -> Requester:
         """The caller, unless Python asks for itself: for a proxy, or a temporary folder."""
-        is_passed_on = all(module in _INTERMEDIATE_MODULES for module, _ in self.way)
-        return self.caller if is_passed_on else Requester.NOBODY
+        is_forwarded = all(module in _INTERMEDIATE_MODULES for module, _ in self.library_frames)
+        return self.caller if is_forwarded else Requester.NOBODY
 
     @property
     def is_existence_test(self) -> bool:
         """Whether it is asked by ``exists``, ``is_dir`` or the like, and not for a file's size."""
-        return any(function in _EXISTENCE_TESTS for _, function in self.way)
+        return any(function in _EXISTENCE_TESTS for _, function in self.library_frames)
 
     @property
     def is_search(self) -> bool:
         """Whether a folder is listed only to find a module, or what fits a pattern."""
-        module, function = self.way[0] if self.way else ("", "")
+        module, function = self.library_frames[0] if self.library_frames else ("", "")
         return self.is_import or (module in ("glob", "pathlib") and function != "iterdir")
 
     @property
     def is_import(self) -> bool:
         """Whether Python's import itself asks, and not a module that is being imported."""
-        return bool(self.way) and self.way[0][0] == "import"
+        return bool(self.library_frames) and self.library_frames[0][0] == "import"
 
 
 def current_request() -> Request:
-    """Return who asks what is being heard now."""
+    """Return the request that has raised the current audit event."""
     frame: FrameType | None = sys._getframe()
     while frame is not None and _module_of(frame).startswith("pyboinc.reuse."):
         frame = frame.f_back
     caller = Requester.PROGRAM
-    way: list[tuple[str, str]] = []
+    library_frames: list[tuple[str, str]] = []
     while frame is not None:
         module, file = _module_of(frame), frame.f_code.co_filename
         is_direct = caller == Requester.PROGRAM
         if module.startswith(_IMPORT_MODULES):
-            return Request(Requester.NOBODY, [*way, ("import", "")] if is_direct else way)
+            return Request(
+                Requester.NOBODY, [*library_frames, ("import", "")] if is_direct else library_frames
+            )
         if is_direct and module.partition(".")[0] == "pyboinc":
-            return Request(Requester.NOBODY, way)
+            return Request(Requester.NOBODY, library_frames)
         if is_of_python(file):  # by its file, as a module of the user may have the same name
             if is_direct:
-                way.append((module.partition(".")[0], frame.f_code.co_name))
+                library_frames.append((module.partition(".")[0], frame.f_code.co_name))
         elif file.startswith("<") or is_users_file(os.path.abspath(file)):
             break
         else:
             caller = Requester.PACKAGE
         frame = frame.f_back
-    return Request(caller, way)
+    return Request(caller, library_frames)
 
 
 def _module_of(frame: FrameType) -> str:

@@ -90,16 +90,16 @@ def is_users(value: Any) -> bool:
 
     This calls no method of *value*, because that could do anything.
     """
-    kind = type(value)
-    if kind in _FUNCTION_WRAPPERS:
-        return any(is_users(getattr(value, name)) for name in _FUNCTION_WRAPPERS[kind])
-    if kind is FunctionType:
+    cls = type(value)
+    if cls in _FUNCTION_WRAPPERS:
+        return any(is_users(getattr(value, name)) for name in _FUNCTION_WRAPPERS[cls])
+    if cls is FunctionType:
         path = value.__code__.co_filename  # for a notebook's cell a name in angle brackets
         return path.startswith("<") or is_users_file(os.path.abspath(path))
-    if kind is ModuleType:
+    if cls is ModuleType:
         name = value.__name__
     else:
-        name = value.__module__ if issubclass(kind, type) else kind.__module__
+        name = value.__module__ if issubclass(cls, type) else cls.__module__
     return name == "__main__" or users_file(sys.modules.get(name)) != ""
 
 
@@ -113,19 +113,19 @@ def has_attributes(value: Any) -> bool:
     )
 
 
-def attributes_of(holder: Any) -> dict[str, Variable]:
+def attributes_of(owner: Any) -> dict[str, Variable]:
     """Return the attributes of an object, in its dictionary and in its slots, by name."""
-    names = getattr(holder, "__dict__", None)
+    names = getattr(owner, "__dict__", None)
     attributes = {}
     if type(names) is dict:
         for name, value in names.items():
             attributes[name] = Variable(value, partial(_bind_key, names, name))
-    for name, slot in slots_of(type(holder)).items():
+    for name, slot in slots_of(type(owner)).items():
         try:
-            value = slot.__get__(holder)
+            value = slot.__get__(owner)
         except AttributeError:
             value = Unset()
-        attributes[name] = Variable(value, partial(_bind_slot, slot, holder))
+        attributes[name] = Variable(value, partial(_bind_slot, slot, owner))
     return attributes
 
 
@@ -138,11 +138,11 @@ def _callables_in(value: Any) -> list[Any]:
     pending = [value]
     while pending:
         item = pending.pop()
-        kind = type(item)
-        code = item if kind in _CONTAINER_TYPES or _may_be_called(item) else kind
+        cls = type(item)
+        code = item if cls in _CONTAINER_TYPES or _may_be_called(item) else cls
         if id(code) not in seen_objects:
             seen_objects[id(code)] = code
-            items = item.values() if kind is dict else item if kind in _CONTAINER_TYPES else ()
+            items = item.values() if cls is dict else item if cls in _CONTAINER_TYPES else ()
             if not _PLAIN_TYPES.issuperset(map(type, items)):
                 pending += items
     return [code for code in seen_objects.values() if type(code) not in _CONTAINER_TYPES]
@@ -154,38 +154,38 @@ def _may_be_called(value: Any) -> bool:
 
 def _callees_of(item: Any) -> Iterator[Any]:
     """Yield what a function, class or object calls, except for what is in variables."""
-    kind = type(item)
-    if kind in _FUNCTION_WRAPPERS:
-        yield from (getattr(item, name) for name in _FUNCTION_WRAPPERS[kind])
-    if kind is MethodType:
-        holder = item.__self__  # the class itself if this is a class method
-        yield holder if issubclass(type(holder), type) else type(holder)
-    elif issubclass(kind, type):
+    cls = type(item)
+    if cls in _FUNCTION_WRAPPERS:
+        yield from (getattr(item, name) for name in _FUNCTION_WRAPPERS[cls])
+    if cls is MethodType:
+        owner = item.__self__  # the class itself if this is a class method
+        yield owner if issubclass(type(owner), type) else type(owner)
+    elif issubclass(cls, type):
         yield from [
             *item.__bases__,
-            *(each for each in vars(item).values() if _may_be_called(each)),
+            *(member for member in vars(item).values() if _may_be_called(member)),
         ]
-    elif kind not in CALLABLE_TYPES and callable(item):
+    elif cls not in CALLABLE_TYPES and callable(item):
         yield item.__call__
 
 
 def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
     """Yield the variables that a function, a class or a module has, by name."""
-    kind = type(item)
-    if kind is partial:
+    cls = type(item)
+    if cls is partial:
         for number, value in enumerate([*item.args, *item.keywords.values()]):
             yield f"argument {number}", Variable(value, _bind_nothing)
-    elif kind is MethodType:
+    elif cls is MethodType:
         for name, variable in _attributes_for(item).items():
             yield f"{item.__qualname__}.{name}", variable
-    elif issubclass(kind, type):
+    elif issubclass(cls, type):
         for name, value in vars(item).items():
             if not name.startswith("__") and not _may_be_called(value):
                 yield (
                     f"{item.__qualname__}.{name}",
                     Variable(value, partial(_bind_attribute, item, name)),
                 )
-    elif kind is FunctionType:
+    elif cls is FunctionType:
         for name, cell in zip(item.__code__.co_freevars, item.__closure__ or (), strict=True):
             try:
                 variable = Variable(cell.cell_contents, partial(setattr, cell, "cell_contents"))
@@ -201,7 +201,7 @@ def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
                 Variable(value, partial(_bind_attribute, item, name)),
             )
         yield from _global_variables(item.__globals__, sorted(names_in(item.__code__)))
-    elif kind is ModuleType:
+    elif cls is ModuleType:
         yield from _global_variables(
             vars(item), [name for name in vars(item) if not name.startswith("__")]
         )
@@ -209,21 +209,21 @@ def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
 
 def _attributes_for(method: MethodType) -> dict[str, Variable]:
     """Return the attributes of the object that *method* belongs to, and those that it can add."""
-    holder, code = method.__self__, getattr(method.__func__, "__code__", None)
-    names = names_in(code) if code is not None and hasattr(holder, "__dict__") else set()
-    names -= {name for kind in type(holder).__mro__ for name in vars(kind)}
-    added = {name: Variable(Unset(), partial(_bind_attribute, holder, name)) for name in names}
-    return {**added, **attributes_of(holder)}
+    owner, code = method.__self__, getattr(method.__func__, "__code__", None)
+    names = names_in(code) if code is not None and hasattr(owner, "__dict__") else set()
+    names -= {name for cls in type(owner).__mro__ for name in vars(cls)}
+    added = {name: Variable(Unset(), partial(_bind_attribute, owner, name)) for name in names}
+    return {**added, **attributes_of(owner)}
 
 
 def _global_variables(
-    known: dict[str, Any], names: Iterable[str]
+    namespace: dict[str, Any], names: Iterable[str]
 ) -> Iterator[tuple[str, Variable]]:
     """Yield those of a module's variables that have these *names*."""
-    module = "" if known.get("__name__") == "__main__" else f"{known.get('__name__')}."
+    module = "" if namespace.get("__name__") == "__main__" else f"{namespace.get('__name__')}."
     for name in names:
-        value = known.get(name, Unset())  # a function can set a global that nobody else has
-        yield f"{module}{name}", Variable(value, partial(_bind_key, known, name))
+        value = namespace.get(name, Unset())  # a function can set a global that nobody else has
+        yield f"{module}{name}", Variable(value, partial(_bind_key, namespace, name))
 
 
 def _bind_key(names: dict[str, Any], name: str, value: object) -> None:
@@ -233,18 +233,18 @@ def _bind_key(names: dict[str, Any], name: str, value: object) -> None:
         names[name] = value
 
 
-def _bind_slot(slot: Any, holder: Any, value: object) -> None:
+def _bind_slot(slot: Any, owner: Any, value: object) -> None:
     if not isinstance(value, Unset):
-        slot.__set__(holder, value)
-    elif hasattr(holder, slot.__name__):
-        slot.__delete__(holder)
+        slot.__set__(owner, value)
+    elif hasattr(owner, slot.__name__):
+        slot.__delete__(owner)
 
 
-def _bind_attribute(holder: Any, name: str, value: object) -> None:
+def _bind_attribute(owner: Any, name: str, value: object) -> None:
     if isinstance(value, Unset):
-        delattr(holder, name)
+        delattr(owner, name)
     else:
-        setattr(holder, name, value)
+        setattr(owner, name, value)
 
 
 def _bind_nothing(value: object) -> None:

@@ -97,9 +97,9 @@ class HandlerLog:
         """Whether one of the *patterns* fits a file that the program has changed between phases."""
         recorded = [*map(self._path_keys.name_of, patterns)]
         return any(
-            fnmatch(name, each)
+            fnmatch(name, pattern)
             for name in self._names_by_event[_CHANGED_BETWEEN_PHASES]
-            for each in recorded
+            for pattern in recorded
         )
 
     def note_removal(self, path: str) -> None:
@@ -199,9 +199,9 @@ def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
     values = {}
     for line in lines:
         try:
-            its_edition, name, value, *kind = json.loads(line)
+            line_edition, name, value, *kind = json.loads(line)
         except ValueError:
             continue  # the empty first line, or a torn one
-        if its_edition == edition:
+        if line_edition == edition:
             values[kind[0] if kind else _FILES, name] = value
     return values

@@ -31,7 +31,7 @@ STREAMS = (os_hooks.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
 
 
 class Recorder:
-    """Takes note of what a listener hears, here of nothing; names of files are absolute paths."""
+    """The base class of what a listener reports to; names of files are absolute paths."""
 
     written: set[str]
     """Files that the process has written, so that it does not count if it reads them."""
@@ -88,23 +88,15 @@ class Listener:
             "open": _on_open,
             "os.listdir": self._on_listing,
             "os.scandir": self._on_listing,
-            "glob.glob/2": lambda recorder, pattern, _, folder, *__: _on_glob(
-                recorder, pattern, folder
-            ),
-            "pathlib.Path.glob": lambda recorder, folder, pattern: _on_glob(
-                recorder, pattern, folder
-            ),
-            "pathlib.Path.rglob": lambda recorder, folder, name: _on_glob(
-                recorder, f"**/{name}", folder
-            ),
-            "pathlib.Path.walk": lambda recorder, folder, *_: _on_glob(recorder, "**", folder),
+            "glob.glob/2": _on_glob,
+            "pathlib.Path.glob": _on_path_glob,
+            "pathlib.Path.rglob": _on_path_rglob,
+            "pathlib.Path.walk": lambda recorder, folder, *_: _on_path_glob(recorder, folder, "**"),
             "sqlite3.connect": _on_database,
             "os.mkdir": lambda recorder, path, *_: recorder.note_change(absolute(path)),
-            "os.remove": lambda recorder, path, *_: recorder.note_removal(absolute(path)),
-            "os.rmdir": lambda recorder, path, *_: recorder.note_removal(absolute(path)),
-            "os.rename": lambda recorder, old, new, *_: recorder.note_rename(
-                absolute(old), absolute(new)
-            ),
+            "os.remove": _on_removal,
+            "os.rmdir": _on_removal,
+            "os.rename": _on_rename,
             os_hooks.STAT_CALLED: self._on_stat,
             os_hooks.LINK_READ: _on_link,
             os_hooks.VARIABLE_READ: _on_variable,
@@ -237,7 +229,23 @@ def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> Non
             recorder.note_read("files", name)
 
 
-def _on_glob(recorder: Recorder, pattern: Any, folder: Any) -> None:
+def _on_removal(recorder: Recorder, path: Any, *_: Any) -> None:
+    recorder.note_removal(absolute(path))
+
+
+def _on_rename(recorder: Recorder, source: Any, target: Any, *_: Any) -> None:
+    recorder.note_rename(absolute(source), absolute(target))
+
+
+def _on_glob(recorder: Recorder, pattern: Any, recursive: bool, root_dir: Any, *_: Any) -> None:
+    _on_path_glob(recorder, root_dir, pattern)
+
+
+def _on_path_rglob(recorder: Recorder, folder: Any, pattern: Any) -> None:
+    _on_path_glob(recorder, folder, f"**/{pattern}")
+
+
+def _on_path_glob(recorder: Recorder, folder: Any, pattern: Any) -> None:
     start = escape(absolute(folder or "."))  # a * in the name of the folder is just a character
     name = os.path.normpath(os.path.join(start, os.fsdecode(pattern)))
     if may_be_data(name):

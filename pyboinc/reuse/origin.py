@@ -89,35 +89,38 @@ class Origin:
             origin.has_digests = True
         return origin
 
-    def changes(self, now: Origin) -> list[str]:
+    def changes(self, current: Origin) -> list[str]:
         """Return a phrase for each thing that is not as it was."""
         phrases = []
-        if self.program != now.program:
-            phrases.append(f"the program is {now.program or 'another'}, and was {self.program}")
-        if self.arguments != now.arguments:
+        if self.program != current.program:
+            phrases.append(f"the program is {current.program or 'another'}, and was {self.program}")
+        if self.arguments != current.arguments:
             phrases.append("it has other arguments")
-        if self.typed != now.typed:
+        if self.typed != current.typed:
             phrases.append("something else was typed")
-        for name, value in now.variables.items():
+        for name, value in current.variables.items():
             if self.variables.get(name, value) != value:
                 difference = (
                     "there are others" if name == ALL_VARIABLES else f"{name} has another value"
                 )
                 phrases.append(f"{difference} in the environment")
-        makes_same_calls = self.making == now.making != ""
+        makes_same_calls = self.making == current.making != ""
         for kind in ("code", "files", "dates", "links", "folders", "patterns"):
-            then, current = getattr(self, kind), getattr(now, kind)
+            old_keys, new_keys = getattr(self, kind), getattr(current, kind)
             if kind == "files":  # one run may have written a file that the next one only reads
-                then = {name: self.written[name] for name in self.written.keys() & current} | then
+                reread = self.written.keys() & new_keys
+                old_keys = {name: self.written[name] for name in reread} | old_keys
             # Names that only this run has read don't count.  If it reads something new, that is
             # because something else has changed that was read before.
             phrases += [
-                f"{name} {_how_changed(key, current.get(name))}"
-                for name, key in sorted(then.items())
-                if key != current.get(name) and not (name == now.program and makes_same_calls)
+                f"{name} {_how_changed(key, new_keys.get(name))}"
+                for name, key in sorted(old_keys.items())
+                if key != new_keys.get(name) and not (name == current.program and makes_same_calls)
             ]
         if not phrases:
-            names = [name for name, key in self.early.items() if now.early.get(name, key) != key]
+            names = [
+                name for name, key in self.early.items() if current.early.get(name, key) != key
+            ]
             phrases = [
                 f"{name}, which is set before pyboinc is imported, changed" for name in names
             ]
@@ -132,20 +135,20 @@ def find_origin(
     root: Path,
     program: Path | None,
     arguments: Iterable[str],
-    then: Origin | None,
+    previous: Origin | None,
     existed_before: Mapping[str, bool],
 ) -> Origin:
     """Return what the calls of *program* in the job directory *root* depend on now.
 
     *existed_before* has the files that handlers have changed, which count as they were before.
-    The files of *then* are compared as well, because this run has not read them yet.  It will read
+    The files of *previous* are compared as well, because this run has not read them yet.  It reads
     them only if the calls are made again.
     """
     path_keys = PathKeys(root, existed_before)
     load_digests(root / ".pyboinc")
     sources = _source_files(program, [*sys.modules.values()], PROGRAM_READS.code)
     PROGRAM_READS.note_unheard_input()
-    earlier = then or Origin()
+    earlier = previous or Origin()
     origin = Origin(
         program=path_keys.name_of(str(program)) if program else "",
         arguments=[*map(short_digest, arguments)],

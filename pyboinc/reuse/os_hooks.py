@@ -56,16 +56,16 @@ class ReportingEnvironment(dict[bytes, bytes]):
     def __init__(self, variables: dict[bytes, bytes], report: Callable[[str], None]) -> None:
         super().__init__(variables)
         self._report = report
-        self._names_in_turn: Iterator[bytes] = iter(())
-        self._next_in_turn: bytes | None = None
+        self._iterated_names: Iterator[bytes] = iter(())
+        self._next_iterated: bytes | None = None
 
     def __getitem__(self, name: bytes) -> bytes:
         text = os.fsdecode(name)
-        is_in_turn = name == self._next_in_turn
-        if is_in_turn:
-            self._next_in_turn = next(self._names_in_turn, None)
+        is_iterating = name == self._next_iterated
+        if is_iterating:
+            self._next_iterated = next(self._iterated_names, None)
         is_ignored = _PYBOINC_VARIABLES.fullmatch(text) or (
-            is_in_turn and _TERMINAL_VARIABLES.fullmatch(text)
+            is_iterating and _TERMINAL_VARIABLES.fullmatch(text)
         )
         if not is_ignored:
             self._report(text)
@@ -73,8 +73,8 @@ class ReportingEnvironment(dict[bytes, bytes]):
 
     def __iter__(self) -> Iterator[bytes]:
         names = [*super().__iter__()]
-        self._names_in_turn = iter(names)
-        self._next_in_turn = next(self._names_in_turn, None)
+        self._iterated_names = iter(names)
+        self._next_iterated = next(self._iterated_names, None)
         self._report(ALL_VARIABLES)
         return iter(names)
 
@@ -88,8 +88,8 @@ def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
     _listeners.append(listener)
     if len(_listeners) > 1:
         return
-    environ, in_bytes = cast("Any", os.environ), cast("Any", os.environb)
-    environ._data = in_bytes._data = ReportingEnvironment(
+    environ, environb = cast("Any", os.environ), cast("Any", os.environb)
+    environ._data = environb._data = ReportingEnvironment(
         environ._data, lambda name: _listeners[-1](VARIABLE_READ, (name,))
     )
     real_stat, real_readlink = os.stat, os.readlink

@@ -37,15 +37,15 @@ def _key_of_member(name: str, data: bytes) -> str:
     return data.decode() if name.startswith(f"{OUTSIDE_FOLDER}/") else key_of_file(name, data)
 
 
-def _are_equivalent(one: str | None, other: str | None) -> bool:
+def _are_equivalent(first: str | None, second: str | None) -> bool:
     """Whether files with these keys do the same; None stands for a file that is not there.
 
     A module from outside the job directory has two keys.  Earlier versions of PyBOINC recorded only
     the first one.
     """
-    if one is None or other is None:
-        return one is other
-    return one == other or not {*one.split("\n")}.isdisjoint(other.split("\n"))
+    if first is None or second is None:
+        return first is second
+    return first == second or not {*first.split("\n")}.isdisjoint(second.split("\n"))
 
 
 def _differing_files(earlier: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
@@ -146,36 +146,36 @@ class Versions:
                 return path.relative_to(folder).as_posix()
         return None
 
-    def changes(self, then: str, now: str, names: Mapping[str, str] = _NO_NEW_NAMES) -> list[str]:
-        """Return a phrase for each file that has changed from the version *then* to *now*.
+    def changes(self, old: str, new: str, names: Mapping[str, str] = _NO_NEW_NAMES) -> list[str]:
+        """Return a phrase for each file that has changed from the version *old* to *new*.
 
-        If there is none, results of *then* hold for *now*.  *names* has the new names of files that
+        If there is none, results of *old* hold for *new*.  *names* has the new names of files that
         were renamed.
         """
-        then = self.current(then)
-        if then == now or self._are_accepted(then, now):
+        old = self.current(old)
+        if old == new or self._are_accepted(old, new):
             return []
-        earlier, current = self._keys_of(then), self._keys_of(now)
+        earlier, current = self._keys_of(old), self._keys_of(new)
         if earlier is None or current is None:
             return ["the slave's earlier archive is gone"]
         changed = _missing_or_changed_files(earlier, current, names) or self._files_missed_before(
-            then, now
+            old, new
         )
         return [_describe_change(name, earlier, current) for name in changed]
 
     @cache  # noqa: B019  # there are few versions, and one object for a run
-    def _files_missed_before(self, then: str, now: str) -> list[str]:
-        """Return the data files of the version *now* for which *then* may have looked in vain."""
-        earlier, current = self._keys_of(then) or {}, self._keys_of(now) or {}
+    def _files_missed_before(self, old: str, new: str) -> list[str]:
+        """Return the data files of the version *new* for which *old* may have looked in vain."""
+        earlier, current = self._keys_of(old) or {}, self._keys_of(new) or {}
         names = [name for name in sorted(current.keys() - earlier) if not name.endswith(".py")]
         if not names:
             return []
-        looked_for = _paths_looked_for(self._read(then))
+        looked_for = _paths_looked_for(self._read(old))
         return [name for name in names if any(may_be_named_by(name, text) for text in looked_for)]
 
-    def _are_accepted(self, then: str, now: str) -> bool:
+    def _are_accepted(self, old: str, new: str) -> bool:
         """Whether the user has said that the results of these two versions are the same."""
-        earlier, current = self._keys_of(then), self._keys_of(now)
+        earlier, current = self._keys_of(old), self._keys_of(new)
         if earlier is None or current is None:
             return False
         groups = ([self._keys_of(digest) or {} for digest in group] for group in self._accepted)
@@ -183,16 +183,16 @@ class Versions:
             _matches_any(earlier, group) and _matches_any(current, group) for group in groups
         )
 
-    def accept(self, then: str, now: str) -> None:
+    def accept(self, old: str, new: str) -> None:
         """Record that the results of each version hold for the other, as an edit may be undone."""
-        alike = {self.current(then), now}
+        alike = {self.current(old), new}
         for group in [group for group in self._accepted if not alike.isdisjoint(group)]:
             self._accepted.remove(group)
             alike.update(group)
         self._accepted.append(sorted(alike))
 
-    def replace(self, then: str, now: str) -> None:
-        """Record that jobs which were called with the version *then* run *now* instead."""
-        self._replaced.pop(now, None)  # the user may have gone back to this version
-        if then != now:
-            self._replaced[then] = now
+    def replace(self, old: str, new: str) -> None:
+        """Record that jobs which were called with the version *old* run *new* instead."""
+        self._replaced.pop(new, None)  # the user may have gone back to this version
+        if old != new:
+            self._replaced[old] = new

@@ -103,8 +103,10 @@ def encode_values(values: dict[str, Any]) -> tuple[bytes, dict[str, str]]:
                 name: _reason_not_encodable(name, value, classes)
                 for name, value in accepted.items()
             }
-            alone = {name: reason for name, reason in reasons.items() if reason is not None}
-            refused.update(alone or dict.fromkeys(accepted, str(error)))
+            individually_refused = {
+                name: reason for name, reason in reasons.items() if reason is not None
+            }
+            refused.update(individually_refused or dict.fromkeys(accepted, str(error)))
 
 
 def _reason_not_encodable(name: str, value: Any, classes: codec.Registry) -> str | None:
@@ -122,8 +124,11 @@ def differing_values(variables: dict[str, Variable], data: bytes) -> dict[str, A
     differing = {}
     for name, value in codec.decode(data, classes, _BUDGET).items():
         if name in variables:
-            then, now = encode_values({"": value})[0], encode_values({"": variables[name].value})[0]
-            if not codec.same_value(then, now, classes):
+            recorded, current = (
+                encode_values({"": value})[0],
+                encode_values({"": variables[name].value})[0],
+            )
+            if not codec.same_value(recorded, current, classes):
                 differing[name] = value
     return differing
 
@@ -173,12 +178,12 @@ def may_hold_inputs(value: Any) -> bool:
     pending = [value]
     while pending:
         value = pending.pop()
-        kind = type(value)
-        if (issubclass(kind, Number) and not issubclass(kind, bool)) or (
-            _is_array(value) and value.dtype.kind in "iufc"
+        cls = type(value)
+        if (issubclass(cls, Number) and not issubclass(cls, bool)) or (
+            _is_array(value) and value.dtype.cls in "iufc"
         ):
             return True
-        if id(value) not in seen_objects and not issubclass(kind, _ATOMIC_TYPES):
+        if id(value) not in seen_objects and not issubclass(cls, _ATOMIC_TYPES):
             seen_objects[id(value)] = value
             pending += gc.get_referents(value)
     return False
@@ -191,24 +196,24 @@ class Snapshot:
         self._variables = variables
         self._keys = keys_by_name(variables)
         self._random = random_states()
-        single = [
+        leaf_names = [
             name
             for name, variable in variables.items()
             if not variable.has_parts and not isinstance(variable.value, Unset)
         ]
-        self._data, self._refused = encode_values(with_sharing_variables(single, variables))
+        self._data, self._refused = encode_values(with_sharing_variables(leaf_names, variables))
 
-    def restore(self, now: dict[str, Variable]) -> dict[str, str]:
+    def restore(self, current: dict[str, Variable]) -> dict[str, str]:
         """Undo all changes since; return the reason for each variable where that is not possible.
 
-        *now* has the variables as they are now.
+        *current* has the variables as they are now.
         """
-        classes, keys = _users_classes(), keys_by_name(now)
+        classes, keys = _users_classes(), keys_by_name(current)
         changed = [name for name in self._variables if keys.get(name) != self._keys[name]]
         refused = {}
         for name in changed:
             value = self._variables[name].value
-            if name in self._refused and name in now and now[name].value is value:
+            if name in self._refused and name in current and current[name].value is value:
                 refused[name] = self._refused[name]
             self._variables[name].bind(value)
         before = {
@@ -220,9 +225,9 @@ class Snapshot:
         for name, value in _fill_containers(old, values, classes).items():
             if value is not old[name]:
                 self._variables[name].bind(value)
-        for name in now.keys() - self._variables.keys():
+        for name in current.keys() - self._variables.keys():
             if name.rpartition(".")[0] in self._variables:  # an object has got a new attribute
-                now[name].bind(Unset())
+                current[name].bind(Unset())
         restore_random_states(self._random)
         return refused
 
