@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import signal
@@ -21,6 +22,8 @@ from fake_client import FakeClient, one
 from masters import Place, Run, finish
 from served_masters import Address, files, pause, square
 from starter import Process
+
+from pyboinc.lab.access_keys import AccessKeys
 
 LAB = (sys.executable, "-m", "pyboinc", "lab")
 ALONE = (sys.executable, "app_master.py")
@@ -131,13 +134,11 @@ class LabSite:
 
     def invite(self, name: str) -> dict[str, str]:
         """Invite a person, who joins; return the person's environment."""
-        run = finish(self.type("--invite", name))
-        words = run.stdout.split("pyboinc ")[-1].split()
-        environ = {"XDG_CONFIG_HOME": str(self.homes / name)}
-        command = (sys.executable, "-m", "pyboinc")
-        joined = self.place.run(*words, environ=environ, command=command)
-        assert joined.code == 0, joined
-        return environ
+        home = self.homes / name
+        (home / "pyboinc").mkdir(parents=True)
+        joined = {"url": self.address.url, "key": AccessKeys(self.place.path).invite(name)}
+        (home / "pyboinc/lab.json").write_text(json.dumps(joined))
+        return {"XDG_CONFIG_HOME": str(home)}
 
     @contextmanager
     def office(self, number: int) -> Iterator[list[OfficeComputer]]:

@@ -25,13 +25,13 @@ from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.backends.served.addresses import Address
+from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.keys import Key, from_hex_lines
-from pyboinc.backends.served.messages import parse_request
-from pyboinc.backends.served.project import Project
-from pyboinc.backends.served.replies import write_reply
 from pyboinc.backends.served.scheduler import Scheduler
-from pyboinc.backends.served.uploads import UploadHandler
-from pyboinc.backends.served.work import JobsForHosts
+from pyboinc.backends.served.scheduler_reply import write_reply
+from pyboinc.backends.served.scheduler_request import parse_request
+from pyboinc.backends.served.served_project import ServedProject
+from pyboinc.backends.served.upload_handler import UploadHandler
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
 from pyboinc.jobdir.spool_and_journal import SpooledCall, checksum
@@ -77,7 +77,7 @@ class ServedBench:
         self.emulator = Emulator(1, store, uploads, rules, MAX_OUTPUT)
         self.emulator.recover()
         spool = AppendLog(state / "spool")
-        self.project = Project(
+        self.project = ServedProject(
             self.emulator,
             FirstErrors(),
             state,
@@ -86,7 +86,7 @@ class ServedBench:
             MAX_OUTPUT,
             signing_key=self.signing_key,
         )
-        self.work = JobsForHosts(self.project, self.started, lambda: False)
+        self.work = Dispatcher(self.project, self.started, lambda: False)
         self.uploads = UploadHandler(self.project, at_once)
         self.scheduler = Scheduler(self.project, self.uploads.incoming, self.work)
         registry = self.project.registry

@@ -10,11 +10,11 @@ from typing import Any
 
 from served_bench import HERE, ServedBench
 
-from pyboinc.backends.served.addresses import Address, bind_socket
+from pyboinc.backends.served.addresses import Address, listen_at
 from pyboinc.backends.served.certificate import Certificate
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.server import ServedServer
-from pyboinc.backends.served.web import Web
+from pyboinc.backends.served.web_server import WebServer
 
 PATIENCE = 60.0
 
@@ -36,8 +36,8 @@ class Site:
         self.bench = ServedBench(path, address=address)
         self.path = self.bench.project.path
         self.calls = ProjectThreadCalls()
-        self.web = Web(self.bench.project, self.bench.work, self.calls.run, certificate)
-        sock = bind_socket("127.0.0.1", 0)
+        self.web = WebServer(self.bench.project, self.bench.work, self.calls.run, certificate)
+        sock = listen_at("127.0.0.1", 0)
         self.port = sock.getsockname()[1]
         self.web.start(sock)
         self.stopped = False

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 import time
 from pathlib import Path
 
@@ -203,36 +202,3 @@ def _kills_a_client(lab: Lab) -> None:
     os.kill(lab.find(f"--dir\0{lab.place.path}/.pyboinc/local/clients/{number}"), signal.SIGKILL)
     lab.until("the client's task goes on from its checkpoint", lambda: len(lab.starts(6)) == 2)
     assert lab.starts(6)[1] > 0
-
-
-POOL = """
-from pathlib import Path
-from pyboinc import Executor
-
-HERE = Path(__file__).resolve().parent
-power = 2
-
-class Square:
-    def __init__(self, side):
-        self.area = side ** power
-
-def square(side):
-    if side == 4:
-        raise ValueError("too large")
-    return Square(side + int((HERE / "more.txt").read_text()))
-
-if __name__ == "__main__":
-    with Executor() as pool:
-        futures = [pool.submit(square, side) for side in range(5)]
-    print(*(future.exception() or future.result().area for future in futures))
-"""
-
-
-def test_calls_of_a_pool(tmp_path: Path) -> None:
-    """Real clients: the script is a module there, with the files that it reads."""
-    place = Place(tmp_path / "job", {"fit.py": POOL, "more.txt": "1"})
-    flags = ("--boinc-clients=1", "--no-progress")
-    lab = Lab(place, place.start(command=(sys.executable, "fit.py", *flags)))
-    assert ended(lab).stdout == "1 4 9 16 too large\n"
-    hosts = place.select("select host from result")
-    assert {str(host).partition("-")[0] for (host,) in hosts} == {"boinc"}

@@ -13,13 +13,17 @@ from pathlib import Path
 from urllib.error import URLError
 
 import pytest
+from cli_apps import verb
 from lab_site import LabSite, OfficeComputer, begin, program
 from masters import Place, Run, finish
+from reverse_proxy import Proxy
 from served_masters import Address, files, pause
+from starter import Process
+from test_served_public_url import free_port
 
 from pyboinc import codec
-from pyboinc.backends.lab.joined import JoinedLab
-from pyboinc.backends.lab.requests import LabRequests
+from pyboinc.backends.lab.door_client import DoorClient
+from pyboinc.backends.lab.membership import JoinedLab
 from pyboinc.errors import BackendError
 
 ANSWER = "The answer is 140\n"  # of eight calls
@@ -49,39 +53,54 @@ def check(place: Place, run: Run, answer: str) -> None:
     assert os.listdir(place / "new") == []
 
 
-def test_programs_of_several_people_on_the_same_computers(lab: LabSite, tmp_path: Path) -> None:
-    """Together: nobody touches a computer again, and each program gets its results."""
-    people = [lab.invite(name) for name in ("ann", "bob")]
-    places = [program(tmp_path / str(number), 8) for number in range(3)]
-    with lab.office(2) as computers:
-        masters = [begin(place, people[n % 2]) for n, place in enumerate(places)]
-        for place, master in zip(places, masters, strict=True):
-            check(place, finish(master), ANSWER)
-    assert sum(sum(each.done.values()) for each in computers) == 24
+def kill(master: Process) -> None:
+    os.killpg(master.pid, signal.SIGKILL)
+    master.communicate()
 
 
-def test_a_computer_gets_one_program_after_the_other(lab: LabSite, tmp_path: Path) -> None:
-    """New: clients ask new projects in any order, so at first there is only the chosen one."""
-    masters = [begin(program(tmp_path / name, 8), lab.invite(name)) for name in ("ann", "bob")]
-    other, computer = (OfficeComputer(lab.address, lab.word, number) for number in (1, 2))
-    while other.ask_lab().count("<account>") < 2:
-        assert all(map(pause, masters)), masters
-    asks_for_work = "<dont_request_more_work>0<"
-    assert [computer.ask_lab().count(asks_for_work) for _ in range(3)] == [1, 2, 2]
-    for master in masters:
-        os.killpg(master.pid, signal.SIGKILL)
-        master.communicate()
+def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> None:
+    """Together: nobody touches a computer again, and each program gets its results.
+
+    Clients ask new projects in any order, so at first a computer gets only the chosen one.  The lab
+    is behind a proxy with a path of its own.
+    """
+    proxy = Proxy("/science")
+    proxy.port = free_port()
+    with proxy.serving():
+        lab = LabSite(tmp_path, f"--serve=127.0.0.1:{proxy.port}", f"--public-url={proxy.url}")
+        try:
+            places = [program(tmp_path / name, 8) for name in ("ann", "bob")]
+            masters = [begin(place, lab.invite(place.path.name)) for place in places]
+            other, new = (OfficeComputer(lab.address, lab.word, number) for number in (8, 9))
+            while other.ask_lab().count("<account>") < 2:
+                assert all(map(pause, masters)), masters
+            assert [new.ask_lab().count("<dont_request_more_work>0<") for _ in range(3)] == [
+                1,
+                2,
+                2,
+            ]
+            with lab.office(2) as computers:
+                for place, master in zip(places, masters, strict=True):
+                    check(place, finish(master, 60), ANSWER)
+        finally:
+            lab.kill(signal.SIGTERM)
+    assert sum(computer.done.total() for computer in computers) == 16
 
 
 def test_a_laptop_that_is_away(lab: LabSite, tmp_path: Path) -> None:
-    """Away: the computers go on without it; all results are there when it comes back."""
+    """Away: the computers go on without it; all results are there when it comes back.
+
+    While it is at work, the same program on a second laptop is refused.
+    """
     ann, place = lab.invite("ann"), program(tmp_path / "job", 8)
     master = begin(place, ann)
-    (batches,) = [lab.place / "people" / "ann"]
-    while not list(batches.glob("*/pyboinc_checkpoint")):
+    batches = lab.place / "people" / "ann"
+    while not (place / "pyboinc_checkpoint").exists():
         assert pause(master), master.communicate()
-    os.killpg(master.pid, signal.SIGKILL)
-    master.communicate()
+    shutil.copytree(place.path, tmp_path / "copy", ignore=shutil.ignore_patterns("lock"))
+    second = finish(begin(Place(tmp_path / "copy", files(8)), ann))
+    assert (second.code, "is at work for this batch" in second.stderr) == (3, True), second
+    kill(master)
     with lab.office(1) as (computer,):
         while len(list(batches.glob("*/new/*.out"))) < 8:
             assert pause(lab.process)
@@ -90,40 +109,30 @@ def test_a_laptop_that_is_away(lab: LabSite, tmp_path: Path) -> None:
 
 
 def test_a_lab_that_is_killed(lab: LabSite, tmp_path: Path) -> None:
-    """Killed: masters and computers go on by themselves, and no job is done twice."""
+    """Killed: masters and computers go on by themselves, and no job is done twice.
+
+    Computers that ask meanwhile are told to come again soon, and their transfers wait.
+    """
     ann, place = lab.invite("ann"), program(tmp_path / "job", 40)
-    with lab.office(1) as (computer,):
+    other = OfficeComputer(lab.address, lab.word, 9)
+    with lab.office(1) as (computer,), ThreadPoolExecutor() as threads:
         master = begin(place, ann)
         while not computer.done:
             assert pause(master), master.communicate()
         lab.kill()
-        lab.start()
-        run = finish(master)
-    check(place, run, "The answer is 20540\n")
-    assert "does not answer" in run.stderr
-    (path,) = lab.place.path.glob("people/ann/*")
-    twice = (
-        "select name, host, outcome, instance from result join workunit on workunit.id = workunit"
-    )
-    rows = Place(path).select(twice)
-    assert sum(computer.done.values()) == 40, rows
-
-
-def test_computers_of_a_lab_that_was_killed(lab: LabSite) -> None:
-    """Killed: computers that ask meanwhile are told to come again soon, and stay as they are."""
-    computer = OfficeComputer(lab.address, lab.word, 1)
-    computer.ask_lab()
-    lab.kill()
-    assert "<repeat_sec>10</repeat_sec>" in computer.ask_lab()
-    assert lab.address.get("pyboinc_1/cgi")[0] == 503
-    with ThreadPoolExecutor() as threads:
+        assert "<repeat_sec>10</repeat_sec>" in other.ask_lab()
+        assert lab.address.get("pyboinc_1/cgi")[0] == 503
         transfer = threads.submit(lab.address.get, "x/download/file")
         lab.start()
         assert transfer.result()[0] == 404, "it is sent on to the lab, which has no x"
-    assert (computer.lab.url, "Lab at" in computer.ask_lab()) == (lab.address.url, True)
+        assert (other.lab.url, "Lab at" in other.ask_lab()) == (lab.address.url, True)
+        run = finish(master)
+    check(place, run, "The answer is 20540\n")
+    assert "does not answer" in run.stderr
+    assert sum(computer.done.values()) == 40
     lab.kill(signal.SIGTERM)
     with pytest.raises(URLError, match="refused"):
-        computer.ask_lab()
+        other.ask_lab()
 
 
 def test_a_computer_that_has_lost_its_jobs(lab: LabSite, tmp_path: Path) -> None:
@@ -167,44 +176,69 @@ def test_only_the_own_results_are_seen(lab: LabSite, tmp_path: Path) -> None:
         **dict.fromkeys(("office", "word", "nobody", "bob"), 401),
         **dict.fromkeys(("ann", "administrator"), 200),
     }
+    _check_overview(lab)
     token = json.loads((place / ".pyboinc/run.json").read_text())["token"]
-    theirs = LabRequests(JoinedLab(lab.address.url, key_of(bob)), "theirs")
+    theirs = DoorClient(JoinedLab(lab.address.url, key_of(bob)), "theirs")
     for action in ("look-up", "do", "calls", "archive"):
         with pytest.raises(BackendError, match="has not begun"):
-            theirs.ask_now(f"/{token}/{action}", NOTHING)
+            theirs.request_or_fail(f"/{token}/{action}", NOTHING)
     own = dict.fromkeys(("computer", "process", "program", "folder", "compare"), "")
     with pytest.raises(BackendError, match="does not understand"):
-        theirs.ask_now(f"/{token}/begin", {**own, "seed": "none"})
-    assert theirs.ask_now(f"/{token}/begin", {**own, "seed": 1, "max_output": 9})[0]["bytes"] == 0
-    os.killpg(master.pid, signal.SIGKILL)
-    master.communicate()
+        theirs.request_or_fail(f"/{token}/begin", {**own, "seed": "none"})
+    assert (
+        theirs.request_or_fail(f"/{token}/begin", {**own, "seed": 1, "max_output": 9})[0]["bytes"]
+        == 0
+    )
+    for what, answer in ((["counts"], 0), (["describe", "1_0"], []), (["retried"], [])):
+        head = {"what": what[0], "arguments": what[1:]}
+        found = theirs.request_or_fail(f"/{token}/look-up", head)[0]["answer"]
+        assert (found[0] if what == ["counts"] else found) == answer, "it is a batch of their own"
+    kill(master)
 
 
-def test_bad_keys(lab: LabSite, tmp_path: Path) -> None:
+def _check_overview(lab: LabSite) -> None:
+    """The page names people, programs and computers; nobody sees it without a key."""
+    _, page = lab.address.get("", {"Cookie": f"pyboinc_lab={lab.key}"})
+    for text in (b"ann: app_master.py in job", b"office-1", b"Linux Debian"):
+        assert text in page
+    assert b"ann" not in lab.address.get("")[1]
+    assert b"ann" not in lab.address.get("", {"Cookie": f"pyboinc_lab={lab.word}"})[1]
+
+
+def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Bad input: one line each, and the next step."""
-    ann, place = lab.invite("ann"), program(tmp_path / "job", 4)
+    ann, place = {"XDG_CONFIG_HOME": str(tmp_path / "ann")}, program(tmp_path / "job", 4)
+    monkeypatch.setenv("XDG_CONFIG_HOME", ann["XDG_CONFIG_HOME"])
+    join = verb("lab", lab.place.path, "--invite", "ann").stdout.split("pyboinc ")[-1].split()
+    assert verb(*join).exit_code == 0
     stranger = finish(begin(place, {"XDG_CONFIG_HOME": str(tmp_path)}))
     assert "you have not joined a lab yet: type the line" in stranger.stderr
     assert OfficeComputer(lab.address, "guess", 1).ask_lab().count("is not the word") == 1
-    assert finish(lab.type("--withdraw", "ann")).code == 0
+    assert verb("lab", lab.place.path, "--withdraw", "ann").exit_code == 0
     assert "the lab does not know your key, or has withdrawn it" in finish(begin(place, ann)).stderr
-    assert finish(lab.type("--withdraw", "ann")).code == 2
+    assert verb("lab", lab.place.path, "--withdraw", "ann").exit_code == 2
     lab.kill(signal.SIGTERM)
     away = finish(begin(place, ann))
     assert (away.code, "can't be reached: Connection refused" in away.stderr) == (3, True)
 
 
-def test_one_program_on_two_laptops(lab: LabSite, tmp_path: Path) -> None:
-    """Bad input: the second is refused while the first is at work, and nothing is lost."""
-    ann, place = lab.invite("ann"), program(tmp_path / "job", 8)
-    first = begin(place, ann)
-    while not (place / "pyboinc_checkpoint").exists():
-        assert pause(first), first.communicate()
-    shutil.copytree(place.path, tmp_path / "copy", ignore=shutil.ignore_patterns("lock"))
-    second = finish(begin(Place(tmp_path / "copy", files(8)), ann))
-    assert (second.code, "is at work for this batch" in second.stderr) == (3, True), second
-    with lab.office(1):
-        check(place, finish(first), ANSWER)
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["join", "lab", "KEY"], "URL: 'lab' is no URL"),
+        (["lab", ".", "--hours=night"], "--hours: 'night' is no part of a day"),
+        (["lab", ".", f"--tls-key={__file__}"], "give that, too, with --tls-certificate"),
+        (["lab", ".", "--invite=ann"], "has no address yet"),
+    ],
+)
+def test_bad_flags(
+    words: list[str], message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Bad input: one line, and nothing is made."""
+    monkeypatch.chdir(tmp_path)
+    result = verb(*words)
+    assert (result.exit_code, message in result.output) == (2, True), result.output
+    assert os.listdir(tmp_path) == []
 
 
 def test_a_quorum_without_the_authors_code(lab: LabSite, tmp_path: Path) -> None:
@@ -219,8 +253,7 @@ def test_a_quorum_without_the_authors_code(lab: LabSite, tmp_path: Path) -> None
     master = begin(own, ann, "--quorum=2")
     while not (own / "pyboinc_checkpoint").exists():
         assert pause(master), master.communicate()
-    os.killpg(master.pid, signal.SIGKILL)
-    master.communicate()
+    kill(master)
     with lab.office(3) as computers:
         for computer in computers:
             computer.answer = partial(_own_square, computer.number)
@@ -236,19 +269,3 @@ def test_a_quorum_without_the_authors_code(lab: LabSite, tmp_path: Path) -> None
 
 def _own_square(computer: int, sequence: int) -> bytes:
     return codec.encode(sequence**2 + 100 * computer)
-
-
-def test_the_overview(lab: LabSite, tmp_path: Path) -> None:
-    """The page names people, programs and computers; nobody sees it without a key."""
-    place = program(tmp_path / "scan", 200)
-    master = begin(place, lab.invite("ann"))
-    with lab.office(1) as (computer,):
-        while not computer.done:
-            assert pause(master), master.communicate()
-        _, page = lab.address.get("", {"Cookie": f"pyboinc_lab={lab.key}"})
-        assert b"is no key" not in page
-        for text in (b"ann", b"app_master.py in scan", b"office-0", b"Linux Debian"):
-            assert text in page
-        assert b"ann" not in lab.address.get("")[1]
-        assert b"ann" not in lab.address.get("", {"Cookie": f"pyboinc_lab={lab.word}"})[1]
-        assert finish(master).code == 0

@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from pyboinc.app.user_classes import Classes
-from pyboinc.lab.outputs import OutputsWithoutClasses
+from pyboinc.lab.output_comparison import OutputComparer
 
 
 @dataclass
@@ -46,14 +46,14 @@ SLIGHTLY = 1.0 + 1e-12
 def test_when_two_outputs_agree(make: Callable[[float], object]) -> None:
     """Quorum: the same values, or numbers that are close, whatever classes hold them."""
     first, near, far = (encoded(make(x)) for x in (1.0, SLIGHTLY, 1.5))
-    exactly, close = OutputsWithoutClasses("", 10**6), OutputsWithoutClasses("1e-09 0.0", 10**6)
+    exactly, close = OutputComparer("", 10**6), OutputComparer("1e-09 0.0", 10**6)
     assert [exactly.same(first, other) for other in (first, near, far)] == [True, False, False]
     assert [close.same(first, other) for other in (first, near, far)] == [True, True, False]
 
 
 def test_what_can_not_be_read_agrees_with_the_same_bytes() -> None:
     """Quorum: garbage of two hosts is no agreement, unless it is the same."""
-    outputs = OutputsWithoutClasses("", 10**6)
+    outputs = OutputComparer("", 10**6)
     assert outputs.same(b"garbage", b"garbage")
     assert not outputs.same(b"garbage", b"other")
-    assert not OutputsWithoutClasses("bitwise", 10**6).same(encoded({1, 2}), encoded([1, 2]))
+    assert not OutputComparer("bitwise", 10**6).same(encoded({1, 2}), encoded([1, 2]))

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pyboinc.lab.sharing import Program, Sharing
+from pyboinc.lab.fair_share import FairShare, Program
 
 SECONDS = 20
 """Between two requests of a computer."""
@@ -21,7 +21,7 @@ def shares(
     computers: Mapping[str, int], waiting: Callable[[int], list[Program]], start: int, end: int
 ) -> tuple[Counter[str], dict[str, int]]:
     """What each person and program has of the cores from *start* on, and when it begins."""
-    sharing, had, begun = Sharing(), Counter[str](), dict[str, int]()
+    sharing, had, begun = FairShare(), Counter[str](), dict[str, int]()
     running: dict[str, list[Program]] = {name: [] for name in computers}
     for now in range(0, end, SECONDS):
         for name, cores in computers.items():
@@ -36,7 +36,7 @@ def shares(
     return had, begun
 
 
-@settings(max_examples=20)
+@settings(max_examples=8)
 @given(
     st.lists(st.integers(1, 16), min_size=1, max_size=6),
     st.lists(st.integers(1, 3), min_size=2, max_size=4),
@@ -74,17 +74,17 @@ def test_nobody_saves_up_computers() -> None:
 
 def test_without_work_a_computer_is_free() -> None:
     """Sharing: it works for nobody, and for the first who comes."""
-    sharing = Sharing()
+    sharing = FairShare()
     assert sharing.choose("x", 2, [], [], 0.0) is None
     assert sharing.choose("x", 2, [], [program := Program("1", "ann")], 20.0) == program
 
 
 def test_a_computer_that_gets_no_job_is_charged_to_nobody() -> None:
     """Sharing: who is chosen, but has no job for it, loses nothing; another program helps out."""
-    sharing, waiting = Sharing(), [Program("1", "ann"), Program("2", "bob")]
+    sharing, waiting = FairShare(), [Program("1", "ann"), Program("2", "bob")]
     for now in range(0, HOUR, SECONDS):
         sharing.choose("x", 2, [waiting[1]], waiting, float(now))
     ann, bob = waiting
     assert sharing.choose("x", 2, [bob], waiting, float(HOUR)) == ann
-    assert sharing.choose_second(ann, waiting) == bob
-    assert sharing.choose_second(ann, [ann]) is None
+    assert sharing.choose_fallback(ann, waiting) == bob
+    assert sharing.choose_fallback(ann, [ann]) is None

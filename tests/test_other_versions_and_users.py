@@ -15,7 +15,7 @@ from pyboinc.app import signing
 from pyboinc.app.versions.bytecode import with_compiled
 from pyboinc.app.versions.wheels import _unpacked
 from pyboinc.backends.served import _other_users_can_start
-from pyboinc.backends.served.versions import make_script
+from pyboinc.backends.served.app_versions import make_script
 from pyboinc.codec import tables
 from pyboinc.joblib_backend import PyboincBackend
 

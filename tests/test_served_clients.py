@@ -14,7 +14,7 @@ import pytest
 from masters import PATIENCE
 from served_masters import command_lines
 
-from pyboinc.backends.served.clients import Client
+from pyboinc.backends.served.client_keeper import Client
 
 CLIENT = """#!/bin/sh
 [ "$1" = --version ] && { echo "7.20.5 x86_64-pc-linux-gnu"; exit; }
@@ -43,7 +43,7 @@ def keep(directory: Path, program: Path, keys: Sequence[str] = KEYS[:1]) -> subp
         "url": "http://127.0.0.1:1/pyboinc_0/",
         "keys": keys,
     }
-    command = [sys.executable, "-m", "pyboinc.backends.served.clients"]
+    command = [sys.executable, "-m", "pyboinc.backends.served.client_keeper"]
     keeper = subprocess.Popen(command, stdin=subprocess.PIPE)
     assert keeper.stdin is not None
     keeper.stdin.write(json.dumps(what).encode() + b"\n")

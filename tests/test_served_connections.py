@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from served_site import PATIENCE, Site, rest
 
-from pyboinc.backends.served import connections, web
+from pyboinc.backends.served import connections
 
 
 @pytest.fixture
@@ -129,7 +129,7 @@ def test_who_has_just_connected_is_answered_before_the_end(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Durability: a client whose request is on its way need not come again after a minute."""
-    monkeypatch.setattr(web, "_LAST_REQUESTS_SECONDS", 2.0)
+    monkeypatch.setattr(connections, "_LAST_REQUESTS_SECONDS", 1.0)
     monkeypatch.setattr(connections, "MAX_SILENCE_SECONDS", PATIENCE)
     asked = site.head("GET", "get_project_config.php", "Connection: close")
     sock = site.connect()

@@ -10,12 +10,12 @@ from hypothesis import strategies as st
 from served_bench import has_signed
 
 from pyboinc.backends.served.keys import (
-    Certificates,
     Key,
+    UploadCertificates,
     from_hex_lines,
     generate_key,
-    load_or_make_certificates,
     load_or_make_key,
+    load_or_make_upload_certificates,
     to_hex_lines,
 )
 from pyboinc.errors import DirectoryDamaged
@@ -52,19 +52,19 @@ def test_a_signature_is_of_these_bytes_alone(data: bytes, other: bytes) -> None:
 def test_what_is_no_signature_is_none(text: str) -> None:
     """Strangers: no text that a client may send breaks the check, or passes it."""
     assert not has_signed(KEY, b"a", text)
-    assert not Certificates(b"secret").is_valid("a", 1, text)
+    assert not UploadCertificates(b"secret").is_valid("a", 1, text)
 
 
 def test_a_certificate_is_for_one_name_and_size(tmp_path: Path) -> None:
     """Strangers: who has a certificate may upload that file, no other and no larger one."""
-    made = load_or_make_certificates(tmp_path / "keys/upload")
+    made = load_or_make_upload_certificates(tmp_path / "keys/upload")
     text = made.make("1_0_0_r0", 100)
 
     assert made.is_valid("1_0_0_r0", 100, text.strip())
     assert not made.is_valid("1_0_1_r0", 100, text) and not made.is_valid("1_0_0_r0", 101, text)
-    again = load_or_make_certificates(tmp_path / "keys/upload")
+    again = load_or_make_upload_certificates(tmp_path / "keys/upload")
     assert again.is_valid("1_0_0_r0", 100, text)
-    assert not Certificates(b"another").is_valid("1_0_0_r0", 100, text)
+    assert not UploadCertificates(b"another").is_valid("1_0_0_r0", 100, text)
 
 
 def test_another_key_signs_otherwise() -> None:

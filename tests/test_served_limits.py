@@ -18,10 +18,10 @@ from served_site import PATIENCE, Site, connect_to, rest
 
 from pyboinc.backends.served import (
     accounts_and_hosts,
-    client_requests,
+    client_routes,
     connections,
     transfers,
-    uploads,
+    upload_handler,
 )
 
 FEW = 8
@@ -138,7 +138,7 @@ def test_an_account_that_nobody_uses_makes_room(
 
     def make(name: str) -> str:
         person = {"email_addr": f"{name}@b.c", "passwd_hash": "5" * 32}
-        answer = client_requests.create_account(bench.project, person)
+        answer = client_routes.create_account(bench.project, person)
         return answer.partition("<authenticator>")[2][:32]
 
     used = make("used")
@@ -201,7 +201,7 @@ def test_uploads_wait_for_room_on_the_disk(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: where there is none, clients hear "transient", and come again."""
-    monkeypatch.setattr(uploads, "has_room", lambda directory, size: size <= 150)
+    monkeypatch.setattr(upload_handler, "has_room", lambda directory, size: size <= 150)
     bench.create(2)
     client = bench.client(cpus=2)
     client.ask()
@@ -220,7 +220,7 @@ def test_uploads_that_nobody_needs_make_room(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: what was uploaded and never reported is removed when its job is over."""
-    monkeypatch.setattr(uploads, "has_room", lambda directory, size: size <= 150)
+    monkeypatch.setattr(upload_handler, "has_room", lambda directory, size: size <= 150)
     bench.create(2)
     gone, other = bench.client(cpid="gone", cpus=2), bench.client(cpid="other", cpus=2)
     gone.ask()
@@ -240,5 +240,5 @@ def test_half_of_the_free_disk_is_for_uploads(tmp_path: Path) -> None:
     """Strangers: the project keeps room for what it writes itself."""
     status = os.statvfs(tmp_path)
     free = status.f_bavail * status.f_frsize
-    assert uploads.has_room(str(tmp_path), free // 4)
-    assert not uploads.has_room(str(tmp_path), free)
+    assert upload_handler.has_room(str(tmp_path), free // 4)
+    assert not upload_handler.has_room(str(tmp_path), free)

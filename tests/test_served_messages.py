@@ -10,9 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyboinc.backends.served import messages
-from pyboinc.backends.served.messages import Request, elements, parse_request
-from pyboinc.backends.served.replies import (
+from pyboinc.backends.served import scheduler_request
+from pyboinc.backends.served.scheduler_reply import (
     AppVersion,
     Assignment,
     DownloadFile,
@@ -20,6 +19,7 @@ from pyboinc.backends.served.replies import (
     Reply,
     write_reply,
 )
+from pyboinc.backends.served.scheduler_request import Request, elements, parse_request
 from pyboinc.config.limits import Limits
 from pyboinc.errors import RejectedRequest
 
@@ -117,8 +117,8 @@ def test_what_is_no_request_is_refused(body: bytes) -> None:
 
 def test_too_much_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers: a request is bounded in bytes, and in the number of each element."""
-    monkeypatch.setattr(messages, "MAX_ELEMENTS", 10)
-    monkeypatch.setattr(messages, "MAX_REQUEST_SIZE", 1000)
+    monkeypatch.setattr(scheduler_request, "MAX_ELEMENTS", 10)
+    monkeypatch.setattr(scheduler_request, "MAX_REQUEST_SIZE", 1000)
     others = "<other_results>" + "<name>a</name>" * 11 + "</other_results>"
     for inside in ("<result></result>" * 11, others, "<![CDATA[]]>" * 11):
         with pytest.raises(RejectedRequest, match="more than 10"):
@@ -188,8 +188,8 @@ def test_texts_that_are_not_closed_cost_no_more_than_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Strangers: the same for tasks' texts; a thousand of them took a minute of all clients."""
-    end_of_text = mock.Mock(wraps=messages._STDERR_END)
-    monkeypatch.setattr(messages, "_STDERR_END", end_of_text)
+    end_of_text = mock.Mock(wraps=scheduler_request._STDERR_END)
+    monkeypatch.setattr(scheduler_request, "_STDERR_END", end_of_text)
     closed = "<stderr_out><![CDATA[said]]></stderr_out>"
     request = parse_request(wrap(f"<result>{closed}</result>" + "<![CDATA[]]>" * 1000))
 

@@ -17,9 +17,9 @@ from served_bench import ServedBench, at_once, output
 
 from pyboinc import codec
 from pyboinc.backends.local.store import Execution
-from pyboinc.backends.served.addresses import bind_socket
+from pyboinc.backends.served.addresses import listen_at
 from pyboinc.backends.served.page_data import BatchQueries
-from pyboinc.backends.served.web import Web
+from pyboinc.backends.served.web_server import WebServer
 
 HOSTILE = "<script>document.title = 'taken over'</script>\x1b[31m"
 
@@ -35,8 +35,8 @@ class Site:
 
     def start(self) -> None:
         """Begin to answer, at the port of the last time if there was one."""
-        self.web = Web(self.bench.project, self.bench.work, at_once)
-        sock = bind_socket("127.0.0.1", self.port)
+        self.web = WebServer(self.bench.project, self.bench.work, at_once)
+        sock = listen_at("127.0.0.1", self.port)
         self.port = sock.getsockname()[1]
         self.web.start(sock)
 
@@ -48,7 +48,7 @@ class Site:
     @property
     def queries(self) -> BatchQueries:
         """What the pages are made from."""
-        return self.web._route_groups[1].queries
+        return self.web.pages.queries
 
     def get(self, what: str = "", **headers: str) -> tuple[int, str]:
         """Status and text of what lies at *what*."""
@@ -239,7 +239,7 @@ def test_a_look_is_shared(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
         ("api/jobs/99", 404),
         ("api/jobs/../batch", 404),
         ("jobs/..%2f..%2fkeys", 404),
-        ("people/index.html", 404),
+        ("static/index.html", 404),
     ],
 )
 def test_a_bad_question_is_refused(site: Site, what: str, status: int) -> None:

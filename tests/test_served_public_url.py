@@ -21,7 +21,7 @@ from served_masters import Address, Crowd, address_of, place_of, serve, square, 
 from served_site import Site, rest
 from ticks import dates_kept
 
-from pyboinc.backends.served import clients
+from pyboinc.backends.served import client_keeper
 from pyboinc.backends.served.addresses import Address as ServedAt
 from pyboinc.backends.served.certificate import Certificate
 from pyboinc.errors import ConfigurationError
@@ -198,18 +198,46 @@ def test_what_is_no_certificate_is_said(tmp_path: Path, certificate: Path) -> No
         Certificate(certificate, locked)
 
 
+POOL = """
+from pathlib import Path
+from pyboinc import Executor
+
+HERE = Path(__file__).resolve().parent
+power = 2
+
+class Square:
+    def __init__(self, side):
+        self.area = side ** power
+
+def square(side):
+    if side == 4:
+        raise ValueError("too large")
+    return Square(side + int((HERE / "more.txt").read_text()))
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        futures = [pool.submit(square, side) for side in range(5)]
+    print(*(future.exception() or future.result().area for future in futures))
+"""
+
+
 @pytest.mark.skipif(*BOINC[0].args, **BOINC[0].kwargs)
 @pytest.mark.xdist_group("boinc")
 def test_a_real_client_behind_a_proxy_with_tls(tmp_path: Path, certificate: Path) -> None:
-    """Real clients: attached at the public address, one does all jobs, and has no complaint."""
-    place, proxy = place_of(tmp_path / "job", 3), Proxy("/science", certificate)
+    """Real clients: attached at the public address, one does all jobs, and has no complaint.
+
+    They are calls of a pool: the script is a module there, with the files that it reads.
+    """
+    place = Place(tmp_path / "job", {"fit.py": POOL, "more.txt": "1"})
+    proxy = Proxy("/science", certificate)
     proxy.port = free_port()
-    client = clients.Client(tmp_path / "client", str(shutil.which("boinc")))
+    client = client_keeper.Client(tmp_path / "client", str(shutil.which("boinc")))
     with proxy.serving():
         flags = f"--serve=127.0.0.1:{proxy.port}", f"--public-url={proxy.url}"
-        master = place.start(*flags, command=(sys.executable, "app_master.py"))
+        master = place.start(*flags, command=(sys.executable, "fit.py", "--no-progress"))
         near = address_of(place, master)
-        client.prepare(proxy.url + near.url.split("/")[3] + "/", near.keys[0], 2, ())
+        version = client_keeper._version_of(client.program)
+        client.prepare(proxy.url + near.url.split("/")[3] + "/", near.keys[0], 8, version)
         shutil.copy(certificate, client.directory / "ca-bundle.crt")
         client.start()
         try:
@@ -219,5 +247,5 @@ def test_a_real_client_behind_a_proxy_with_tls(tmp_path: Path, certificate: Path
             client.process.terminate()
             client.process.wait(60)
     log = (client.directory / "stdoutdae.txt").read_text()
-    assert run.stdout == "The answer is 5\n", log
+    assert run.stdout == "1 4 9 16 too large\n", log
     assert "master URL" not in log and "detach" not in log

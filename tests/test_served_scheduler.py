@@ -547,7 +547,7 @@ def test_everything_is_there_after_a_restart(bench: ServedBench) -> None:
 
 
 def _parsed(body: bytes) -> object:
-    from pyboinc.backends.served.messages import parse_request
+    from pyboinc.backends.served.scheduler_request import parse_request
 
     return parse_request(body)
 

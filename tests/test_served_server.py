@@ -20,7 +20,7 @@ from served_masters import Address, Crowd, address_of, command_lines, files, pau
 from starter import Process
 
 from pyboinc.backends.served.addresses import listen_for_clients
-from pyboinc.backends.served.keys import load_or_make_certificates
+from pyboinc.backends.served.keys import load_or_make_upload_certificates
 
 pytestmark = pytest.mark.unmeasured
 
@@ -216,7 +216,7 @@ def test_accounts_are_made_and_looked_up(served: tuple[Place, Address]) -> None:
 def test_downloads_whole_and_in_part(served: tuple[Place, Address]) -> None:
     """Protocol: a download that broke goes on where it was; one that is complete is told so."""
     place, address = served
-    certificates = load_or_make_certificates(place / ".pyboinc/local/keys/upload")
+    certificates = load_or_make_upload_certificates(place / ".pyboinc/local/keys/upload")
     name = f"download/{certificates.secret_for_input('1_0.in')}/1_0.in"
     status, data = address.get(name)
     assert status == 200

@@ -18,7 +18,7 @@ from pyboinc.app import versions as build
 from pyboinc.app.versions import python_form
 from pyboinc.app.versions.runtimes import TARGETS
 from pyboinc.app.versions.self_contained import Builder
-from pyboinc.backends.served import client_requests, versions
+from pyboinc.backends.served import app_versions, client_routes
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id, open_archive
 
@@ -98,7 +98,7 @@ def test_each_platform_gets_its_version_of_the_highest_number(bench: ServedBench
     assert served(bench, LINUX) == (110, LINUX, f"pyboinc_1.10_{LINUX}_python3")
     assert served(bench, ARM) == (109, ARM, f"pyboinc_1.9_{ARM}_python3")
     assert served(bench, WINDOWS) == (201, WINDOWS, f"pyboinc_2.1_{WINDOWS}.exe")
-    configuration = client_requests.configuration(bench.project)
+    configuration = client_routes.configuration(bench.project)
     assert re.findall("<platform_name>(.*)</platform_name>", configuration) == [ARM, WINDOWS, LINUX]
 
 
@@ -294,7 +294,7 @@ def test_what_is_no_app_version_is_refused(tmp_path: Path, xml: str | None, why:
     if xml is not None:
         (place / "version.xml").write_text(xml)
     with pytest.raises(ConfigurationError, match=why):
-        versions.built_versions(tmp_path, "pyboinc")
+        app_versions.built_versions(tmp_path, "pyboinc")
 
 
 def test_what_is_no_version_is_passed_over(tmp_path: Path) -> None:
@@ -304,9 +304,9 @@ def test_what_is_no_version_is_passed_over(tmp_path: Path) -> None:
         (tmp_path / "apps/pyboinc" / name).mkdir()
     (tmp_path / "apps/pyboinc/1.1").write_text("a file")
     (tmp_path / "apps/pyboinc/1.0/README").write_text("a file")
-    (found,) = versions.built_versions(tmp_path, "pyboinc").values()
+    (found,) = app_versions.built_versions(tmp_path, "pyboinc").values()
     assert (found.number, found.platform, found.trusted_key) == (100, LINUX, key_id(public_key()))
-    assert versions.built_versions(tmp_path, "another") == {}
+    assert app_versions.built_versions(tmp_path, "another") == {}
     (tmp_path / f"apps/pyboinc/1.0/{LINUX}__mt").mkdir()
     with pytest.raises(ConfigurationError, match="plan classes are not served"):
-        versions.built_versions(tmp_path, "pyboinc")
+        app_versions.built_versions(tmp_path, "pyboinc")

@@ -5,8 +5,9 @@ from __future__ import annotations
 import click
 
 from pyboinc.backends.lab import PROTOCOL
-from pyboinc.backends.lab.joined import JoinedLab, join
-from pyboinc.backends.lab.requests import LabRequests
+from pyboinc.backends.lab.door_client import DoorClient
+from pyboinc.backends.lab.membership import JoinedLab, join
+from pyboinc.cli.lab import read_argument
 from pyboinc.cli.options import echo
 from pyboinc.config.readers import url as read_url
 
@@ -19,8 +20,8 @@ def command(url: str, key: str) -> None:
 
     Programs then send their jobs there with --lab: python app_master.py --lab
     """
-    lab = JoinedLab(f"{read_url(url).rstrip('/')}/", key)
-    LabRequests(lab, "join").ask_now("/", {"protocol": PROTOCOL})
+    lab = JoinedLab(read_argument("URL", read_url, url), key)
+    DoorClient(lab, "join").request_or_fail("/", {"protocol": PROTOCOL})
     path = join(lab)
     echo(f"You have joined the lab at {lab.url} (that stands in {path}).")
     echo("To send a program's jobs there: python app_master.py --lab")

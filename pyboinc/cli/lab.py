@@ -7,7 +7,7 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -15,26 +15,29 @@ from pyboinc import disk
 from pyboinc.app.versions import app_version, versions_in
 from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
 from pyboinc.backends.served import check_installed
+from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.cli.build import MIRROR_VARIABLE, build
 from pyboinc.cli.options import echo
 from pyboinc.config.readers import address as read_address
 from pyboinc.config.readers import url as read_url
 from pyboinc.errors import ConfigurationError
+from pyboinc.lab.access_keys import OFFICE, AccessKeys
 from pyboinc.log import say
 from pyboinc.printed import shell_quote
 
-if TYPE_CHECKING:
-    from pyboinc.lab.people import People
-
 APP = "pyboinc"
-OFFICE = "office"
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command(short_help="Let office computers do the jobs of a whole lab.")
 @click.argument("folder", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--serve", metavar="HOST:PORT", help="Where people and computers find the lab.")
+@click.option(
+    "--serve",
+    metavar="HOST:PORT",
+    default="127.0.0.1:0",
+    help="Where people and computers find the lab.",
+)
 @click.option("--invite", metavar="NAME", help="Print what the person NAME types to join.")
 @click.option("--withdraw", metavar="NAME", help="Let the key of NAME be good for nothing.")
 @click.option(
@@ -59,7 +62,7 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     type=_FILE,
     help="With --project: the private key that signs slaves there.",
 )
-@click.option("--public-url", metavar="URL", help="The lab's address, if a proxy is before it.")
+@click.option("--public-url", metavar="URL", help="The lab's address, if a proxy is earlier it.")
 @click.option(
     "--tls-certificate",
     metavar="FILE",
@@ -73,19 +76,7 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     help="The certificate's private key, if it is in another file.",
 )
 def command(
-    folder: Path,
-    serve: str | None,
-    invite: str | None,
-    withdraw: str | None,
-    packages: Sequence[str],
-    hours: str | None,
-    while_in_use: bool,
-    project: Path | None,
-    batch_user: str | None,
-    signing_key: Path | None,
-    public_url: str | None,
-    tls_certificate: Path | None,
-    tls_key: Path | None,
+    folder: Path, invite: str | None, withdraw: str | None, packages: Sequence[str], **flags: Any
 ) -> None:
     """Serve a lab in the folder DIR until ^C, on a computer that stays on.
 
@@ -93,66 +84,51 @@ def command(
     their jobs there with --lab, and may close their laptops meanwhile.
     """
     check_installed()
-    from pyboinc.lab.people import People
-    from pyboinc.lab.real_project import RealProject
-    from pyboinc.lab.server import Lab, LabOptions, url_of
+    from pyboinc.lab.server import Lab, LabOptions, url_of  # it imports optional packages
 
     folder = folder.absolute()
     if withdraw:
-        People(folder).withdraw(withdraw)
+        AccessKeys(folder).withdraw(withdraw)
         echo(f"The key of {withdraw} is good for nothing from now on.")
     if invite:
-        key = People(folder).invite(invite)
+        url = url_of(folder)
+        key = AccessKeys(folder).invite(invite)
         echo(f"{invite} types this, once:")
-        echo(f"    {shell_quote('pyboinc', 'join', url_of(folder), key)}")
+        echo(f"    {shell_quote('pyboinc', 'join', url, key)}")
     if packages:
         _build(folder, packages)
     if withdraw or invite or packages:
         return
-    host, _, port = _read("--serve", read_address, serve or "127.0.0.1:0").rpartition(":")
-    real = None
-    if project is not None:
-        real = RealProject(project.absolute(), batch_user, signing_key)
-    lab = Lab(
-        folder,
-        LabOptions(
-            host=host.strip("[]"),
-            port=int(port),
-            public_url=_read("--public-url", read_url, public_url) if public_url else "",
-            certificate=tls_certificate,
-            certificate_key=tls_key,
-            project=real,
-            hours=_read_hours(hours) if hours else None,
-            while_in_use=while_in_use,
-        ),
-    )
-    if project is None and not versions_in(folder / "apps" / APP):
+    for name, reader in (("serve", read_address), ("public_url", read_url), ("hours", _read_hours)):
+        if flags[name] is not None:
+            flags[name] = read_argument(f"--{name.replace('_', '-')}", reader, flags[name])
+    lab = Lab(folder, LabOptions(**flags))
+    if flags["project"] is None and not versions_in(folder / "apps" / APP):
         _build_first(folder)
-    _print_what_to_type(folder, lab.url, lab.people)
+    _print_instructions(folder, lab.url, lab.keys)
     asyncio.run(lab.serve())
 
 
-def _read(flag: str, reader: Callable[[str], Any], text: str) -> Any:
+def read_argument(name: str, reader: Callable[[str], Any], text: str) -> Any:
+    """Return ``reader(text)``; if that is no valid value, raise an error about *name*."""
     try:
         return reader(text)
     except ValueError as error:
-        raise ConfigurationError(f"{flag}: {text!r} {error}") from None
+        raise ConfigurationError(f"{name}: {text!r} {error}") from None
 
 
 def _read_hours(text: str) -> tuple[int, int]:
     first, _, last = text.partition("-")
     if not (first.isdecimal() and last.isdecimal() and int(first) < 24 and int(last) <= 24):
-        raise ConfigurationError(f"--hours: {text!r} is no part of a day; write 19-7 for the night")
+        raise ValueError("is no part of a day; write 19-7 for the night")
     return int(first), int(last)
 
 
 def _build(folder: Path, packages: Sequence[str]) -> None:
     """Build what computers run anew, with these *packages* and those of the last time."""
-    from pyboinc.backends.served.archive_signing import ArchiveSigner
-
-    kept = folder / "packages"
-    before = kept.read_text().split() if kept.exists() else []
-    names = {re.split("[^A-Za-z0-9_.-]", each)[0]: each for each in [*before, *packages]}
+    package_list = folder / "packages"
+    earlier = package_list.read_text().split() if package_list.exists() else []
+    names = {re.split("[^A-Za-z0-9_.-]", package)[0]: package for package in [*earlier, *packages]}
     public_key = ArchiveSigner(folder / "bundles", folder / "keys", None).public_key
     newest = max((version.number for version in versions_in(folder / "apps" / APP)), default=99)
     version = f"{(newest + 1) // 100}.{(newest + 1) % 100}"
@@ -163,7 +139,7 @@ def _build(folder: Path, packages: Sequence[str]) -> None:
         raise ConfigurationError(
             f"{error}: name a mirror or a folder that has it in the variable {MIRROR_VARIABLE}"
         ) from None
-    disk.publish(kept, "".join(f"{each}\n" for each in names.values()).encode())
+    disk.publish(package_list, "".join(f"{package}\n" for package in names.values()).encode())
     echo(f"All computers get version {version}, with {' '.join(names) or 'no package'}.")
 
 
@@ -179,11 +155,11 @@ def _build_first(folder: Path) -> None:
         )
 
 
-def _print_what_to_type(folder: Path, url: str, people: People) -> None:
-    attach = shell_quote("boinccmd", "--acct_mgr", "attach", url, OFFICE, people.word)
+def _print_instructions(folder: Path, url: str, keys: AccessKeys) -> None:
+    attach = shell_quote("boinccmd", "--acct_mgr", "attach", url, OFFICE, keys.word)
     echo(f"The lab is at {url}")
-    echo(f"On each office computer, where BOINC is installed, once:\n    {attach}")
+    echo(f"On package office computer, where BOINC is installed, once:\n    {attach}")
     echo("  or in BOINC Manager: Tools, Use account manager; there give the same three words.")
     invite = shell_quote("pyboinc", "lab", folder)
-    echo(f"For each person who sends jobs, once:\n    {invite} --invite NAME")
-    echo(f"Who does what is seen at {url} with your key: {people.administrator_key}")
+    echo(f"For package person who sends jobs, once:\n    {invite} --invite NAME")
+    echo(f"Who does what is seen at {url} with your key: {keys.administrator_key}")

@@ -2,16 +2,19 @@
 
 One process on a computer that stays on, in a folder of its own:
 
-    server.py             the process: its folder, its web server, and who answers which path
-    account_manager.py    BOINC clients ask it for which programs to work
-    sharing.py            deals out the computers, in equal parts to the people who have work
-    door.py               masters elsewhere send their calls, and fetch the outcomes
-    batches.py            the lab's copy of each master's batch, and the backend that has it done
-    projects.py           a BOINC project for each batch at work, in a process of its own
-    forwarding.py         requests of BOINC clients to these projects
-    stand_in.py           answers BOINC clients while the lab is away, if it was killed
+    server.py             the process: its folder, its web server and its routes
+    account_manager.py    tells BOINC clients for which programs to work
+    fair_share.py         divides the computers equally among the people who have work
+    door.py               the HTTP interface for masters: calls in, outcomes out
+    lab_batch.py          the lab's copy of one master's batch
+    batch_manager.py      opens, polls and closes the batches
+    project_process.py    a BOINC project for each open batch, in a process of its own
+    output_comparison.py  compares outputs without running the author's code
+    real_project.py       a real BOINC project in the place of these projects
+    reverse_proxy.py      forwards the requests of BOINC clients to the projects
+    standby.py            answers BOINC clients while a killed lab is down
     overview.py           the page with people, programs and computers
-    people.py             who may do what: the office's word, invitations, the administrator's key
+    access_keys.py        the office's word, invitations, and the administrator's key
 
     DIR/lab.json                    the word, the administrator's key, and settings
     DIR/people.json                 who is invited

@@ -1,4 +1,4 @@
-"""A real BOINC project that has a lab's jobs done, once one computer is too small for that.
+"""A real BOINC project that runs the jobs of a lab which has outgrown one computer.
 
 The lab's folder, and its masters, stay as they are.  Clients are told of this project instead of
 the lab's own ones, and follow by themselves.
@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from pyboinc import config
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.project_config import find_project
 from pyboinc.backends.boinc.queries import Batches
 from pyboinc.errors import ConfigurationError
-from pyboinc.lab.account_manager import ProjectForComputer
+from pyboinc.lab.account_manager import ProjectAccount
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,20 +25,20 @@ class RealProject:
     user: str | None
     signing_key: Path | None
 
-    @property
-    def settings(self) -> dict[str, Any]:
-        """The settings of a backend for it."""
-        return {
+    def settings(self, folder: Path) -> config.Settings:
+        """Return the settings of a backend that submits the batch in *folder* to the project."""
+        arguments = {
             "backend": "boinc",
             "project_dir": self.directory,
             "batch_user": self.user,
             "signing_key": self.signing_key,
             "quiet": True,
         }
+        return config.load(folder, arguments=arguments, environ={})
 
-    def for_computers(self, lab: Path) -> ProjectForComputer:
-        """Return its address, with the key of the account that has the batches."""
-        project = find_project(config.load(lab, arguments=self.settings, environ={}), None)
+    def account(self, lab_folder: Path) -> ProjectAccount:
+        """Return the project's URL, with the key of the account that owns the batches."""
+        project = find_project(self.settings(lab_folder), None)
         database = Database(project.login, READER_TIMEOUT_SECONDS)
         owner = Batches(database).owner_id(self.user)
         rows = database.select("select authenticator from user where id=%s", owner)
@@ -49,4 +48,4 @@ class RealProject:
                 f"computers need an account at the project {project.root}: register one on its web "
                 "pages, and name it here with --batch-user EMAIL"
             )
-        return ProjectForComputer(url, str(rows[0][0]), is_chosen=True)
+        return ProjectAccount(url, str(rows[0][0]), is_chosen=True)

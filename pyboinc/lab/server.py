@@ -1,4 +1,4 @@
-"""The process of a lab: its web server, and what stands at which path.
+"""The process of a lab: its web server and its routes.
 
 /                    the overview, for people
 /rpc.php             BOINC clients ask for which programs to work
@@ -11,30 +11,29 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from aiohttp import web
 
 from pyboinc import disk
-from pyboinc.backends.served.addresses import Address, listen_for_clients
-from pyboinc.backends.served.certificate import Certificate
+from pyboinc.backends.served.addresses import Address, listen_for_clients, split_address
+from pyboinc.backends.served.certificate import Certificate, certificate_files
 from pyboinc.backends.served.connections import Connections, service_unavailable
 from pyboinc.backends.served.keys import load_or_make_key
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import locks
 from pyboinc.lab import account_manager
-from pyboinc.lab.account_manager import ComputerRequest, ProjectForComputer
-from pyboinc.lab.at_work import BatchesAtWork, address_of
+from pyboinc.lab.access_keys import ADMINISTRATOR, AccessKeys
+from pyboinc.lab.account_manager import ComputerRequest, ProjectAccount
+from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.door import Door
-from pyboinc.lab.forwarding import Forwarding, is_for_clients
+from pyboinc.lab.fair_share import FairShare
 from pyboinc.lab.overview import Overview
-from pyboinc.lab.people import ADMINISTRATOR, People
-from pyboinc.lab.projects import LabProject
 from pyboinc.lab.real_project import RealProject
-from pyboinc.lab.serving import serve
-from pyboinc.lab.sharing import Sharing
-from pyboinc.lab.stand_in import StandIn
+from pyboinc.lab.reverse_proxy import ReverseProxy, is_client_path
+from pyboinc.lab.standby import Standby
 from pyboinc.printed import shell_quote
 
 _MAX_BODY = 1 << 30
@@ -42,16 +41,17 @@ _MAX_BODY = 1 << 30
 
 @dataclass(frozen=True, slots=True)
 class LabOptions:
-    """What the administrator has typed; see ``pyboinc lab --help``."""
+    """The flags of ``pyboinc lab``."""
 
-    host: str
-    port: int
-    public_url: str = ""
-    certificate: Path | None = None
-    certificate_key: Path | None = None
-    project: RealProject | None = None
-    hours: tuple[float, float] | None = None
-    while_in_use: bool = False
+    serve: str
+    public_url: str | None
+    tls_certificate: Path | None
+    tls_key: Path | None
+    project: Path | None
+    batch_user: str | None
+    signing_key: Path | None
+    hours: tuple[int, int] | None
+    while_in_use: bool
 
 
 def url_of(path: Path) -> str:
@@ -69,149 +69,138 @@ class Lab:
     """The lab in the folder *path*."""
 
     def __init__(self, path: Path, options: LabOptions) -> None:
-        disk.make_private_directory(path)
+        self._certificate_files = certificate_files(options.tls_certificate, options.tls_key)
+        self._certificate = (
+            Certificate(*self._certificate_files) if self._certificate_files else None
+        )
         self._path = path
+        disk.make_private_directory(path)
         disk.make_private_directory(path / "keys")
         self._lock = locks.take_lock(path / "keys" / "lock")
-        self.people = People(path)
-        self._options = options
-        self._stand_in = StandIn(path)
-        self._socket = listen_for_clients(path / "address", options.host, options.port)
-        self._certificate_files = []
-        if options.certificate is not None:
-            key = options.certificate_key or options.certificate
-            self._certificate_files = [options.certificate, key]
-        files = self._certificate_files
-        self._certificate = Certificate(*files) if files else None
-        port = self._socket.getsockname()[1]
-        has_certificate = self._certificate is not None
-        self.url = Address(options.host, port, options.public_url, has_certificate).url
-        self._key = load_or_make_key(path / "keys" / "account_manager")
-        self._batches = BatchesAtWork(path, self.url, options.project)
-        self._real_project: ProjectForComputer | None = None
-        if options.project is not None:
-            self._real_project = options.project.for_computers(path)
-        disk.publish(path / "url", f"{self.url}\n".encode())
-        self._sharing = Sharing()
-        self._preferences = self._kept_preferences(path / "preferences.xml")
-        self._overview = Overview(self.people, self._batches, self._sharing)
+        self.keys = AccessKeys(path)
+        self._signing_key = load_or_make_key(path / "keys" / "account_manager")
+        self._standby = Standby(path)
 
-    def _kept_preferences(self, path: Path) -> str:
-        """Return when computers work, with the time at which the administrator has said that."""
-        options = self._options
+        host, port = split_address(options.serve)
+        self._listener = listen_for_clients(path / "address", host, port)
+        port = self._listener.getsockname()[1]
+        self.url = Address(host, port, options.public_url or "", bool(self._certificate)).url
+
+        real_project = None
+        if options.project is not None:
+            real_project = RealProject(
+                options.project.absolute(), options.batch_user, options.signing_key
+            )
+        self._real_account = real_project.account(path) if real_project else None
+        self._batches = BatchManager(path, self.url, real_project)
+        self._share = FairShare()
+        self._overview = Overview(self.keys, self._batches, self._share)
+
         # The lab's own projects give out little at a time, and a client has to ask for it although
         # it has jobs of others left.  A real project gives all that it is asked for.
-        days = 1.0 if options.project is None else 0.01
-
-        def text(changed: float) -> str:
-            return account_manager.preferences(options.hours, options.while_in_use, changed, days)
-
-        if not path.exists() or path.read_text() != text(path.stat().st_mtime):
-            now = time.time()
-            disk.publish(path, text(now).encode())
-        return path.read_text()
+        buffer_days = 1.0 if real_project is None else 0.01
+        self._start_time = int(time.time())
+        self._preferences = account_manager.write_preferences(
+            options.hours, options.while_in_use, self._start_time, buffer_days
+        )
+        disk.publish(path / "url", f"{self.url}\n".encode())
 
     async def serve(self) -> None:
         """Serve until SIGINT, SIGTERM or SIGHUP."""
-        stopping = asyncio.Event()
-        loop = asyncio.get_running_loop()
+        polling = asyncio.create_task(self._batches.run())
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            loop.add_signal_handler(number, stopping.set)
-        connections = Connections(self._certificate)
-        self._forwarding = Forwarding()
-        app = web.Application(middlewares=[connections.answer], client_max_size=_MAX_BODY)
-        door = Door(self.people, self._batches, self._add_package())
-        app.router.add_post("/door/", door.answer)
-        app.router.add_post("/door/{token}/{action}", door.answer)
+            asyncio.get_running_loop().add_signal_handler(number, polling.cancel)
+        self._proxy = ReverseProxy()
+        self._standby.start(self._listener, *self._certificate_files)
+        try:
+            async with Connections(self._certificate).serve(self._make_app(), self._listener):
+                with suppress(asyncio.CancelledError):
+                    await polling
+        finally:
+            await self._proxy.close()
+            await asyncio.to_thread(self._batches.close)
+        self._standby.end()
+
+    def _make_app(self) -> web.Application:
+        app = web.Application(client_max_size=_MAX_BODY)
+        add_package = shell_quote("pyboinc", "lab", self._path, "--with")
+        door = Door(self.keys, self._batches, add_package)
+        app.router.add_post("/door/", door.handle)
+        app.router.add_post("/door/{token}/{action}", door.handle)
         app.router.add_post("/rpc.php", self._answer_client)
         self._overview.add_routes(app)
         app.router.add_route("*", "/{project:pyboinc_[0-9a-f]+}/{rest:.*}", self._forward)
-        self._stand_in.start(self._socket, *self._certificate_files)
-        try:
-            await serve(app, connections, self._socket, stopping.wait(), self._batches.work())
-        finally:
-            await self._forwarding.close()
-            await asyncio.to_thread(self._batches.close)
-        self._stand_in.end()
+        return app
 
-    def _add_package(self) -> str:
-        """Return what an administrator types to give slaves one more package."""
-        return shell_quote("pyboinc", "lab", self._path, "--with")
-
-    async def _answer_client(self, request: web.Request) -> web.Response:
+    async def _answer_client(self, http_request: web.Request) -> web.Response:
         """Tell a BOINC client for which project to work."""
-        computer = account_manager.read_request(await request.read())
-        if self.people.lends_computer(computer.name, computer.password_hash):
-            has_preferences = f"<mod_time>{computer.preferences_time:.0f}<" in self._preferences
+        request = account_manager.parse_request(await http_request.read())
+        if self.keys.is_office_login(request.name, request.password_hash):
+            preferences = "" if request.preferences_time == self._start_time else self._preferences
             reply = account_manager.write_reply(
-                f"Lab at {self.url}",
-                self._key,
-                self._projects_for(computer),
-                "" if has_preferences else self._preferences,
+                f"Lab at {self.url}", self._signing_key, self._accounts_for(request), preferences
             )
         else:
-            reply = account_manager.refusal()
+            reply = account_manager.write_refusal()
         return web.Response(text=reply, content_type="text/xml")
 
-    def _projects_for(self, computer: ComputerRequest) -> list[ProjectForComputer]:
-        """Return the project to work for, and those that the computer is to finish or to leave.
+    def _accounts_for(self, request: ComputerRequest) -> list[ProjectAccount]:
+        """Return the project that a computer should work for, and those to finish or to leave.
 
-        A project that is not mentioned stays as it is: the lab may only be starting.  One that the
-        computer had before is mentioned, as it may have been removed there: only when the computer
-        comes back does the project know that its jobs are lost.
+        A client keeps a project that is not listed: the lab may only be starting.  A project that
+        the computer had before is listed, as it may have been removed there: only when the computer
+        attaches again does the project learn that its jobs are lost.
         """
-        known = {
-            address["url"]: ProjectForComputer(address["url"], address["keys"][0])
-            for address in filter(None, map(address_of, self._batches.all()))
+        accounts = {
+            project.url: ProjectAccount(project.url, project.account_key)
+            for project in self._batches.projects().values()
         }
-        # After the lab was away, a client would wait for minutes before it reports to a project.
-        is_back = _identity_of(computer) not in self._sharing.computers
-        chosen, second = self._choose_for(computer)
-        known_as = self._sharing.computers[_identity_of(computer)]
-        known_as.name, known_as.system = computer.domain_name, computer.system
-        if self._real_project is not None:
-            known[self._real_project.url] = self._real_project
-            chosen = chosen or self._real_project.url  # batches from before it are finished first
+        # After the lab was down, a client would wait for minutes before it reports to a project.
+        is_first_request = request.identity not in self._share.computers
+        chosen, fallback = self._choose_urls(request)
+        if self._real_account is not None:
+            accounts[self._real_account.url] = self._real_account
+            chosen = chosen or self._real_account.url  # the lab's own batches are finished first
+        computer = self._share.computers[request.identity]
+        computer.name, computer.system = request.domain_name, request.system
+        wanted = {*request.projects, *computer.projects, chosen, fallback}
+        computer.projects = [url for url in accounts if url in wanted]
         # To a client all projects are equal when they are new, so it gets one after the other.
-        may_help = {chosen, second} <= {*computer.projects}
-        known_as.projects = {*computer.projects, *known_as.projects, chosen, second} & known.keys()
-        answer = [
+        has_both = chosen in request.projects and fallback in request.projects
+        active = [
             replace(
-                known[url],
+                accounts[url],
                 is_chosen=url == chosen,
-                is_second=may_help and url == second and url not in computer.with_jobs_left,
-                comes_first=chosen in computer.running and url in computer.with_jobs_left,
-                must_ask=is_back or (url == chosen and url not in computer.running),
+                is_fallback=has_both and url == fallback and url not in request.with_jobs_left,
+                comes_first=chosen in request.running and url in request.with_jobs_left,
+                must_update=is_first_request or (url == chosen and url not in request.running),
             )
-            for url in known_as.projects
+            for url in computer.projects
         ]
-        over = self._batches.urls_of_ended.intersection(computer.projects) - known.keys()
-        return answer + [ProjectForComputer(url, is_over=True) for url in over]
+        ended = self._batches.ended_urls.intersection(request.projects) - accounts.keys()
+        return active + [ProjectAccount(url, is_over=True) for url in ended]
 
-    def _choose_for(self, computer: ComputerRequest) -> tuple[str, str]:
-        """Return the addresses of the chosen project, and of the second; empty if there is none."""
-        batches, sharing = self._batches, self._sharing
-        waiting, running = batches.waiting(), batches.at(computer.running)
-        identity, cores = _identity_of(computer), computer.cores
-        chosen = sharing.choose(identity, cores, running, waiting, time.time())
-        if chosen is None:
-            return "", ""
-        second = sharing.choose_second(chosen, waiting)
-        return batches.url_of(chosen), batches.url_of(second) if second is not None else ""
+    def _choose_urls(self, request: ComputerRequest) -> tuple[str | None, str | None]:
+        """Return the URLs of the project that is chosen for a computer, and of its fallback."""
+        projects = self._batches.projects()
+        urls = {batch.program: project.url for batch, project in projects.items()}
+        running = [program for program, url in urls.items() if url in request.running]
+        waiting = [batch.program for batch in projects if batch.counts.queued]
+        chosen = self._share.choose(request.identity, request.cores, running, waiting, time.time())
+        fallback = self._share.choose_fallback(chosen, waiting)
+        return urls[chosen] if chosen else None, urls[fallback] if fallback else None
 
     async def _forward(self, request: web.Request) -> web.StreamResponse:
-        """Let a batch's project answer; its pages are for the person whose batch it is."""
-        await self._batches.have_opened.wait()
-        batch = self._batches.project_at(f"/{request.match_info['project']}/")
-        if batch is None or not isinstance(batch.backend, LabProject):
-            raise service_unavailable()  # it may open again; clients come again
-        headers = {}
-        if not is_for_clients(request.match_info["rest"]):
-            if self._overview.reader(request) not in (batch.person, ADMINISTRATOR):
-                raise web.HTTPUnauthorized(text="this is for the person whose program it is\n")
-            headers = {"Authorization": f"Bearer {batch.backend.address['keys'][0]}"}
-        return await self._forwarding.forward(request, batch.backend.address["near"], headers)
-
-
-def _identity_of(computer: ComputerRequest) -> str:
-    return computer.cpid or computer.domain_name
+        """Let a batch's project answer; its pages are for its owner and the administrator."""
+        await self._batches.ready.wait()
+        path = f"/{request.match_info['project']}/"
+        for batch, project in self._batches.projects().items():
+            if not project.url.endswith(path):
+                continue
+            headers = {}
+            if not is_client_path(request.match_info["rest"]):
+                if self._overview.reader(request) not in (batch.person, ADMINISTRATOR):
+                    raise web.HTTPUnauthorized(text="this is for the person whose program it is\n")
+                headers = {"Authorization": f"Bearer {project.account_key}"}
+            return await self._proxy.forward(request, project.local_url, headers)
+        raise service_unavailable()  # the batch may be opened again

@@ -9,15 +9,15 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import astuple
 from typing import Any
 
 from pyboinc import disk
 from pyboinc.app.output_rules import load_app_rules
 from pyboinc.app.user_classes import Classes
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.lab.joined import joined_lab
-from pyboinc.backends.lab.requests import Away, LabRequests, unpack
+from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, unpack
+from pyboinc.backends.lab.membership import joined_lab
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch, ConfigurationError
@@ -32,7 +32,7 @@ OWN_FUNCTION = "own"
 """Stands for a ``compare`` of the program's: the lab asks the master, for it runs nobody's code."""
 
 _MAX_REQUEST = 32_000_000
-"""So many bytes the calls of a request have at most, unless a single one has more."""
+"""The most bytes of calls in one request, unless a single call has more."""
 
 _NEWS_SECONDS = 20
 """How long the lab waits for news before it answers that there are none."""
@@ -46,15 +46,15 @@ class LabBackend(Backend):
         self._settings = settings
         # The lock of the directory keeps a second master out, wherever its first one has died.
         place = f"{os.uname().nodename} {copies.identity_of(directory.state)}"
-        self._requests = LabRequests(joined_lab(), f"{checksum(place.encode())}-{os.getpid()}")
+        self._client = DoorClient(joined_lab(), f"{checksum(place.encode())}-{os.getpid()}")
         self.first_errors: list[str] = []
         self._counts = Counts()
         self._received: list[str] = []
-        """The outcomes that have come with the last news, as the lab does not know yet."""
+        """The outcomes of the last news; the next request acknowledges them."""
         self._answers: dict[str, bool] = {}
-        """Which outputs agree that the lab has asked about, as it does not know yet."""
+        """The verdicts on the questions of the last news; the next request carries them."""
         self._validator: Validator | None = None
-        self._commands = 0
+        self._command_count = 0
         self._lab: Mapping[str, Any] = {}
         """What the lab has: the batch, its calls and archives, and packages for slaves."""
 
@@ -62,7 +62,7 @@ class LabBackend(Backend):
 
     def check_settings(self) -> None:
         self._comparison()
-        self._requests.ask_now("/", {"protocol": PROTOCOL})
+        self._client.request_or_fail("/", {"protocol": PROTOCOL})
 
     def begin_batch(self, token: str) -> str:
         if not self._lab:
@@ -78,8 +78,8 @@ class LabBackend(Backend):
                 "max_output": record.max_output,
             }
             # A new batch is not worth waiting for: the address may be wrong.
-            ask = self._requests.ask if record.batch else self._requests.ask_now
-            self._lab, _ = ask(f"/{token}/begin", head)
+            request = self._client.request if record.batch else self._client.request_or_fail
+            self._lab, _ = request(f"/{token}/begin", head)
             size, checksum = self._lab["bytes"], self._lab["checksum"]
             if size > spool.start_of(len(spool)) or checksum != spool.checksum(size):
                 raise CheckpointMismatch(
@@ -112,16 +112,16 @@ class LabBackend(Backend):
                 end += 1
             end = min(end, last)
             head = {"first": first, "last": end, "at": spool.start_of(first), **settings}
-            self._ask("calls", head, spool.records(first, end))
+            self._request("calls", head, spool.records(first, end))
             if end >= last:
                 return
             first = end
 
     def _send_archives(self, slaves: Mapping[str, str]) -> None:
-        """Send the lab the archives of *slaves* that it has not; each slave is named by its own."""
+        """Send the archives that the lab lacks; *slaves* has their names by their digests."""
         for digest in slaves.keys() - {*self._lab["archives"]}:
             self._check_packages(digest, slaves[digest])
-            self._ask("archive", {"digest": digest}, self._directory.bundle(digest))
+            self._request("archive", {"digest": digest}, self._directory.bundle(digest))
             self._lab["archives"].append(digest)
 
     def _check_packages(self, digest: str, slave: str) -> None:
@@ -137,30 +137,30 @@ class LabBackend(Backend):
     def use_archives(self, archives: Mapping[str, str]) -> None:
         self.begin_batch(self._directory.run_record.token)
         self._send_archives(dict.fromkeys(archives.values(), "the changed slave"))
-        self._do("use_archives", dict(archives))
+        self._execute("use_archives", dict(archives))
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
-        self._do("reissue", list(sequences), unless_there)
+        self._execute("reissue", list(sequences), unless_there)
 
     def withdraw(self, sequences: Sequence[int]) -> None:
-        self._do("withdraw", list(sequences))
+        self._execute("withdraw", list(sequences))
 
     def cancel(self) -> int:
-        return int(self._do("cancel"))
+        return int(self._execute("cancel"))
 
     def start_early(self) -> None:
-        self._do("start_early")
+        self._execute("start_early")
 
     def start(self) -> None:
-        self._do("start")
+        self._execute("start")
 
     # What comes back.
 
     def wait(self, timeout: float) -> None:
         """Return when outcomes have come into new/, or after *timeout* seconds."""
-        counts = list(asdict(self._counts).values())
-        head = {**self._taken(), "counts": counts, "seconds": _NEWS_SECONDS}
-        answer = self._requests.news(f"/{self._token}/news", head, timeout)
+        counts = astuple(self._counts)
+        head = {**self._acknowledgement(), "counts": counts, "seconds": _NEWS_SECONDS}
+        answer = self._client.poll(f"/{self._token}/news", head, timeout)
         if answer is None:
             return
         news, data = answer
@@ -169,18 +169,18 @@ class LabBackend(Backend):
         for name, size in news["outcomes"]:
             content = data[position : position + size]
             if name.endswith(".question"):
-                self._answers[name] = self._agree(content)
+                self._answers[name] = self._compare(content)
             else:
                 self._publish(name, content)
             position += size
         self._counts = Counts(*news["counts"])
         self.first_errors += news["errors"]
 
-    def _taken(self) -> dict[str, Any]:
-        """Return what became of the last news, for the lab's next answer to leave it out."""
+    def _acknowledgement(self) -> dict[str, Any]:
+        """Return what was received with the last news, so that the lab does not send it again."""
         return {"received": self._received, "answers": self._answers}
 
-    def _agree(self, question: bytes) -> bool:
+    def _compare(self, question: bytes) -> bool:
         """Return whether two outputs agree by the program's own ``compare``."""
         if self._validator is None:
             path, record = self._directory.path, self._directory.run_record
@@ -207,19 +207,19 @@ class LabBackend(Backend):
         return _attempts(self._look_up("describe", name))
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
-        return ((name, _attempts(found)) for name, found in self._look_up("retried"))
+        return ((name, _attempts(attempts)) for name, attempts in self._look_up("retried"))
 
     def platforms(self) -> tuple[list[str], bool]:
         """Return the platforms that the lab has a version of the slave's program for."""
-        lab = self._lab or self._requests.ask_now("/", {"protocol": PROTOCOL})[0]
+        lab = self._lab or self._client.request_or_fail("/", {"protocol": PROTOCOL})[0]
         return lab["platforms"], False
 
     def close(self) -> None:
         """Tell the lab that this master ends; its computers go on."""
-        self._requests.stop_waiting()
+        self._client.cancel_poll()
         if self._lab:
-            with suppress(Away):
-                self._requests.ask_once(f"/{self._token}/leave", self._taken())
+            with suppress(LabUnreachable):
+                self._client.request_once(f"/{self._token}/leave", self._acknowledgement())
             self._lab, self._received, self._answers = {}, [], {}
 
     # Requests.
@@ -228,19 +228,19 @@ class LabBackend(Backend):
     def _token(self) -> str:
         return self._directory.run_record.token
 
-    def _ask(self, what: str, head: Mapping[str, Any], data: bytes = b"") -> Any:
-        return self._requests.ask(f"/{self._token}/{what}", head, data)[0]
+    def _request(self, what: str, head: Mapping[str, Any], data: bytes = b"") -> Any:
+        return self._client.request(f"/{self._token}/{what}", head, data)[0]
 
     def _look_up(self, what: str, *arguments: Any) -> Any:
         """Return what the lab knows; another master may be at work for the batch."""
-        return self._ask("look-up", {"what": what, "arguments": arguments})["answer"]
+        return self._request("look-up", {"what": what, "arguments": arguments})["answer"]
 
-    def _do(self, command: str, *arguments: Any) -> Any:
+    def _execute(self, command: str, *arguments: Any) -> Any:
         """Let the lab's backend carry out a command, once, and return its answer."""
-        self._commands += 1
-        head = {"command": command, "arguments": arguments, "number": self._commands}
-        return self._ask("do", head)["answer"]
+        self._command_count += 1
+        head = {"command": command, "arguments": arguments, "number": self._command_count}
+        return self._request("do", head)["answer"]
 
 
-def _attempts(found: Iterable[Mapping[str, Any]]) -> tuple[Attempt, ...]:
-    return tuple(Attempt(**fields) for fields in found)
+def _attempts(attempts: Iterable[Mapping[str, Any]]) -> tuple[Attempt, ...]:
+    return tuple(Attempt(**fields) for fields in attempts)

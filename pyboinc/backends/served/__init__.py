@@ -1,10 +1,9 @@
 """The served project: the emulated one, with real BOINC clients that come over HTTP.
 
-This module is the master's end.  The project's process (:mod:`~pyboinc.backends.served.server`) is
-the one of the emulator.  In addition it has a web server (:mod:`~pyboinc.backends.served.web`), and
-a scheduler that speaks BOINC's protocol (:mod:`~pyboinc.backends.served.scheduler`).  If PyBOINC
-starts clients itself, another process keeps them running (:mod:`~pyboinc.backends.served.clients`),
-so that they outlive a project that is killed.
+This module is the master's end.  The project's process (:mod:`.server`) is the emulator's, with a
+web server (:mod:`.web_server`) and a scheduler that speaks BOINC's protocol (:mod:`.scheduler`).
+If PyBOINC starts clients itself, another process keeps them running (:mod:`.client_keeper`), so
+that they outlive a project that is killed.
 """
 
 from __future__ import annotations
@@ -16,10 +15,13 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from importlib.util import find_spec
 from pathlib import Path
+from shutil import which
 from typing import Any
 
 from pyboinc.backends.local import LocalBackend
 from pyboinc.backends.local.connection import ServerOptions
+from pyboinc.backends.served.addresses import split_address
+from pyboinc.backends.served.certificate import certificate_files
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
@@ -35,8 +37,8 @@ class ServedOptions(ServerOptions):
     *clients* is how many clients PyBOINC starts itself.  If the project *is_open*, people may
     attach others.  *app* is the application whose versions ``pyboinc build`` has made.
     *signing_key* is the private key that signs slaves' archives, if it is not the project's own.
-    *public_url* is the address of a proxy that leads clients here.  Without a proxy, *certificate*
-    and *certificate_key* are for HTTPS.
+    *public_url* is the address of a proxy that leads clients here.  *tls_files* are the
+    certificate and the private key for HTTPS.
 
     A server that outlives its masters gets two descriptors.  *listener* is a socket that is bound
     already.  *lifeline* is one end of a connection: the server ends when the other end is closed.
@@ -49,8 +51,7 @@ class ServedOptions(ServerOptions):
     app: str = "pyboinc"
     signing_key: str = ""
     public_url: str = ""
-    certificate: str = ""
-    certificate_key: str = ""
+    tls_files: tuple[str, ...] = ()
     listener: int = -1
     lifeline: int = -1
 
@@ -72,32 +73,27 @@ class ServedBackend(LocalBackend):
     def options(self) -> ServedOptions:
         """Return the options that the server is started with."""
         settings = self._settings
-        host, _, port = (settings.serve or "127.0.0.1:0").rpartition(":")
-        if settings.public_url and not int(port):
+        host, port = split_address(settings.serve or "127.0.0.1:0")
+        if settings.public_url and not port:
             raise ConfigurationError(
                 f"{settings.public_url} leads here through a proxy, which has to know the port: "
                 "give one, as in --serve 127.0.0.1:8080"
             )
-        if settings.tls_key and not settings.tls_certificate:
-            raise ConfigurationError(
-                f"{settings.tls_key} is a private key for HTTPS, and without a certificate this is "
-                "HTTP; give that, too, with --tls-certificate"
-            )
+        tls_files = certificate_files(settings.tls_certificate, settings.tls_key)
         emulator_options = asdict(super().options())
         if settings.origin("workers") == "default":
             # The clients do the work, unless the user also wants workers.
             emulator_options["workers"] = 0
         return ServedOptions(
             **emulator_options,
-            host=host.strip("[]"),
-            port=int(port),
+            host=host,
+            port=port,
             clients=settings.boinc_clients,
             is_open=settings.serve is not None,
             app=settings.app,
             signing_key=str(settings.signing_key or ""),
             public_url=settings.public_url or "",
-            certificate=str(settings.tls_certificate or ""),
-            certificate_key=str(settings.tls_key or settings.tls_certificate or ""),
+            tls_files=tuple(map(str, tls_files)),
         )
 
     def start(self) -> None:
@@ -153,7 +149,7 @@ class ServedBackend(LocalBackend):
         }
         self._client_keeper = processes.start_python(
             "the process that looks after the BOINC clients",
-            *("-m", "pyboinc.backends.served.clients"),
+            *("-m", "pyboinc.backends.served.client_keeper"),
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
         )
@@ -191,8 +187,6 @@ def check_installed() -> None:
 
 def _find_client_program() -> str:
     """Return the path of BOINC's client; raises :class:`ConfigurationError` if there is none."""
-    from shutil import which
-
     program = which("boinc") or which("boinc_client")
     if program is None:
         raise ConfigurationError(

@@ -21,7 +21,7 @@ from operator import attrgetter
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import upsert
 from pyboinc.backends.served.keys import same_secret
-from pyboinc.backends.served.messages import Request
+from pyboinc.backends.served.scheduler_request import Request
 
 MAX_ACCOUNTS = MAX_HOSTS = 10_000
 

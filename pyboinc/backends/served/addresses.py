@@ -18,6 +18,8 @@ from pyboinc import disk
 from pyboinc.errors import BackendError
 from pyboinc.log import say
 
+_BACKLOG = 1024
+
 _HOST_HEADER = re.compile(r"([a-z0-9.-]+|\[[0-9a-f:.]+\])(?::[0-9]*)?", re.IGNORECASE | re.ASCII)
 """A name or an address, and perhaps a port.
 
@@ -56,6 +58,12 @@ class Address:
         )
 
 
+def split_address(address: str) -> tuple[str, int]:
+    """Return the host and the port of ``HOST:PORT``."""
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
 def is_loopback(host: str) -> bool:
     """Whether *host*, as in the header of a request, is localhost or a loopback address."""
     match = _HOST_HEADER.fullmatch(host)
@@ -74,12 +82,11 @@ def listen_for_clients(path: Path, host: str, port: int) -> socket.socket:
     """
     wanted_port = port or _read_port(path, host)
     try:
-        sock = bind_socket(host, wanted_port)
+        sock = listen_at(host, wanted_port)
     except BackendError:
         if port:
             raise
-        sock = bind_socket(host, 0)
-    sock.listen()  # before any client can read the address
+        sock = listen_at(host, 0)
     bound_port = sock.getsockname()[1]
     if wanted_port in (0, bound_port):
         disk.publish(path, json.dumps({"host": host, "port": bound_port}).encode() + b"\n")
@@ -116,13 +123,14 @@ def _host_in_url(host: str) -> str:
             return "127.0.0.1"
 
 
-def bind_socket(host: str, port: int) -> socket.socket:
-    """Return a socket bound to this address; raises :class:`BackendError` if it is taken."""
+def listen_at(host: str, port: int) -> socket.socket:
+    """Return a socket that listens at this address; :class:`BackendError` if it is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind((host, port))
+        sock.listen(_BACKLOG)
     except OSError as error:
         sock.close()
         raise BackendError(

@@ -14,10 +14,10 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.served.accounts_and_hosts import Registry
+from pyboinc.backends.served.app_versions import FILE_NAME, make_script
 from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.backends.served.keys import load_or_make_key
-from pyboinc.backends.served.replies import AppVersion, DownloadFile
-from pyboinc.backends.served.versions import FILE_NAME, make_script
+from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id
 

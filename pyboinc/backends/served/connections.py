@@ -9,12 +9,12 @@ it.  If the others are all busy, it tells clients to come again later (HTTP stat
 from __future__ import annotations
 
 import asyncio
+import logging
 import resource
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from socket import MSG_PEEK, socket
-from typing import Any
 
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
@@ -45,6 +45,15 @@ _SILENCE_CHECK_SECONDS = 5.0
 _ACCEPT_RETRY_SECONDS = 1.0
 """How long to wait if a connection could not be accepted."""
 
+_LAST_REQUESTS_SECONDS = 0.1
+"""How long clients that have just connected may send a request when the server stops."""
+
+_SHUTDOWN_SECONDS = 5.0
+"""How long open requests may take when the server stops."""
+
+_SILENT_LOG = logging.Logger("aiohttp", logging.CRITICAL)
+"""A log for aiohttp that keeps nothing, because each broken request would fill it."""
+
 
 def max_connections() -> int:
     """Return how many connections there may be; first raise this process's limit of descriptors.
@@ -70,7 +79,7 @@ class Connections:
     def __init__(self, certificate: Certificate | None = None) -> None:
         self._max_connections = max_connections()
         self._certificate = certificate
-        self._being_answered: set[RequestHandler] = set()
+        self._active: set[RequestHandler] = set()
         """Connections with a request that is not answered yet."""
         self._handshakes: dict[asyncio.Task[None], None] = {}
         """Tasks that wait for a connection's first byte, or for the end of its TLS handshake.
@@ -83,28 +92,54 @@ class Connections:
         A connection with a request is here, too, while its client has to send more of the request,
         or to read the answer.
         """
-        self._places_of_logged_errors: set[tuple[str, int | None]] = set()
+        self._logged_error_lines: set[tuple[str, int | None]] = set()
 
-    async def accept(self, listener: Any, server: web.Server) -> None:
+    @asynccontextmanager
+    async def serve(self, app: web.Application, listener: socket) -> AsyncIterator[None]:
+        """Let *app* answer the clients of *listener* in this context, and then close it."""
+        app.middlewares.append(self._handle_request)
+        # Compressed bodies are not unpacked.  No client sends any, and a small one could be huge.
+        runner = web.AppRunner(app, access_log=None, logger=_SILENT_LOG, auto_decompress=False)
+        await runner.setup()
+        assert runner.server is not None
+        listener.setblocking(False)
+        tasks = [
+            asyncio.create_task(self._accept(listener, runner.server)),
+            asyncio.create_task(self._close_silent()),
+        ]
+        try:
+            yield
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            listener.close()  # the next server, if there is one, answers new clients
+            await asyncio.sleep(_LAST_REQUESTS_SECONDS)
+            runner._shutdown_timeout = 1.0
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_SHUTDOWN_SECONDS):
+                    await runner.cleanup()
+
+    async def _accept(self, listener: socket, server: web.Server) -> None:
         """Let *server* answer all clients that connect to *listener*, until cancelled."""
         while True:
             await _wait_until_readable(listener)
             # If this task is cancelled now, the client that was accepted still gets an answer.
             await asyncio.shield(self._accept_next(listener, server))
 
-    async def _accept_next(self, listener: Any, server: web.Server) -> None:
+    async def _accept_next(self, listener: socket, server: web.Server) -> None:
         try:
             sock, _ = listener.accept()
             sock.setblocking(False)
-            number = sum(each.transport is not None for each in server.connections)
-            if number + len(self._handshakes) >= self._max_connections:
+            open_count = sum(other.transport is not None for other in server.connections)
+            if open_count + len(self._handshakes) >= self._max_connections:
                 self._close_longest_silent()
             if self._certificate is None:
                 loop = asyncio.get_running_loop()
                 _, connection = await loop.connect_accepted_socket(server, sock)
-                self._note_silent(connection)
+                self._mark_silent(connection)
             else:  # in a task, so that other clients need not wait for this handshake
-                task = asyncio.create_task(self._shake_hands(sock, server, self._certificate))
+                task = asyncio.create_task(self._handshake(sock, server, self._certificate))
                 self._handshakes[task] = None
                 task.add_done_callback(self._handshakes.pop)
         except BlockingIOError:
@@ -115,20 +150,18 @@ class Connections:
             self._close_longest_silent()
             await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
 
-    def _note_silent(self, connection: RequestHandler) -> None:
-        if connection not in self._being_answered:
+    def _mark_silent(self, connection: RequestHandler) -> None:
+        if connection not in self._active:
             self._silent.setdefault(connection, asyncio.get_running_loop().time())
 
-    async def _shake_hands(
-        self, sock: socket, server: web.Server, certificate: Certificate
-    ) -> None:
+    async def _handshake(self, sock: socket, server: web.Server, certificate: Certificate) -> None:
         """Find out whether the client at *sock* uses HTTPS, and let *server* answer it."""
         try:
             async with asyncio.timeout(MAX_SILENCE_SECONDS):
                 await _wait_until_readable(sock)
                 begins_tls = sock.recv(1, MSG_PEEK) == _TLS_HANDSHAKE
-                is_from_here = sock.getpeername()[0] == sock.getsockname()[0]
-                if not begins_tls and not is_from_here:
+                is_local = sock.getpeername()[0] == sock.getsockname()[0]
+                if not begins_tls and not is_local:
                     raise ConnectionRefusedError
                 _, connection = await asyncio.get_running_loop().connect_accepted_socket(
                     server, sock, ssl=certificate.context() if begins_tls else None
@@ -139,7 +172,7 @@ class Connections:
             sock.close()
             raise
         else:
-            self._note_silent(connection)
+            self._mark_silent(connection)
 
     def _close_longest_silent(self) -> None:
         if self._handshakes:
@@ -151,15 +184,14 @@ class Connections:
             if _close(connection):
                 return
 
-    async def close_silent(self) -> None:
+    async def _close_silent(self) -> None:
         """Close connections that have sent no request for a while, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(_SILENCE_CHECK_SECONDS)
             for connection, since in list(self._silent.items()):
                 is_late = (
-                    since < loop.time() - MAX_SILENCE_SECONDS
-                    and connection not in self._being_answered
+                    since < loop.time() - MAX_SILENCE_SECONDS and connection not in self._active
                 )
                 if is_late:
                     _close(connection)
@@ -176,14 +208,14 @@ class Connections:
             self._silent.pop(request.protocol, None)
 
     @web.middleware
-    async def answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def _handle_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Let *handler* answer *request*, if there is room, and in time."""
         protocol = request.protocol
         # A quarter of the connections is kept for clients that are told to come again.
-        if len(self._being_answered - self._silent.keys()) >= self._max_connections * 3 // 4:
+        if len(self._active - self._silent.keys()) >= self._max_connections * 3 // 4:
             raise service_unavailable()
         self._silent.pop(protocol, None)
-        self._being_answered.add(protocol)
+        self._active.add(protocol)
         try:
             async with asyncio.timeout(MAX_REQUEST_SECONDS):
                 response = await handler(request)
@@ -207,14 +239,14 @@ class Connections:
                 protocol.force_close()
             return web.Response(status=500)
         finally:
-            self._being_answered.discard(protocol)
+            self._active.discard(protocol)
             self._silent[protocol] = asyncio.get_running_loop().time()
 
     def _log_once(self, error: Exception) -> None:
         """Log a mistake of PyBOINC's own, but only once, so that strangers can't fill the log."""
         place = traceback.extract_tb(error.__traceback__)[-1]
-        if (place.filename, place.lineno) not in self._places_of_logged_errors:
-            self._places_of_logged_errors.add((place.filename, place.lineno))
+        if (place.filename, place.lineno) not in self._logged_error_lines:
+            self._logged_error_lines.add((place.filename, place.lineno))
             log.error("a client's request failed", exc_info=error)
 
 

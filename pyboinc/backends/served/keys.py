@@ -98,7 +98,7 @@ def from_hex_lines(text: str) -> bytes:
     return bytes.fromhex(digits)
 
 
-class Certificates:
+class UploadCertificates:
     """Makes certificates for uploads, and secret URLs for inputs, from one *secret*."""
 
     def __init__(self, secret: bytes) -> None:
@@ -149,14 +149,14 @@ def load_or_make_key(path: Path) -> Key:
         return key
 
 
-def load_or_make_certificates(path: Path) -> Certificates:
+def load_or_make_upload_certificates(path: Path) -> UploadCertificates:
     """Return certificates with the secret in the file *path*; if there is none, make one."""
     try:
-        return Certificates(path.read_bytes())
+        return UploadCertificates(path.read_bytes())
     except FileNotFoundError:
         secret = secrets.token_bytes(32)
         _write_private_file(path, secret)
-        return Certificates(secret)
+        return UploadCertificates(secret)
 
 
 def _write_private_file(path: Path, data: bytes) -> None:

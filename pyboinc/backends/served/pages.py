@@ -1,6 +1,6 @@
 """The pages for people: the progress of the batch, its hosts and errors, and a page for each job.
 
-The page itself (``people/``) contains only the project's name and address.  All its files come from
+The page itself (``static/``) contains only the project's name and address.  All its files come from
 this server, so that it works without a network.  It gets everything that it shows as JSON:
 
     GET api/batch                               progress, hosts, errors by cause
@@ -8,7 +8,7 @@ this server, so that it works without a network.  It gets everything that it sho
     GET api/jobs/17                             one job with its instances and their stderr
 
 These requests change nothing.  If other computers can reach the server, the page asks once for the
-key of an account, and keeps it in a cookie (:mod:`pyboinc.backends.served.visitors`).
+key of an account, and keeps it in a cookie (:mod:`pyboinc.backends.served.access_control`).
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from urllib.parse import parse_qs
 
 from aiohttp import web
 
+from pyboinc.backends.served.access_control import COOKIE, Audience, Route, set_key_cookie
 from pyboinc.backends.served.page_data import STATES, BatchQueries
-from pyboinc.backends.served.project import Project
+from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
-from pyboinc.backends.served.visitors import COOKIE, Audience, Route
 
 _MAX_FORM_SIZE = 1000
 """The largest login form, in bytes."""
@@ -34,7 +34,7 @@ _CONTENT_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
     "img-src data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
 )
-_SECURITY_HEADERS = {
+SECURITY_HEADERS = {
     "Content-Security-Policy": _CONTENT_POLICY,
     "X-Content-Type-Options": "nosniff",
     "Referrer-Policy": "no-referrer",
@@ -46,12 +46,12 @@ _CONTENT_TYPES = {"page.js": "text/javascript", "page.css": "text/css"}
 class Pages:
     """The routes for people of one project."""
 
-    def __init__(self, project: Project, transfers: Transfers) -> None:
+    def __init__(self, project: ServedProject, transfers: Transfers) -> None:
         self.queries = BatchQueries(project.emulator.store.path, project.emulator.batch)
         self._project = project
         self._transfers = transfers
         self._query_lock = asyncio.Lock()
-        folder = files("pyboinc.backends.served") / "people"
+        folder = files("pyboinc.backends.served") / "static"
         self._files = {name: (folder / name).read_bytes() for name in _CONTENT_TYPES}
         self._template = (folder / "index.html").read_text("utf-8")
 
@@ -81,12 +81,12 @@ class Pages:
         text = self._template
         for name, value in values.items():
             text = text.replace("{{" + name + "}}", escape(value))
-        return web.Response(text=text, content_type="text/html", headers=_SECURITY_HEADERS)
+        return web.Response(text=text, content_type="text/html", headers=SECURITY_HEADERS)
 
     async def _send_file(self, request: web.Request) -> web.Response:
         name = request.path.rpartition("/")[2]
         return web.Response(
-            body=self._files[name], content_type=_CONTENT_TYPES[name], headers=_SECURITY_HEADERS
+            body=self._files[name], content_type=_CONTENT_TYPES[name], headers=SECURITY_HEADERS
         )
 
     async def _log_in(self, request: web.Request) -> web.Response:
@@ -94,17 +94,9 @@ class Pages:
             (key, *_) = parse_qs(body.decode(errors="replace")).get("key", [""])
         if not self._project.registry.is_key(key):
             raise web.HTTPForbidden(text="this is no account key of the project\n")
-        answer = web.Response(text="{}", content_type="application/json", headers=_SECURITY_HEADERS)
-        answer.set_cookie(
-            COOKIE,
-            key,
-            path=self._project.public_path,
-            httponly=True,
-            samesite="Strict",
-            secure=request.headers.get("Origin", "").startswith("https:"),
-            max_age=10**7,
-        )
-        return answer
+        response = web.json_response({}, headers=SECURITY_HEADERS)
+        set_key_cookie(request, response, COOKIE, key, self._project.public_path)
+        return response
 
     # The data that the page shows.
 
@@ -113,7 +105,7 @@ class Pages:
             data = await asyncio.to_thread(query)
         if data is None:
             raise web.HTTPNotFound(text="there is no such job\n")
-        return web.json_response(data, headers=_SECURITY_HEADERS)
+        return web.json_response(data, headers=SECURITY_HEADERS)
 
     async def _send_batch(self, request: web.Request) -> web.Response:
         return await self._answer_query(self.queries.batch)

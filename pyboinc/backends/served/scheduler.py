@@ -15,11 +15,11 @@ from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS
 from pyboinc.backends.local import trickles
 from pyboinc.backends.local.store import StoredJob
 from pyboinc.backends.served.accounts_and_hosts import Account, Host
-from pyboinc.backends.served.messages import ReportedResult, Request, Trickle
-from pyboinc.backends.served.project import Project, may_be_reported
-from pyboinc.backends.served.replies import Reply
-from pyboinc.backends.served.uploads import IncomingUploads
-from pyboinc.backends.served.work import JobsForHosts
+from pyboinc.backends.served.dispatcher import Dispatcher
+from pyboinc.backends.served.scheduler_reply import Reply
+from pyboinc.backends.served.scheduler_request import ReportedResult, Request, Trickle
+from pyboinc.backends.served.served_project import ServedProject, may_be_reported
+from pyboinc.backends.served.upload_handler import IncomingUploads
 from pyboinc.config.limit_message import limit_message
 from pyboinc.project import (
     AbortRequest,
@@ -52,11 +52,13 @@ _MAX_REQUEST_SECONDS = 600.0
 class Scheduler:
     """Answers requests from the state of *project*, and changes it."""
 
-    def __init__(self, project: Project, incoming: IncomingUploads, work: JobsForHosts) -> None:
+    def __init__(
+        self, project: ServedProject, incoming: IncomingUploads, dispatcher: Dispatcher
+    ) -> None:
         self._project = project
         self._emulator = project.emulator
         self._incoming = incoming
-        self._work = work
+        self._dispatcher = dispatcher
 
     def answer(self, request: Request) -> Reply:
         """Carry out one request and return the reply."""
@@ -96,8 +98,10 @@ class Scheduler:
             self._send_work(host, reply)
         if not request.knows_key:
             reply.code_sign_key = catalogue.code_sign.public
-        reply.max_delay = self._work.request_seconds or _seconds_to_next_request(request.share)
-        self._work.expect_request(host, reply.max_delay, request.work_seconds > 0)
+        reply.max_delay = self._dispatcher.request_seconds or _seconds_to_next_request(
+            request.share
+        )
+        self._dispatcher.expect_request(host, reply.max_delay, request.work_seconds > 0)
 
     def _identify_host(self, account: Account, request: Request, reply: Reply) -> Host | None:
         """Return the host that has sent *request*, and tell it its ID if it doesn't know that.
@@ -114,13 +118,13 @@ class Scheduler:
             if account.client:
                 # PyBOINC has started this client in an empty directory, so its old tasks are gone.
                 for other in registry.hosts_of_account(account):
-                    self._work.detach(other)
+                    self._dispatcher.detach(other)
             elif request.hostid == 0:
-                self._work.detach(host)
+                self._dispatcher.detach(host)
         return host
 
     def _has_work(self, host: Host) -> bool:
-        return bool(self._work.results_at(host))
+        return bool(self._dispatcher.results_at(host))
 
     # Reports.
 
@@ -133,7 +137,7 @@ class Scheduler:
         if not self._belongs_to(host, result) or not may_be_reported(result):
             return
         job = self._emulator.job(result.workunit)  # the job that was found is only to be read
-        self._work.remove_reported(result)
+        self._dispatcher.remove_reported(result)
         report = self._make_report(host, job, result, reported)
         self._store_execution(host, job, result, reported)
         self._emulator.report(job.workunit.id, report, same_user=True)
@@ -145,7 +149,7 @@ class Scheduler:
         """Return the client's report in the form that the project's rules take."""
         state, status = reported.client_state, reported.exit_status
         if state == ClientState.FILES_UPLOADED and status == 0:
-            self._work.note_duration(job.details.slave, reported.elapsed)
+            self._dispatcher.note_duration(job.details.slave, reported.elapsed)
             return Report.success(result.instance, self._take_output(result, reported), host.name)
         is_known = 0 <= state <= 7
         client_state = ClientState(state) if is_known else ClientState.COMPUTE_ERROR
@@ -216,7 +220,7 @@ class Scheduler:
             elif abort is AbortRequest.IF_NOT_STARTED:
                 reply.results_to_abort_if_not_started.append(name)
         present = {*other_tasks, *(reported.name for reported in request.results)}
-        for name in [name for name in self._work.results_at(host) if name not in present]:
+        for name in [name for name in self._dispatcher.results_at(host) if name not in present]:
             self._send_again(host, name, reply)
 
     def _abort_request(self, host: Host, name: str) -> AbortRequest:
@@ -240,17 +244,17 @@ class Scheduler:
         """Send a lost result again; if it is not needed any more, let its deadline pass."""
         job_result = self._project.find_result(name)
         if job_result is None or job_result.result.server_state != ServerState.IN_PROGRESS:
-            del self._work.results_at(host)[name]
+            del self._dispatcher.results_at(host)[name]
             return
         job, result = job_result
         version = reply.app_version
         if job.workunit.finished:
-            del self._work.results_at(host)[name]
+            del self._dispatcher.results_at(host)[name]
             self._emulator.expire(job.workunit.id, result.instance)
         elif (
             len(reply.assignments) < _MAX_RESULTS_PER_REPLY
             and version is not None
-            and self._work.is_signed(job, result, version)
+            and self._dispatcher.is_signed(job, result, version)
         ):
             reply.assignments.append(
                 self._project.make_assignment(job, result, version.trusted_key)
@@ -267,7 +271,7 @@ class Scheduler:
             reply.messages.append(("notice", text))
             reply.min_delay = _NO_VERSION_DELAY_SECONDS
             return
-        sent = self._work.send(host, version, _MAX_RESULTS_PER_REPLY - len(reply.assignments))
+        sent = self._dispatcher.send(host, version, _MAX_RESULTS_PER_REPLY - len(reply.assignments))
         for job, result in sent:
             reply.assignments.append(
                 self._project.make_assignment(job, result, version.trusted_key)

@@ -28,10 +28,10 @@ from pyboinc.backends.local.server import Server, main
 from pyboinc.backends.served import ServedOptions
 from pyboinc.backends.served.addresses import Address, listen_for_clients
 from pyboinc.backends.served.certificate import Certificate
-from pyboinc.backends.served.project import Project
+from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
-from pyboinc.backends.served.web import Web
-from pyboinc.backends.served.work import JobsForHosts
+from pyboinc.backends.served.served_project import ServedProject
+from pyboinc.backends.served.web_server import WebServer
 from pyboinc.errors import ConfigurationError
 from pyboinc.log import log, say
 from pyboinc.project import Result
@@ -62,34 +62,32 @@ class ServedServer(Server):
             sock = socket.socket(fileno=options.listener)
         else:
             sock = listen_for_clients(local / "address", options.host, options.port)
-        certificate = None
-        if options.certificate:
-            certificate = Certificate(Path(options.certificate), Path(options.certificate_key))
+        certificate = Certificate(*map(Path, options.tls_files)) if options.tls_files else None
         project = self._open_project(sock.getsockname()[1])
-        self._work = JobsForHosts(project, options.clients, self._validator.tolerates_rounding)
+        self._dispatcher = Dispatcher(project, options.clients, self._validator.tolerates_rounding)
         for host in project.registry.hosts_of_stopped_clients(options.clients):
-            self._work.detach(host)
+            self._dispatcher.detach(host)
         keys = [
             project.registry.find_or_add_client_account(client).key
             for client in range(options.clients + 1)
         ]
         self._pass_deadlines()
         self._commit()
-        self._web = Web(project, self._work, self._calls.run, certificate)
+        self._web = WebServer(project, self._dispatcher, self._calls.run, certificate)
         self._web.start(sock)
         log.info("serves real clients at %s", project.url)
         if self._master is not None:
             serving = {"url": project.url, "near": project.local_url, "keys": keys}
             self._master.send({"serving": serving})
 
-    def _open_project(self, port: int) -> Project:
+    def _open_project(self, port: int) -> ServedProject:
         options = self._served
-        return Project(
+        return ServedProject(
             self._emulator,
             self._runner.first_errors,
             self._directory / ".pyboinc",
             self._spool,
-            Address(options.host, port, options.public_url, bool(options.certificate)),
+            Address(options.host, port, options.public_url, bool(options.tls_files)),
             options.max_output,
             options.app,
             Path(options.signing_key) if options.signing_key else None,
@@ -100,7 +98,7 @@ class ServedServer(Server):
 
     def _pass_deadlines(self) -> None:
         """Handle the results of clients whose deadlines have passed, now and once a second."""
-        self._work.pass_deadlines()
+        self._dispatcher.pass_deadlines()
         self._runner.call_later(1.0, self._pass_deadlines)
 
     def _stop_services(self) -> None:
@@ -144,7 +142,7 @@ class ServedServer(Server):
         self._calls.return_results()
 
     def _count_running(self) -> int:
-        return super()._count_running() + self._work.number_in_progress
+        return super()._count_running() + self._dispatcher.number_in_progress
 
     def _check_quorum(self, quorum: int) -> None:
         """Refuse a quorum that needs more hosts than there will ever be.

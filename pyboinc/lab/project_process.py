@@ -1,19 +1,20 @@
 """The project of one batch at a lab: a served project, in a process that takes little memory.
 
 All these processes are forks of one, and share with it what they have imported.  BOINC clients
-reach them through the lab's own web server (:mod:`pyboinc.lab.forwarding`).
+reach them through the lab's own web server (:mod:`pyboinc.lab.reverse_proxy`).
 """
 
 from __future__ import annotations
 
+import gc
 import os
 import select
+import signal
+import subprocess
 import sys
 import threading
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from socket import socket
-from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
 from pyboinc.backends.lab import OWN_FUNCTION
 from pyboinc.backends.local.connection import ServerProcess
@@ -22,18 +23,14 @@ from pyboinc.backends.served import ServedBackend, ServedOptions
 from pyboinc.backends.served.server import ServedServer
 from pyboinc.config import Settings
 from pyboinc.jobdir import JobDirectory
-from pyboinc.lab.outputs import OutputsWithoutClasses, Verdicts
+from pyboinc.lab.output_comparison import OutputComparer, Verdicts
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, channel_to_parent, open_channel
-
-if TYPE_CHECKING:
-    import subprocess
-
 
 _REQUEST_SECONDS = 30.0
 """How often a computer with jobs sends a request.
 
-It has one for all projects every seven seconds, and some may have results to report.
+A client sends only one request every seven seconds, and other projects need some, too.
 """
 
 _SECONDS_PER_CPU = 120.0
@@ -42,7 +39,7 @@ _SECONDS_PER_CPU = 120.0
 
 @dataclass(frozen=True, slots=True)
 class ProjectOptions(ServedOptions):
-    """The options of a project at a lab; *comparison* is for :class:`OutputsWithoutClasses`."""
+    """The options of a project at a lab; *comparison* is for :class:`OutputComparer`."""
 
     comparison: str = ""
 
@@ -50,16 +47,16 @@ class ProjectOptions(ServedOptions):
 class LabServer(ServedServer):
     """The process of a project at a lab."""
 
-    def _make_validator(self) -> OutputsWithoutClasses:
+    def _make_validator(self) -> OutputComparer:
         assert isinstance(self._options, ProjectOptions)
         comparison = self._options.comparison
         verdicts = Verdicts(self._directory) if comparison == OWN_FUNCTION else None
-        return OutputsWithoutClasses(comparison, self._options.max_output, verdicts)
+        return OutputComparer(comparison, self._options.max_output, verdicts)
 
     def _start_services(self) -> None:
         super()._start_services()
-        self._work.seconds_per_cpu = _SECONDS_PER_CPU
-        self._work.request_seconds = _REQUEST_SECONDS
+        self._dispatcher.seconds_per_cpu = _SECONDS_PER_CPU
+        self._dispatcher.request_seconds = _REQUEST_SECONDS
         emulator = self._emulator
         for identifier in emulator.store.unfinished_workunits(emulator.batch):
             job = emulator.job(identifier)
@@ -79,36 +76,44 @@ class LabServer(ServedServer):
 
 
 class LabProject(ServedBackend):
-    """The backend of one batch at a lab whose clients come to *url*."""
+    """The backend of one batch at a lab that clients reach at *lab_url*."""
 
     def __init__(
         self,
         directory: JobDirectory,
         settings: Settings,
         forker: Forker,
-        url: str,
+        lab_url: str,
         comparison: str,
     ) -> None:
         super().__init__(directory, settings)
         self._forker = forker
-        self._url = url
+        self._lab_url = lab_url
         self._comparison = comparison
 
     @property
-    def address(self) -> dict[str, Any]:
-        """Where the project is (``near``), what clients call it (``url``), and account ``keys``."""
-        return self._server_address
+    def is_serving(self) -> bool:
+        """Whether the process has reported its address, which the next properties need."""
+        return bool(self._server_address)
 
     @property
-    def path(self) -> str:
-        """The path of the project at the lab's address; empty while it is starting."""
-        return urlsplit(str(self._server_address.get("url", ""))).path
+    def url(self) -> str:
+        """The project's URL at the lab."""
+        return str(self._server_address["url"])
+
+    @property
+    def local_url(self) -> str:
+        """The URL at which the project's process listens."""
+        return str(self._server_address["near"])
+
+    @property
+    def account_key(self) -> str:
+        """The key of the account that all office computers share."""
+        return str(self._server_address["keys"][0])
 
     def options(self) -> ProjectOptions:
-        options = asdict(super().options())
-        return ProjectOptions(
-            **{**options, "public_url": self._url, "comparison": self._comparison}
-        )
+        options = asdict(replace(super().options(), public_url=self._lab_url))
+        return ProjectOptions(**options, comparison=self._comparison)
 
     def _start_process(self, server_end: socket) -> ServerProcess:
         return self._forker.start(self.options().as_json(), server_end)
@@ -130,17 +135,17 @@ class Forker:
     def _start(self, options: str, channel_end: socket) -> ServerProcess:
         while True:
             if self._channel is None:
-                self._channel, theirs = open_channel()
-                with theirs:
+                self._channel, child_end = open_channel()
+                with child_end:
                     self._process = processes.start_python(
                         "the process that starts projects",
-                        *("-m", "pyboinc.lab.projects"),
-                        stdin=theirs.fileno(),
+                        *("-m", "pyboinc.lab.project_process"),
+                        stdin=child_end.fileno(),
                     )
             self._channel.send(options, descriptors=[channel_end.fileno()])
-            number = self._channel.wait_for_message()
-            if number is not None:
-                return _ForkedProcess(number)
+            pid = self._channel.wait_for_message()
+            if pid is not None:
+                return _ForkedProcess(pid)
             self.close()  # it was killed
 
     def close(self) -> None:
@@ -154,9 +159,9 @@ class Forker:
 class _ForkedProcess:
     """A project's process, of which the forker is the parent."""
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, pid: int) -> None:
         try:
-            self._descriptor = os.pidfd_open(number)
+            self._descriptor = os.pidfd_open(pid)
         except ProcessLookupError:
             self._descriptor = -1
 
@@ -172,10 +177,7 @@ class _ForkedProcess:
 
 
 def fork_projects() -> None:
-    """Fork a project for each message of the parent, and answer with the number of its process."""
-    import gc
-    import signal
-
+    """Fork a project for each message of the parent, and answer with its process ID."""
     channel = channel_to_parent()
     gc.collect()
     gc.freeze()  # in a fork the garbage collector would touch, and so copy, all this memory
@@ -184,8 +186,8 @@ def fork_projects() -> None:
         options, descriptors = channel.wait_for_message_with(1)
         if options is None:
             return
-        number = os.fork()
-        if number == 0:
+        pid = os.fork()
+        if pid == 0:
             status = 1
             try:
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
@@ -198,7 +200,7 @@ def fork_projects() -> None:
                 sys.stderr.flush()
                 os._exit(status)
         os.close(descriptors[0])
-        channel.send(number)
+        channel.send(pid)
 
 
 if __name__ == "__main__":

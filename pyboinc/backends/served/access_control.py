@@ -17,16 +17,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from pyboinc.backends.served.addresses import is_loopback
 from pyboinc.backends.served.connections import Handler
-
-if TYPE_CHECKING:
-    from pyboinc.backends.served.project import Project
+from pyboinc.backends.served.served_project import ServedProject
 
 COOKIE = "pyboinc_key"
 
@@ -49,21 +46,37 @@ class Route:
     audience: Audience
 
 
-def add_routes(app: web.Application, project: Project, routes: Iterable[Route]) -> None:
+def add_routes(app: web.Application, project: ServedProject, routes: Iterable[Route]) -> None:
     """Add *routes* to *app*, and let each answer only its audience."""
     for route in routes:
         for method in route.methods.split():
             app.router.add_route(method, route.path, _guard_handler(project, route))
 
 
-def _guard_handler(project: Project, route: Route) -> Handler:
+def key_of(request: web.Request, cookie: str) -> str:
+    """Return the key that *request* has in this *cookie*, or as a bearer token."""
+    key = request.cookies.get(cookie) or request.headers.get("Authorization", "")
+    return key.removeprefix("Bearer ")
+
+
+def set_key_cookie(
+    request: web.Request, response: web.Response, cookie: str, key: str, path: str = "/"
+) -> None:
+    """Let the browser that has sent *request* keep *key*, out of the reach of scripts."""
+    is_https = request.headers.get("Origin", "").startswith("https:")
+    response.set_cookie(
+        cookie, key, path=path, httponly=True, samesite="Strict", secure=is_https, max_age=10**7
+    )
+
+
+def _guard_handler(project: ServedProject, route: Route) -> Handler:
+    needs_key = route.audience is Audience.READERS
+
     async def answer(request: web.Request) -> web.StreamResponse:
         if project.is_private:
             _refuse_web_pages(request, route.audience, project.url)
-        elif route.audience is Audience.READERS:
-            key = request.cookies.get(COOKIE) or request.headers.get("Authorization", "")
-            if not project.registry.is_key(key.removeprefix("Bearer ")):
-                raise web.HTTPUnauthorized(text="the key of an account is wanted\n")
+        elif needs_key and not project.registry.is_key(key_of(request, COOKIE)):
+            raise web.HTTPUnauthorized(text="the key of an account is wanted\n")
         return await route.handler(request)
 
     return answer
@@ -82,7 +95,8 @@ def _refuse_web_pages(request: web.Request, audience: Audience, url: str) -> Non
         and request.method != "POST"
         and request.headers.get("Sec-Fetch-Mode") == "navigate"
     )
-    if origin is not None and origin.lower() not in (f"{request.scheme}://{host}".lower(), public):
-        raise web.HTTPForbidden(text="other pages may not ask this server\n")
-    if site not in ("none", "same-origin") and not follows_link:
+    own_origins = (f"{request.scheme}://{host}".lower(), public)
+    has_other_origin = origin is not None and origin.lower() not in own_origins
+    is_cross_site = site not in ("none", "same-origin") and not follows_link
+    if has_other_origin or is_cross_site:
         raise web.HTTPForbidden(text="other pages may not ask this server\n")

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from served_site import Site
 
-from pyboinc.backends.served.visitors import Audience, Route
+from pyboinc.backends.served.access_control import Audience, Route
 
 FROM_OTHERS = {
     "a name that leads to this computer": ["Host: evil.example"],

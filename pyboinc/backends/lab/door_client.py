@@ -8,16 +8,15 @@ from __future__ import annotations
 import json
 import select
 import ssl
-import sys
 import time
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import urlsplit
 
 from pyboinc import errors
-from pyboinc.backends.lab.joined import JoinedLab
+from pyboinc.backends.lab.membership import JoinedLab
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say
 
@@ -27,10 +26,10 @@ _TIMEOUT_SECONDS = 60.0
 _RETRY_SECONDS = 2.0
 """How long to wait before the lab is asked again after it was away."""
 
-Answer = tuple[Any, bytes]
+Response = tuple[Any, bytes]
 
 
-class Away(Exception):  # it is no error: the lab will come back
+class LabUnreachable(Exception):  # it is no error: the lab will come back
     """The lab can't be reached now."""
 
 
@@ -39,84 +38,73 @@ def pack(head: Mapping[str, Any], data: bytes = b"") -> bytes:
     return json.dumps(head).encode() + b"\n" + data
 
 
-def unpack(message: bytes) -> Answer:
+def unpack(message: bytes) -> Response:
     """Return what :func:`pack` was given."""
     line, _, data = message.partition(b"\n")
     return json.loads(line), data
 
 
-class LabRequests:
-    """The requests of one *master*, which has the name of its place, and behind a dash its own."""
+class DoorClient:
+    """Sends the requests of one master; *master* is ``DIRECTORY-PROCESS``, which identifies it."""
 
     def __init__(self, lab: JoinedLab, master: str) -> None:
         self._lab = lab
         self._headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": master}
         self._address = urlsplit(lab.url)
-        self._waiting: HTTPConnection | None = None
+        self._poll_connection: HTTPConnection | None = None
         """The connection on which the lab will answer when it has news."""
-        self._asked_at = 0.0
-        self._is_away = False
+        self._poll_start = 0.0
+        self._is_unreachable = False
 
-    def ask(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Answer:
+    def request(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Response:
         """Send a request until it is answered, and return the answer.
 
         Nothing is done twice: the lab knows what it has done for this master.
         """
         while True:
             try:
-                return self.ask_once(path, head, data)
-            except Away as why:
-                self._say_away(why)
+                return self.request_once(path, head, data)
+            except LabUnreachable as error:
+                self._report_unreachable(error)
                 time.sleep(_RETRY_SECONDS)
 
-    def ask_now(self, path: str, head: Mapping[str, Any]) -> Answer:
+    def request_or_fail(self, path: str, head: Mapping[str, Any]) -> Response:
         """Send a request and return its answer; :class:`BackendError` if the lab is away."""
         try:
-            return self.ask_once(path, head)
-        except Away as why:
+            return self.request_once(path, head)
+        except LabUnreachable as error:
             raise BackendError(
-                f"the lab at {self._lab.url} can't be reached: {why}; run the same command again "
+                f"the lab at {self._lab.url} can't be reached: {error}; run the same command again "
                 "when it is there"
             ) from None
 
-    def ask_once(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Answer:
-        """Send a request and return its answer; raises :class:`Away` if there is none."""
-        connection = self._send(path, pack(head, data))
-        try:
-            return self._read_answer(connection)
-        finally:
-            connection.close()
+    def request_once(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Response:
+        """Send a request and return its answer; raises :class:`LabUnreachable` if there is none."""
+        return self._receive(self._send(path, pack(head, data)))
 
-    def news(self, path: str, head: Mapping[str, Any], seconds: float) -> Answer | None:
+    def poll(self, path: str, head: Mapping[str, Any], seconds: float) -> Response | None:
         """Return the answer to a request for news if it comes within so many *seconds*.
 
         *head* is sent only if no earlier request for news still waits for its answer.
         """
         try:
-            if self._waiting is None:
-                self._waiting = self._send(path, pack(head))
-                self._asked_at = time.monotonic()
-            if not self._has_answered(seconds):
-                if time.monotonic() > self._asked_at + _TIMEOUT_SECONDS:  # this computer slept
-                    self.stop_waiting()
+            if self._poll_connection is None:
+                self._poll_connection = self._send(path, pack(head))
+                self._poll_start = time.monotonic()
+            if not select.select([self._poll_connection.sock], [], [], seconds)[0]:
+                if time.monotonic() > self._poll_start + _TIMEOUT_SECONDS:  # this computer slept
+                    self.cancel_poll()
                 return None
-            connection, self._waiting = self._waiting, None
-            try:
-                return self._read_answer(connection)
-            finally:
-                connection.close()
-        except Away as why:
-            self._say_away(why)
+            connection, self._poll_connection = self._poll_connection, None
+            return self._receive(connection)
+        except LabUnreachable as error:
+            self._report_unreachable(error)
             time.sleep(min(seconds, _RETRY_SECONDS))
             return None
 
-    def _has_answered(self, seconds: float) -> bool:
-        assert self._waiting is not None
-        return bool(select.select([self._waiting.sock], [], [], seconds)[0])
-
-    def stop_waiting(self) -> None:
+    def cancel_poll(self) -> None:
         """Close the connection that waits for news."""
-        connection, self._waiting = self._waiting, None
+        connection, self._poll_connection = self._poll_connection, None
         if connection is not None:
             connection.close()
 
@@ -134,43 +122,44 @@ class LabRequests:
             ) from None
         except (OSError, HTTPException) as error:
             connection.close()
-            raise Away(getattr(error, "strerror", None) or str(error) or repr(error)) from error
+            raise LabUnreachable(
+                getattr(error, "strerror", None) or str(error) or repr(error)
+            ) from error
         return connection
 
-    def _read_answer(self, connection: HTTPConnection) -> Answer:
+    def _receive(self, connection: HTTPConnection) -> Response:
         try:
-            response = connection.getresponse()
-            body = response.read()
+            with closing(connection):
+                response = connection.getresponse()
+                body = response.read()
         except (OSError, HTTPException) as error:
-            raise Away(getattr(error, "strerror", None) or str(error) or repr(error)) from error
+            raise LabUnreachable(
+                getattr(error, "strerror", None) or str(error) or repr(error)
+            ) from error
         try:
             head, data = unpack(body)
         except ValueError:
             if response.status >= 500:  # a proxy before the lab says so
-                raise Away(f"HTTP status {response.status}") from None
+                raise LabUnreachable(f"HTTP status {response.status}") from None
             raise BackendError(
                 f"{self._lab.url} is no PyBOINC lab: it answers with HTTP status {response.status}"
             ) from None
         if response.status >= 500:
-            raise Away(head["message"])
-        self._say_back()
+            raise LabUnreachable(head["message"])
+        if self._is_unreachable:
+            self._is_unreachable = False
+            say("pyboinc: the lab answers again")
         if response.status != 200:
             kind = getattr(errors, str(head.get("kind")), BackendError)
             raise kind(head.get("message", f"the lab refuses: HTTP status {response.status}"))
         return head, data
 
-    def _say_away(self, why: Away) -> None:
-        if not self._is_away:
-            self._is_away = True
-            log.info("the lab is away: %s", why)
+    def _report_unreachable(self, error: LabUnreachable) -> None:
+        if not self._is_unreachable:
+            self._is_unreachable = True
+            log.info("the lab is away: %s", error)
             say(
-                f"pyboinc: the lab at {self._lab.url} does not answer ({why}); its computers go on "
-                "with the jobs that they have, and this program waits (^C stops; nothing is lost)"
+                f"pyboinc: the lab at {self._lab.url} does not answer ({error}); its computers "
+                "go on with the jobs that they have, and this program waits (^C stops; nothing is "
+                "lost)"
             )
-
-    def _say_back(self) -> None:
-        if self._is_away:
-            self._is_away = False
-            with suppress(OSError):
-                sys.stderr.flush()
-            say("pyboinc: the lab answers again")

@@ -24,12 +24,10 @@ from pyboinc.backends.served.connections import Connections, service_unavailable
 from pyboinc.backends.served.keys import load_or_make_key
 from pyboinc.jobdir import locks
 from pyboinc.lab.account_manager import write_reply
-from pyboinc.lab.serving import serve
 from pyboinc.worker import processes
 from pyboinc.worker.channel import channel_to_parent, open_channel
 
-_LOOK_SECONDS = 0.1
-"""How often it looks whether the lab is there again."""
+_POLL_SECONDS = 0.1
 
 _HOLD_SECONDS = 60.0
 """How long the transfer of a file waits before its client is sent here once more.
@@ -38,10 +36,11 @@ A client gives up after five minutes without an answer, and after being sent on 
 """
 
 
-class StandIn:
+class Standby:
     """The second process of the lab in *folder*, whose lock this process has.
 
-    The last one leaves the lab's address when it sees that lock; this waits until it has.
+    An earlier standby gives up the lab's address when it sees that lock; the constructor waits for
+    that.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -51,14 +50,14 @@ class StandIn:
 
     def start(self, listener: socket, *certificate: Path) -> None:
         """Start the process; *certificate* are the two files for HTTPS, if there are any."""
-        self._channel, theirs = open_channel()
+        self._channel, child_end = open_channel()
         descriptors = listener.fileno(), self._lock.fileno()
-        with theirs:
+        with child_end:
             self._process = processes.start_python(
                 "the process that stands in for a lab",
-                *("-m", "pyboinc.lab.stand_in", str(self._folder)),
+                *("-m", "pyboinc.lab.standby", str(self._folder)),
                 *map(str, [*descriptors, *certificate]),
-                stdin=theirs.fileno(),
+                stdin=child_end.fileno(),
                 stdout=subprocess.DEVNULL,  # who reads what the lab says should see that it ends
                 stderr=subprocess.DEVNULL,
                 pass_fds=descriptors,
@@ -70,18 +69,19 @@ class StandIn:
         self._process.wait()
 
 
-def main(folder: Path, listener: socket, lock: int, certificate: Certificate | None) -> None:
+def main(folder: str, listener: str, lock: str, *certificate_files: str) -> None:
     """Wait until the lab in *folder* ends; if it was killed, answer in its place."""
+    certificate = Certificate(*map(Path, certificate_files)) if certificate_files else None
     if channel_to_parent().wait_for_message() is None:
-        asyncio.run(_answer(folder, listener, lock, certificate))
+        asyncio.run(_serve(Path(folder), socket(fileno=int(listener)), int(lock), certificate))
 
 
-async def _answer(
+async def _serve(
     folder: Path, listener: socket, lock: int, certificate: Certificate | None
 ) -> None:
     """Tell clients to come again soon, until the lab is there, or its folder has gone."""
     text = write_reply("Lab", load_or_make_key(folder / "keys" / "account_manager"), (), "")
-    is_back = asyncio.Event()
+    lab_is_back = asyncio.Event()
 
     async def answer_account_manager(request: web.Request) -> web.Response:
         return web.Response(text=text, content_type="text/xml")
@@ -91,7 +91,7 @@ async def _answer(
             pass  # the client sends it again
         with suppress(TimeoutError):
             async with asyncio.timeout(_HOLD_SECONDS):
-                await is_back.wait()
+                await lab_is_back.wait()
         raise web.HTTPTemporaryRedirect(request.raw_path)
 
     async def refuse(request: web.Request) -> web.Response:
@@ -100,26 +100,26 @@ async def _answer(
     async def hand_over() -> None:
         lab_lock = folder / "keys" / "lock"
         while lab_lock.exists() and locks.lock_holder(lab_lock) is None:
-            await asyncio.sleep(_LOOK_SECONDS)
+            await asyncio.sleep(_POLL_SECONDS)
         host, port = listener.getsockname()[:2]
         listener.shutdown(SHUT_RDWR)
         os.close(lock)
         with suppress(TimeoutError):
             async with asyncio.timeout(_HOLD_SECONDS):
-                while not await _is_served(host, port):
-                    await asyncio.sleep(_LOOK_SECONDS)
-        is_back.set()
+                while not await _is_listening(host, port):
+                    await asyncio.sleep(_POLL_SECONDS)
+        lab_is_back.set()
 
-    connections = Connections(certificate)
-    app = web.Application(middlewares=[connections.answer])
+    app = web.Application()
     app.router.add_post("/rpc.php", answer_account_manager)
     for path in ("download", "file_upload_handler"):
         app.router.add_route("*", f"/{{project}}/{path}{{rest:.*}}", hold_transfer)
     app.router.add_route("*", "/{path:.*}", refuse)
-    await serve(app, connections, listener, hand_over())
+    async with Connections(certificate).serve(app, listener):
+        await hand_over()
 
 
-async def _is_served(host: str, port: int) -> bool:
+async def _is_listening(host: str, port: int) -> bool:
     try:
         _, writer = await asyncio.open_connection(host, port)
     except OSError:
@@ -129,6 +129,4 @@ async def _is_served(host: str, port: int) -> bool:
 
 
 if __name__ == "__main__":
-    _folder, _listener, _lock, *_files = sys.argv[1:]
-    _certificate = Certificate(*map(Path, _files)) if _files else None
-    main(Path(_folder), socket(fileno=int(_listener)), int(_lock), _certificate)
+    main(*sys.argv[1:])

@@ -40,7 +40,7 @@ class DownloadFile:
 class OutputFile:
     """A file that a task writes, and the client then uploads, if it has at most *max_size* bytes.
 
-    *certificate* is what permits the upload (:class:`.keys.Certificates`).
+    *certificate* is what permits the upload (:class:`.keys.UploadCertificates`).
     """
 
     name: str

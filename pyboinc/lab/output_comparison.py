@@ -1,7 +1,7 @@
-"""Compares outputs without the program's code, which a lab never runs; its author's computer does.
+"""Compares outputs without running the program's code, which only its author's computer does.
 
-An output may have objects of the author's classes.  In the place of such an object stands a list of
-the name of its class and of all that it is made of.
+An output may contain objects of the author's classes.  Each is decoded as a list of the name of its
+class and its parts.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 from pyboinc import codec, disk
 from pyboinc.app.output_rules import Undecided
-from pyboinc.backends.lab.requests import pack
+from pyboinc.backends.lab.door_client import pack
 from pyboinc.codec.agreement import close_to
 from pyboinc.codec.load_context import LoadContext
 from pyboinc.codec.registry import Registry
@@ -71,9 +71,9 @@ class _AnyClass(Registry):
 
 
 class Verdicts:
-    """What an author's own ``compare`` has said, on the author's computer, of outputs of a *batch*.
+    """The verdicts of an author's own ``compare`` on the outputs of a *batch*.
 
-    Each two outputs have a file: first a question with both of them, and then the answer.
+    Each pair of outputs has a file: first a question that contains both, and then the verdict.
     """
 
     def __init__(self, batch: Path) -> None:
@@ -103,7 +103,7 @@ class Verdicts:
                 disk.remove(question)
 
 
-class OutputsWithoutClasses:
+class OutputComparer:
     """Says which outputs agree; the master on its author's computer decides which are valid.
 
     *comparison* is "bitwise", or the two tolerances of :func:`pyboinc.close_to`; without one, equal

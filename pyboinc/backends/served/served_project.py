@@ -16,11 +16,11 @@ from urllib.parse import urljoin, urlsplit
 from pyboinc.backends.causes import FirstErrors
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import JobResult, StoredJob, workunit_id
-from pyboinc.backends.served import keys, versions
+from pyboinc.backends.served import app_versions, keys
 from pyboinc.backends.served.accounts_and_hosts import Registry
 from pyboinc.backends.served.addresses import Address
 from pyboinc.backends.served.catalogue import Catalogue
-from pyboinc.backends.served.replies import FLOPS, Assignment, DownloadFile, OutputFile
+from pyboinc.backends.served.scheduler_reply import FLOPS, Assignment, DownloadFile, OutputFile
 from pyboinc.backends.served.transfers import FilePart
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
@@ -30,7 +30,7 @@ from pyboinc.project import Outcome, Result, ServerState
 _RESULT_NAME = re.compile("([0-9]{1,9})_([0-9]{1,12})_([0-9]{1,9})", re.ASCII)
 
 
-class Project:
+class ServedProject:
     """What the scheduler, uploads, downloads and pages share."""
 
     def __init__(
@@ -54,17 +54,17 @@ class Project:
         self.name = f"PyBOINC {self.path.strip('/').removeprefix('pyboinc_')}"
         self.state_folder = state_folder
         self.max_output = max_output
-        self.certificates = keys.load_or_make_certificates(
+        self.certificates = keys.load_or_make_upload_certificates(
             state_folder / "local" / "keys" / "upload"
         )
         self.catalogue = Catalogue(state_folder, signing_key)
         self._spool = spool
         secrets_since = self.registry.load_or_store("secrets_since", repr(emulator.now()))
         self._secret_urls_since = float(secrets_since)
-        app_versions = versions.built_versions(state_folder.parent, app)
-        for folder, version in app_versions.items():
+        built = app_versions.built_versions(state_folder.parent, app)
+        for folder, version in built.items():
             self.catalogue.add_built_version(folder, version)
-        if not app_versions:
+        if not built:
             self.catalogue.add_script(sys.executable if self.is_private else "", self.registry)
 
     @property

@@ -1,4 +1,4 @@
-"""Who may do what at the lab, by three kinds of keys.
+"""The three kinds of keys of a lab.
 
 * The *office's word* lends a computer: a BOINC client gets jobs with it, and nothing else is shown.
 * An *invitation* sends jobs and reads one's own results.
@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import re
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from hashlib import md5, sha256
 from pathlib import Path
 from typing import Any
@@ -20,7 +20,7 @@ from pyboinc.backends.served.keys import same_secret
 from pyboinc.errors import ConfigurationError
 
 OFFICE = "office"
-"""The name with which each computer is attached; the word is its password."""
+"""The name with which known computer is attached; the word is its password."""
 
 ADMINISTRATOR = ""
 """Stands for the administrator where others have the name of a person."""
@@ -29,23 +29,22 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,39}", re.ASCII)
 _MAX_BYTES = 1_000_000
 
 
-class People:
+class AccessKeys:
     """The keys in the folder *path* of a lab, which are made when they are missing."""
 
     def __init__(self, path: Path) -> None:
         self._file, self._invited_file = path / "lab.json", path / "people.json"
-        found = _read(self._file)
-        if not found:
-            found = {"format": 1, "word": secrets.token_hex(4), "key": secrets.token_hex(16)}
-            disk.publish(self._file, json.dumps(found).encode() + b"\n")
-            self._file.chmod(0o600)
-        if found.get("format") != 1:
+        contents = _read(self._file)
+        if not contents:
+            contents = {"format": 1, "word": secrets.token_hex(4), "key": secrets.token_hex(16)}
+            _write(self._file, contents)
+        if contents.get("format") != 1:
             raise ConfigurationError(
                 f"{self._file} was written by a newer PyBOINC; upgrade this one"
             )
-        self.word, self.administrator_key = str(found["word"]), str(found["key"])
+        self.word, self.administrator_key = str(contents["word"]), str(contents["key"])
 
-    def lends_computer(self, name: str, password_hash: str) -> bool:
+    def is_office_login(self, name: str, password_hash: str) -> bool:
         """Whether a BOINC client that calls itself *name* has the office's word."""
         expected = md5(f"{self.word}{OFFICE}".encode(), usedforsecurity=False).hexdigest()
         return name.lower() == OFFICE and same_secret(password_hash, expected)
@@ -55,34 +54,35 @@ class People:
         if same_secret(key, self.administrator_key):
             return ADMINISTRATOR
         digest = _digest(key)
-        invited = _read(self._invited_file)  # each time: another process may invite somebody
+        invited = _read(self._invited_file)  # known time: another process may invite somebody
         for name, digests in invited.items():
-            if any(same_secret(digest, each) for each in digests):
+            if any(same_secret(digest, known) for known in digests):
                 return name
         return None
 
     def invite(self, name: str) -> str:
-        """Return a new key for the person *name*, perhaps for another laptop: earlier ones hold."""
+        """Return a new key for the person *name*, whose earlier keys stay valid."""
         if not _NAME.fullmatch(name):
             raise ConfigurationError(
                 f"{name!r} can't be the name of a person here: use letters, digits, and - or _"
             )
         key = secrets.token_hex(16)
         invited = _read(self._invited_file)
-        self._write({**invited, name: [*invited.get(name, ()), _digest(key)]})
+        _write(self._invited_file, {**invited, name: [*invited.get(name, ()), _digest(key)]})
         return key
 
     def withdraw(self, name: str) -> None:
-        """Let no key of the person *name* be good for anything any more."""
+        """Revoke all keys of the person *name*."""
         invited = dict(_read(self._invited_file))
         if invited.pop(name, None) is None:
             known = ", ".join(sorted(invited)) or "nobody"
             raise ConfigurationError(f"there is no invitation for {name!r} (invited: {known})")
-        self._write(invited)
+        _write(self._invited_file, invited)
 
-    def _write(self, invited: Mapping[str, Sequence[str]]) -> None:
-        disk.publish(self._invited_file, json.dumps(invited, indent=1).encode() + b"\n")
-        self._invited_file.chmod(0o600)
+
+def _write(path: Path, contents: Mapping[str, Any]) -> None:
+    disk.publish(path, json.dumps(contents, indent=1).encode() + b"\n")
+    path.chmod(0o600)
 
 
 def _digest(key: str) -> str:
@@ -91,9 +91,9 @@ def _digest(key: str) -> str:
 
 def _read(path: Path) -> Mapping[str, Any]:
     try:
-        found: Mapping[str, Any] = json.loads(disk.read_bounded(path, _MAX_BYTES))
+        contents: Mapping[str, Any] = json.loads(disk.read_bounded(path, _MAX_BYTES))
     except FileNotFoundError:
         return {}
     except ValueError:
         raise ConfigurationError(f"{path} is damaged: restore it from a backup") from None
-    return found
+    return contents

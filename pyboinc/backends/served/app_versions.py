@@ -16,7 +16,7 @@ from pathlib import Path
 
 from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import Version, key_in, slave_half, versions_in
-from pyboinc.backends.served.replies import AppVersion, DownloadFile
+from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError
 
 _PLATFORM = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)

@@ -19,17 +19,17 @@ from xml.sax.saxutils import escape
 
 from aiohttp import web
 
+from pyboinc.backends.served.access_control import Audience, Route
 from pyboinc.backends.served.accounts_and_hosts import Registry
+from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.keys import same_secret
-from pyboinc.backends.served.messages import MAX_REQUEST_SIZE, clean_line, parse_request
-from pyboinc.backends.served.project import Project
 from pyboinc.backends.served.project_thread import RunInProject
-from pyboinc.backends.served.replies import Reply, write_reply
 from pyboinc.backends.served.scheduler import Scheduler
+from pyboinc.backends.served.scheduler_reply import Reply, write_reply
+from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, clean_line, parse_request
+from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import FilePart, Transfers
-from pyboinc.backends.served.uploads import UploadHandler
-from pyboinc.backends.served.visitors import Audience, Route
-from pyboinc.backends.served.work import JobsForHosts
+from pyboinc.backends.served.upload_handler import UploadHandler
 from pyboinc.errors import RejectedRequest
 
 _USUAL_PLATFORMS = (
@@ -46,7 +46,7 @@ _NO_ACCOUNT, _BAD_PASSWORD, _BAD_EMAIL, _NO_NEW_ACCOUNTS = -136, -206, -205, -20
 _PASSWORD_HASH = re.compile("[0-9a-f]{32}", re.ASCII)
 
 
-class ClientRequests:
+class ClientRoutes:
     """The routes for clients of one project.
 
     *run_in_project* runs a function in the project's thread.
@@ -54,8 +54,8 @@ class ClientRequests:
 
     def __init__(
         self,
-        project: Project,
-        work: JobsForHosts,
+        project: ServedProject,
+        dispatcher: Dispatcher,
         run_in_project: RunInProject,
         transfers: Transfers,
     ) -> None:
@@ -63,7 +63,7 @@ class ClientRequests:
         self._run_in_project = run_in_project
         self._transfers = transfers
         self._uploads = UploadHandler(project, run_in_project)
-        self._scheduler = Scheduler(project, self._uploads.incoming, work)
+        self._scheduler = Scheduler(project, self._uploads.incoming, dispatcher)
 
     def routes(self, path: str) -> list[Route]:
         """Return the routes for clients, whose paths begin with *path*."""
@@ -129,7 +129,7 @@ def _xml_response(text: str) -> web.Response:
     return web.Response(text=text, content_type="text/xml")
 
 
-def configuration(project: Project) -> str:
+def configuration(project: ServedProject) -> str:
     """Return the project's configuration, which clients read before they attach."""
     name, url = escape(project.name), escape(project.url)
     platforms = "".join(
@@ -156,7 +156,7 @@ def look_up_account(registry: Registry, query: Mapping[str, str]) -> str:
     return _account_xml(account.key)
 
 
-def create_account(project: Project, query: Mapping[str, str]) -> str:
+def create_account(project: ServedProject, query: Mapping[str, str]) -> str:
     """Make an account and return its key; if there is one already, look it up.
 
     People can make accounts themselves only if no other computer can reach the project.

@@ -15,8 +15,8 @@ from pyboinc.app.versions import system_of
 from pyboinc.backends.local.hosts import is_emulated
 from pyboinc.backends.local.store import Execution, JobResult, StoredJob
 from pyboinc.backends.served.accounts_and_hosts import Host
-from pyboinc.backends.served.project import Project, estimated_fpops
-from pyboinc.backends.served.replies import FLOPS, AppVersion
+from pyboinc.backends.served.scheduler_reply import FLOPS, AppVersion
+from pyboinc.backends.served.served_project import ServedProject, estimated_fpops
 from pyboinc.errors import RejectedArchive
 from pyboinc.project import Outcome, Result, ServerState, may_send, quorum_hosts
 
@@ -39,7 +39,7 @@ _LAST_JOB_WEIGHT = 0.1
 """The weight of the last job in the mean duration of its slave's jobs."""
 
 
-class JobsForHosts:
+class Dispatcher:
     """The results that clients' hosts have, and the rules by which they get more.
 
     *clients* is how many clients are started here; they share the work from the beginning.
@@ -53,7 +53,7 @@ class JobsForHosts:
     """When a client should send its next request; 0 if that depends on its share for us."""
 
     def __init__(
-        self, project: Project, clients: int, tolerates_rounding: Callable[[], bool]
+        self, project: ServedProject, clients: int, tolerates_rounding: Callable[[], bool]
     ) -> None:
         self.tolerates_rounding = tolerates_rounding
         self._project = project

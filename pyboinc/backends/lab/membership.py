@@ -39,8 +39,8 @@ def joined_lab() -> JoinedLab:
     """Return the lab that this user has joined; raises :class:`ConfigurationError` if none."""
     path = _path()
     try:
-        found = json.loads(disk.read_bounded(path, _MAX_BYTES))
-        return JoinedLab(str(found["url"]), str(found["key"]))
+        stored = json.loads(disk.read_bounded(path, _MAX_BYTES))
+        return JoinedLab(str(stored["url"]), str(stored["key"]))
     except FileNotFoundError:
         raise ConfigurationError(
             "you have not joined a lab yet: type the line `pyboinc join ...` that its "

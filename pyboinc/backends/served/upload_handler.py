@@ -21,9 +21,9 @@ from threading import Lock
 
 from pyboinc import disk
 from pyboinc.backends.local.uploads import has_md5
-from pyboinc.backends.served.messages import clean_line, first_contents, to_integer
-from pyboinc.backends.served.project import Project, may_be_reported
 from pyboinc.backends.served.project_thread import RunInProject
+from pyboinc.backends.served.scheduler_request import clean_line, first_contents, to_integer
+from pyboinc.backends.served.served_project import ServedProject, may_be_reported
 from pyboinc.project import ServerState
 
 MAX_HEADER_SIZE = 16_384
@@ -170,7 +170,7 @@ def has_room(directory: str, size: int) -> bool:
 class UploadHandler:
     """Takes outputs from clients; *run_in_project* runs a function in the project's thread."""
 
-    def __init__(self, project: Project, run_in_project: RunInProject) -> None:
+    def __init__(self, project: ServedProject, run_in_project: RunInProject) -> None:
         self.incoming = IncomingUploads(
             project.state_folder / "local" / "incoming", project.max_output
         )

@@ -1,0 +1,88 @@
+"""The web server of the served project.
+
+``aiohttp`` speaks HTTP, in a thread with an event loop of its own.  A request passes through
+
+    connections.py        Is there room for it, and does its client go on sending?
+    access_control.py     May its sender use this path?
+
+and is then answered by one of
+
+    client_routes.py      requests of BOINC clients: for work, files and accounts
+    pages.py              requests of browsers
+
+Functions that use the project run in the project's thread
+(:mod:`~pyboinc.backends.served.project_thread`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from socket import socket
+
+from aiohttp import web
+
+from pyboinc.backends.served.access_control import Audience, Route, add_routes
+from pyboinc.backends.served.certificate import Certificate
+from pyboinc.backends.served.client_routes import ClientRoutes
+from pyboinc.backends.served.connections import Connections
+from pyboinc.backends.served.dispatcher import Dispatcher
+from pyboinc.backends.served.pages import Pages
+from pyboinc.backends.served.project_thread import RunInProject
+from pyboinc.backends.served.served_project import ServedProject
+from pyboinc.backends.served.transfers import Transfers
+
+
+class WebServer:
+    """The web server, which runs in a thread of its own."""
+
+    def __init__(
+        self,
+        project: ServedProject,
+        dispatcher: Dispatcher,
+        run_in_project: RunInProject,
+        certificate: Certificate | None = None,
+    ) -> None:
+        self._project = project
+        self._connections = Connections(certificate)
+        transfers = Transfers(self._connections)
+        self._client_routes = ClientRoutes(project, dispatcher, run_in_project, transfers)
+        self.pages = Pages(project, transfers)
+        self.app = web.Application()
+        add_routes(self.app, project, self._routes())
+        self._stopping = asyncio.Event()
+        self._loop = asyncio.new_event_loop()
+
+    def start(self, listener: socket) -> None:
+        """Answer the clients of *listener* from now on."""
+        self._thread = threading.Thread(target=self._run, args=(listener,), daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Accept no more connections, and end when all requests are answered or late."""
+        self._loop.call_soon_threadsafe(self._stopping.set)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the thread has ended."""
+        return not self._thread.is_alive()
+
+    def _run(self, listener: socket) -> None:
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.run(self._serve(listener))
+
+    async def _serve(self, listener: socket) -> None:
+        async with self._connections.serve(self.app, listener):
+            await self._stopping.wait()
+
+    def _routes(self) -> list[Route]:
+        routes = [Route("GET", "/", self._redirect_to_project, Audience.ANYBODY)]
+        # A proxy may pass on the whole path, or remove its own part of it.
+        for path in sorted({self._project.path, self._project.public_path}):
+            routes += self._client_routes.routes(path) + self.pages.routes(path)
+        return routes
+
+    async def _redirect_to_project(self, request: web.Request) -> web.StreamResponse:
+        if not self._project.is_private:
+            raise web.HTTPNotFound  # strangers should not learn the project's path
+        raise web.HTTPFound(self._project.public_path)

@@ -1,0 +1,163 @@
+"""Opens a batch when its master connects or the lab starts, and closes it when it is idle."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from pyboinc import config
+from pyboinc.app.versions import built_for, modules_in, versions_in
+from pyboinc.backends import Backend
+from pyboinc.backends.finding import find_backend
+from pyboinc.backends.served.archive_signing import ArchiveSigner
+from pyboinc.errors import ConfigurationError, PyboincError, RejectedRequest
+from pyboinc.jobdir import JobDirectory
+from pyboinc.lab.lab_batch import LabBatch, read_metadata
+from pyboinc.lab.project_process import Forker, LabProject
+from pyboinc.lab.real_project import RealProject
+from pyboinc.log import log
+
+_POLL_SECONDS = 1.0
+
+_IDLE_SECONDS = 600.0
+"""How long a batch without work keeps its process: its master may soon have more jobs."""
+
+_RETRY_SECONDS = 60.0
+"""How long to wait before a batch is opened again after an error."""
+
+_APP = "pyboinc"
+_TOKEN = re.compile("[0-9a-f]{32}", re.ASCII)
+
+
+class BatchManager:
+    """The batches of the lab in the folder *path*, which clients reach at *url*.
+
+    If there is a *real_project*, new batches are submitted to it.
+    """
+
+    def __init__(self, path: Path, url: str, real_project: RealProject | None) -> None:
+        self._path = path
+        self._url = url
+        self._real_project = real_project
+        self._forker = Forker()
+        self._batches: dict[Path, LabBatch] = {}
+        self._idle_since: dict[LabBatch, float] = {}
+        self._retry_times: dict[LabBatch, float] = {}
+        self._app_folder = path / "apps" / _APP
+        self.ended_urls: set[str] = set()
+        """The project URLs of batches that are over."""
+        self.ready = asyncio.Event()
+        """Set when each batch on the disk was opened once."""
+        ArchiveSigner(path / "bundles", path / "keys", None)  # this makes keys/archive.pem
+
+    def get(self, person: str, token: str) -> LabBatch:
+        """Return the batch of *person* with this *token*; it need not have begun yet."""
+        if not _TOKEN.fullmatch(token):
+            raise RejectedRequest("this is no batch")
+        folder = self._path / "people" / person / token
+        if folder not in self._batches:
+            backend_name = "local" if self._real_project is None else "boinc"
+            self._batches[folder] = LabBatch(folder, backend_name, self._open_backend)
+        return self._batches[folder]
+
+    def open_batches(self) -> list[LabBatch]:
+        """Return the batches that have a backend now, the oldest first."""
+        return [batch for batch in self._batches.values() if batch.backend is not None]
+
+    def projects(self) -> dict[LabBatch, LabProject]:
+        """Return the lab's own projects that clients can reach, by their batches."""
+        return {batch: project for batch in self._batches.values() if (project := batch.project)}
+
+    def slave_environment(self) -> dict[str, Any]:
+        """Return the platforms and modules of slaves; modules are None if hosts use their own."""
+        modules: set[str] | None = None
+        for version in versions_in(self._app_folder):
+            included = modules_in((self._app_folder / str(version) / "version.xml").read_bytes())
+            if included is not None:
+                modules = (modules or set()) | included
+        return {
+            "platforms": built_for(self._path, _APP),
+            "modules": None if modules is None else sorted(modules),
+        }
+
+    def _open_backend(self, directory: JobDirectory, metadata: Mapping[str, Any]) -> Backend:
+        """Open the kind of backend with which the batch in *directory* was begun."""
+        if directory.run_record.backend == "boinc":
+            if self._real_project is None:
+                raise ConfigurationError(
+                    "this batch is at a real BOINC project; start the lab with --project DIR again"
+                )
+            settings = self._real_project.settings(directory.path)
+            return find_backend("boinc")(directory, settings)
+        apps = directory.path / "apps"
+        if not apps.is_symlink():
+            apps.symlink_to(self._path / "apps")
+        arguments = {
+            "serve": "127.0.0.1:0",
+            "signing_key": self._path / "keys" / "archive.pem",
+            "quiet": True,
+        }
+        settings = config.load(directory.path, arguments=arguments, environ={})
+        return LabProject(directory, settings, self._forker, self._url, metadata["compare"])
+
+    async def run(self) -> None:
+        """Resume the batches that are on the disk, and poll all batches, until cancelled."""
+        versions = versions_in(self._app_folder)
+        await self._resume()
+        self.ready.set()
+        while True:
+            if (current := versions_in(self._app_folder)) != versions:
+                versions = current  # `pyboinc lab DIR --with PACKAGE` has built new ones
+                for batch in self.open_batches():
+                    await batch.run(batch.close)
+                    await self._run_or_close(batch, batch.open)
+            for batch in self.open_batches():
+                await self._run_or_close(batch, batch.poll)
+                if self._is_idle(batch):
+                    self.ended_urls.add(await batch.run(batch.end))
+            for batch, retry_time in list(self._retry_times.items()):
+                if time.monotonic() > retry_time:
+                    del self._retry_times[batch]
+                    await self._run_or_close(batch, batch.open)
+            await asyncio.sleep(_POLL_SECONDS)
+
+    async def _resume(self) -> None:
+        """Open all batches that may have jobs without an outcome."""
+        for record in sorted(self._path.glob("people/*/*/.pyboinc/run.json")):
+            folder = record.parents[1]
+            metadata = read_metadata(folder)
+            if metadata.get("is_over"):
+                self.ended_urls.add(metadata["url"])
+            else:
+                batch = self.get(folder.parent.name, folder.name)
+                await self._run_or_close(batch, batch.open)
+
+    async def _run_or_close(self, batch: LabBatch, method: Callable[[], None]) -> None:
+        """Run a *method* of *batch*; if it fails, close the batch, and open it again later."""
+        try:
+            await batch.run(method)
+        except (PyboincError, OSError) as error:
+            log.error("batch %s of %s can't go on now: %s", batch.token, batch.person, error)
+            self._retry_times[batch] = time.monotonic() + _RETRY_SECONDS
+            await batch.run(batch.close)
+
+    def _is_idle(self, batch: LabBatch) -> bool:
+        """Whether a batch has had no unfinished job for a while."""
+        if not batch.is_over:
+            self._idle_since.pop(batch, None)
+            return False
+        since = self._idle_since.setdefault(batch, time.monotonic())
+        return time.monotonic() > since + _IDLE_SECONDS
+
+    def close(self) -> None:
+        """Close all batches; clients and masters wait until the lab is started again."""
+        for batch in list(self._batches.values()):
+            try:
+                batch.close()
+            except (PyboincError, OSError) as error:
+                log.warning("%s was not closed: %s", batch.token, error)
+        self._forker.close()

@@ -1,0 +1,77 @@
+"""Forwards requests to the projects' processes, so that a lab needs only one address."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from urllib.parse import urlsplit
+
+import aiohttp
+from aiohttp import web
+
+from pyboinc.backends.served.connections import service_unavailable
+
+_CLIENT_PATHS = ("", "cgi", "file_upload_handler", "get_project_config.php", "download")
+"""The parts of a project's path that BOINC clients use; they tell nothing without more secrets."""
+
+_HOP_BY_HOP_HEADERS = {
+    "connection",
+    "content-length",
+    "host",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+}
+
+_CHUNK_SIZE = 1 << 16
+_TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60)
+
+
+def is_client_path(path_in_project: str) -> bool:
+    """Whether BOINC clients may ask a project for this path."""
+    return path_in_project.partition("/")[0] in _CLIENT_PATHS
+
+
+class ReverseProxy:
+    """Forwards requests to processes of this computer."""
+
+    def __init__(self) -> None:
+        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=30)
+        self._session = aiohttp.ClientSession(
+            connector=connector, timeout=_TIMEOUT, auto_decompress=False
+        )
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._session.close()
+
+    async def forward(
+        self, request: web.Request, local_url: str, extra_headers: Mapping[str, str]
+    ) -> web.StreamResponse:
+        """Answer *request* as the project at *local_url* does."""
+        url = f"http://{urlsplit(local_url).netloc}{request.raw_path}"
+        headers = {**_end_to_end(request.headers), **extra_headers}
+        body = request.content if request.body_exists else None
+        try:
+            async with self._session.request(
+                request.method, url, headers=headers, data=body, allow_redirects=False
+            ) as upstream:
+                response = web.StreamResponse(
+                    status=upstream.status, headers=_end_to_end(upstream.headers)
+                )
+                if upstream.content_length is not None:
+                    response.content_length = upstream.content_length
+                await response.prepare(request)
+                async for chunk in upstream.content.iter_chunked(_CHUNK_SIZE):
+                    await response.write(chunk)
+                await response.write_eof()
+                return response
+        except aiohttp.ClientConnectorError:
+            raise service_unavailable() from None
+
+
+def _end_to_end(headers: Mapping[str, str]) -> dict[str, str]:
+    return {
+        name: value for name, value in headers.items() if name.lower() not in _HOP_BY_HOP_HEADERS
+    }
