@@ -41,6 +41,21 @@ DO_NOT_APPLY = {
 What they are about is tested in ``test_executor.py``, by other means.
 """
 
+ONLY_SLEEP = {
+    "test_20369",
+    "test_duplicate_futures",
+    "test_first_completed_some_already_completed",
+    "test_first_exception",
+    "test_first_exception_one_already_failed",
+    "test_first_exception_some_already_complete",
+    "test_hang_issue12364",
+    "test_map_timeout",
+}
+"""Tests that sleep for seconds, and ask nothing of an executor that the others don't.
+
+The futures are Python's own.  The timeout of ``map`` is tested in ``test_executor.py``.
+"""
+
 
 def _tests_of(mixin: type) -> type:
     """Return the test case that Python's *mixin* becomes with our executor."""
@@ -52,7 +67,7 @@ def _tests_of(mixin: type) -> type:
         monkeypatch.setenv("PYBOINC_QUIET", "1")
         self.executor_kwargs = {"directory": tmp_path}
 
-    left_out = dict.fromkeys(DO_NOT_APPLY.keys() & vars(mixin).keys())
+    left_out = dict.fromkeys({*DO_NOT_APPLY, *ONLY_SLEEP} & vars(mixin).keys())
     names = {**left_out, "place": place, "executor_type": pyboinc.Executor, "worker_count": 2}
     return type(f"Test{mixin.__name__}", (ExecutorMixin, mixin, BaseTestCase), names)
 

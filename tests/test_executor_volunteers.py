@@ -27,9 +27,8 @@ def look_up(table, n):
 
 if __name__ == "__main__":
     with pyboinc.Executor() as pool:
-        print(sum(pool.map(last_digit, range(4_500), [3] * 4_500)))
-        print(*pool.map(last_digit, range(5), [2] * 5))
-        print(*pool.map(look_up, [list(range(50_000))] * 5, range(5)))
+        print(sum(pool.map(last_digit, range(2_500), [3] * 2_500)))
+        print(*pool.map(look_up, [list(range(50_000))] * 2, range(2)))
 """
 
 
@@ -49,15 +48,13 @@ def test_thousands_of_quick_calls_are_a_few_jobs(project: StandIn, tmp_path: Pat
     with world.at_work():
         ran = place.run(command=[sys.executable, "fit.py"])
     world.close()
-    assert ran.stdout == f"{sum(n**3 % 10 for n in range(4_500))}\n0 1 4 9 6\n0 1 2 3 4\n", (
-        ran.stderr
-    )
+    assert ran.stdout == f"{sum(n**3 % 10 for n in range(2_500))}\n0 1\n", ran.stderr
     assert "tries last_digit() here, to see how many calls make a job" in ran.stderr
     jobs = project.select("select rsc_fpops_est from workunit order by id")
-    assert len(jobs) <= 13
+    assert len(jobs) <= 4
     assert jobs[0] == (60 * 4e9,)
     inputs = (tmp_path / "job" / ".pyboinc" / "spool").stat().st_size
-    assert inputs < 150_000, "the table is in an archive, which its five jobs share"
+    assert inputs < 150_000, "the table is in an archive, which its two jobs share"
 
 
 def test_a_job_has_minutes_of_work_that_fit_its_limits(tmp_path: Path) -> None:

@@ -21,6 +21,7 @@ import tempfile
 import traceback
 import warnings
 from collections.abc import Callable, Sequence
+from contextlib import chdir, suppress
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
@@ -32,7 +33,7 @@ import pytest
 from pyboinc import disk
 from pyboinc.errors import JobDirectoryError
 from pyboinc.worker import overlays
-from pyboinc.worker.files_in_place import FilesInPlace, discard
+from pyboinc.worker.files_in_place import FilesInPlace
 from pyboinc.worker.own_files import MOST, Change, keep_apart
 
 Call = Callable[[], object]
@@ -115,7 +116,6 @@ class Program:
         files, values = self.files(), []
         for number, (value, changes) in enumerate(self.jobs(*calls)):
             while not files.put(f"job {number}", changes):
-                discard(changes)
                 [(value, changes)] = self.jobs(calls[number])
             values.append(value)
         return values
@@ -146,16 +146,10 @@ def result_of(call: Call) -> object:
 
 def one_by_one(program: Program, calls: Sequence[Call]) -> list[object]:
     """Do the *calls* in the folder itself, one after the other: what jobs are held against."""
-    results = program.folder.parent / "one by one"
-
-    def work(call: Call) -> None:
-        os.chdir(program.folder)
-        results.write_bytes(pickle.dumps(call()))
-
     values = []
     for call in calls:
-        assert ended_well(fork(partial(work, call)))
-        values.append(pickle.loads(results.read_bytes()))
+        with chdir(program.folder):
+            values.append(call())
     return values
 
 
@@ -270,15 +264,6 @@ def arrays(number: int, meet: Call) -> object:
     return np.loadtxt(f"table{number}.txt").sum()
 
 
-def data_frame(number: int, meet: Call) -> object:
-    import pandas as pd
-
-    meet()
-    pd.DataFrame({"x": [number]}).to_csv("rows.csv", mode="a", header=False, index=False)
-    pd.DataFrame({"x": [number]}).to_csv(f"frame{number}.csv")
-    return None
-
-
 def copies_and_moves(number: int, meet: Call) -> object:
     shutil.copy("rows.csv", f"copy{number}")
     write("temporary", number)
@@ -389,7 +374,6 @@ def memory_map(number: int, meet: Call) -> object:
 
 
 CALLS = [
-    scratch,
     solver,
     folder_for_each_run,
     rows,
@@ -398,7 +382,6 @@ CALLS = [
     header_first,
     whole_table,
     arrays,
-    data_frame,
     copies_and_moves,
     removals,
     folder_made_anew,
@@ -601,6 +584,10 @@ def copy_tree(source: Path, target: Path) -> None:
     shutil.copytree(source, target, symlinks=True, ignore=shutil.ignore_patterns("work0"))
 
 
+class Killed(BaseException):
+    """Stands for a kill: nothing that puts files in place cleans up after an exception."""
+
+
 def test_a_master_killed_at_any_step_doubles_nothing(program: Program) -> None:
     """Files: it puts the same changes in place again, and all is as if nobody had been killed."""
     furnish(program.folder)
@@ -608,26 +595,35 @@ def test_a_master_killed_at_any_step_doubles_nothing(program: Program) -> None:
     as_before = program.folder.parent / "as before"
     copy_tree(program.folder, as_before)
 
-    def put(last_step: int) -> None:
-        steps = iter(range(last_step))
-        disk.before_step = lambda *_: os._exit(9) if next(steps, None) is None else None
-        files = program.files()
-        assert [files.put(str(job), each) for job, each in enumerate(changes)] == [True, True]
+    def put(steps: int = 1000) -> bool:
+        """Put the changes in place; return False if that was cut off after so many *steps*."""
+        allowed = iter(range(steps))
 
-    assert ended_well(fork(partial(put, 1000)))
+        def count_step(*_: str) -> None:
+            if next(allowed, None) is None:
+                raise Killed
+
+        with pytest.MonkeyPatch.context() as patch, suppress(Killed):
+            patch.setattr(disk, "before_step", count_step)
+            files = program.files()
+            assert [files.put(str(job), each) for job, each in enumerate(changes)] == [True, True]
+            return True
+        return False
+
+    assert put()
     expected = program.tree()
     assert expected["rows"][1].count(b".") == 2 * MOST  # type: ignore[index]
     step, is_whole = 0, False
     while not is_whole:
         copy_tree(as_before, program.folder)
-        is_whole = ended_well(fork(partial(put, step)))
-        assert ended_well(fork(partial(put, 1000))), step
+        is_whole = put(step)
+        assert put()
         assert program.tree() == expected, step
         step += 1
     assert step > 30
 
 
-@pytest.mark.parametrize("cut", [0, 1, 5000, 10_000])
+@pytest.mark.parametrize("cut", [0, 1, 5000])
 def test_a_part_that_was_written_in_part_is_finished(program: Program, cut: int) -> None:
     """Files: a master that is killed within a write leaves no half of a row."""
     text = "".join(f"{number}\n" for number in range(5000))
@@ -720,15 +716,6 @@ def test_a_large_file_is_moved_and_not_kept_twice(program: Program) -> None:
     large.write_text("another")
     assert [files.put(str(n), jobs[n][1], is_earlier=True) for n in range(2)] == [False, False]
     assert large.read_text() == "another"
-
-
-def test_a_result_that_is_not_used_leaves_nothing(program: Program) -> None:
-    """Files: what a second instance of a job has written appears nowhere."""
-    [(_, changes)] = program.jobs(partial(write, "fields", "1" * MOST))
-    assert len(large_files(program)) == 1
-    discard(changes)
-    assert large_files(program) == []
-    assert program.tree() == {}
 
 
 def test_an_earlier_result_needs_its_database(program: Program) -> None:

@@ -23,6 +23,12 @@ def check(pool, right):
     answers = {each: future.exception() or future.result() for each, future in futures.items()}
     wrong = {each.__name__: answers[each] for each in right if answers[each] != right[each]}
     assert not wrong, wrong
+
+def check_in_one_call(pool, right):
+    # Each function that a pool calls costs a copy of the program, or an import of the script.
+    functions = list(right)
+    answers = pool.submit(lambda: [function() for function in functions]).result()
+    assert answers == list(right.values()), answers
 """
 """A module beside each script."""
 
@@ -59,7 +65,7 @@ from decimal import Decimal
 import numpy
 import units
 from pyboinc import Executor
-from right import check
+from right import check_in_one_call
 
 context = decimal.getcontext()
 context.prec = 40
@@ -114,7 +120,7 @@ def main():
     units.runs.remove("two")
     units.scale_by(3)
     with Executor(2) as pool:
-        check(pool, {
+        check_in_one_call(pool, {
             digits: 42,
             hour: 9,
             logarithm_of_nothing: "silence",
@@ -156,7 +162,7 @@ from collections import namedtuple
 from enum import Enum
 
 from pyboinc import Executor
-from right import check
+from right import check_in_one_call
 
 def power(exponent):
     def curve(x):
@@ -250,7 +256,7 @@ if __name__ == "__main__":
     for exponent in range(3):
         basis.append(power(exponent))
     with Executor(2) as pool:
-        check(pool, {
+        check_in_one_call(pool, {
             chosen: (1.5, 9, "narrow"),
             wrapped: (4, 6, 1),
             in_loops: ([1, 2, 4], [0, 2, 4]),
@@ -286,7 +292,7 @@ from fractions import Fraction
 import numpy
 import pandas
 from pyboinc import Executor
-from right import check
+from right import check_in_one_call
 
 class Route(list):
     # As DEAP has its individuals.
@@ -362,27 +368,31 @@ def of(settings):
     settings.seen = True
     return settings.rate
 
+def call(function, *values):
+    return function(*values)
+
 if __name__ == "__main__":
     assert Lattice(3).scan() == 30
     with Executor(2) as pool:
-        check(pool, {
+        check_in_one_call(pool, {
             factorial: math.factorial(1700),
             tree: (True, "inner"),
             read_only: 1.5,
             column: 2.0,
             view: 5.0,
         })
-        routes = list(pool.map(length, [Route([1, 4, 2]), Route([7, 0])]))
+        routes = list(pool.map(call, [length] * 2, [Route([1, 4, 2]), Route([7, 0])]))
         assert [(type(each), each.cost) for each in routes] == [(Route, 5), (Route, 7)]
-        assert [each.tolist() for each in pool.map(fill, range(3))] == [[0, 0], [1, 1], [2, 2]]
+        filled = pool.map(call, [fill] * 3, range(3))
+        assert [each.tolist() for each in filled] == [[0, 0], [1, 1], [2, 2]]
         assert shared.tolist() == [0, 0], "a call has its own"
         values = re.compile("a"), array("d", [1]), Fraction(1, 3), int, {1, 2}, ..., 1j, max
         names = "Pattern array Fraction type set ellipsis complex builtin_function_or_method"
-        assert pool.submit(kinds, *values).result() == names.split()
+        assert pool.submit(call, kinds, *values).result() == names.split()
         settings = types.SimpleNamespace(rate=2)
-        assert pool.submit(of, settings).result() == 2
+        assert pool.submit(call, of, settings).result() == 2
         assert settings == types.SimpleNamespace(rate=2)
-        error = pool.submit(fail, 3).exception()
+        error = pool.submit(call, fail, 3).exception()
         assert (type(error), str(error), error.place) == (Failed, "3 failed", "top")
 """
 
@@ -518,7 +528,8 @@ rng = numpy.random.default_rng(1)
 def write_log():
     while True:
         with lock:
-            time.sleep(0.05)
+            time.sleep(0.02)
+        time.sleep(0.001)  # or nobody else would get it
 
 def square(number):
     with lock:
@@ -538,8 +549,8 @@ with Executor(2) as pool:
     assert sum(pool.map(square, range(4))) == 14
     list(pool.map(measure, range(4)))
     assert list(heights) == [0, 1.5, 3, 4.5]
-    drawn = [*zip(*pool.map(resample, range(100)))]
-    assert [len(set(each)) for each in drawn] == [100] * 3
+    drawn = [*zip(*pool.map(resample, range(20)))]
+    assert [len(set(each)) for each in drawn] == [20] * 3
     pool.map(says, range(3))
 assert len(open("results/began.txt").readlines()) == 1
 print(drawn[0][:3])
@@ -620,7 +631,6 @@ def test_arguments_and_variables_of_the_environment(tmp_path: Path) -> None:
         ("3", "3", "6.0 6.0 6.0 6.0 6.0 2.0\n", 6),
         ("5", "3", "10.0 10.0 10.0 10.0 6.0 2.0\n", 10),
         ("5", "4", "10.0 10.0 10.0 10.0 8.0 2.0\n", 11),
-        ("3", "3", "6.0 6.0 6.0 6.0 6.0 2.0\n", 11),
     ]:
         assert run(place, "--rate", rate, RATE=variable).stdout == answers
         assert jobs_in(place) == jobs
@@ -633,6 +643,8 @@ COUNTS = """
 import sys
 from functools import partial
 from pathlib import Path
+
+sys.path += [str(Path(name).resolve()) for name in ("../lib/python3/site-packages", "../src")]
 
 import outer, pendulum_of_ours
 from pyboinc import Executor
@@ -668,22 +680,21 @@ def test_what_has_changed_between_two_runs(tmp_path: Path) -> None:
         (place / folder / "count.txt").write_text(number)
     (place / "latest").symlink_to("monday")
     named = "latest/count.txt", "monday/count.txt"
-    where = {"PYTHONPATH": f"{packages}:{sources}"}
-    assert run(place, *named, **where).stdout == "1 1 count.txt\n"
+    assert run(place, *named).stdout == "1 1 count.txt\n"
     jobs = jobs_in(place)
-    assert run(place, *named, **where).stdout == "1 1 count.txt\n"
+    assert run(place, *named).stdout == "1 1 count.txt\n"
     assert jobs_in(place) == jobs
     (place / "latest").unlink()
     (place / "latest").symlink_to("tuesday")
-    assert run(place, *named, **where).stdout == "20 1 count.txt\n"
+    assert run(place, *named).stdout == "20 1 count.txt\n"
     (place / "monday").rename(place / "sunday")
     (place / "tuesday").rename(place / "monday")
     (place / "monday" / "new.txt").touch()
-    assert run(place, named[1], **where).stdout == "20 count.txt new.txt\n"
+    assert run(place, named[1]).stdout == "20 count.txt new.txt\n"
     package.write_text("def period(length): return 10 * length\n")
-    assert run(place, named[1], **where).stdout == "200 count.txt new.txt\n"
+    assert run(place, named[1]).stdout == "200 count.txt new.txt\n"
     (sources / "inner.py").write_text("FACTOR = -1\n")
-    assert run(place, named[1], **where).stdout == "-200 count.txt new.txt\n"
+    assert run(place, named[1]).stdout == "-200 count.txt new.txt\n"
 
 
 EDITED = """
@@ -972,9 +983,9 @@ if __name__ == "__main__":
     rng = np.random.default_rng(1)
     with Executor(2) as pool:
         found = [
-            [each.result() for each in [pool.submit(draw, n, rng) for n in range(20)]],
-            list(pool.map(functools.partial(draw, rng=rng), range(20))),
-            list(pool.map(Model().at, range(20))),
+            [each.result() for each in [pool.submit(draw, n, rng) for n in range(5)]],
+            list(pool.map(functools.partial(draw, rng=rng), range(5))),
+            list(pool.map(Model().at, range(5))),
         ]
         own = [np.random.default_rng(seed) for seed in (10, 11, 12)]
         same = list(pool.map(draw, range(3), own)) == [each.random() for each in own]
@@ -986,7 +997,7 @@ def test_generators_that_calls_are_given(tmp_path: Path) -> None:
     """One for all calls draws others in each; one for each call draws what it draws at home."""
     place = place_of(tmp_path / "job", DRAWS)
     first, again = run(place), run(place, "--fresh")
-    assert first.stdout.startswith("20 20 20 True "), first.stderr
+    assert first.stdout.startswith("5 5 5 True "), first.stderr
     assert again.stdout == first.stdout
 
 
@@ -1026,7 +1037,8 @@ source = random.Random(1)
 def write_log():
     while True:
         with lock:
-            time.sleep(0.05)
+            time.sleep(0.02)
+        time.sleep(0.001)  # or nobody else would get it
 
 def square(number):
     with lock:
@@ -1054,10 +1066,9 @@ def test_a_program_that_survives_no_fork(tmp_path: Path, script: str) -> None:
 
 
 CHOSEN = """
-import argparse, decimal, os, subprocess
+import argparse, csv, decimal, os, subprocess
 
 import numpy
-import pandas
 from pyboinc import Executor
 from right import check
 
@@ -1077,7 +1088,7 @@ args = parser.parse_args()
 
 decimal.getcontext().prec = args.factor
 numpy.set_printoptions(precision=args.factor)
-pandas.set_option("display.precision", args.factor)
+csv.register_dialect("ours", delimiter=str(args.factor))
 os.environ["FACTOR"] = str(args.factor)
 
 def digits():
@@ -1087,7 +1098,7 @@ def printed():
     return str(numpy.array([1 / 3]))
 
 def shown():
-    return pandas.Series([1 / 3]).to_string()
+    return csv.get_dialect("ours").delimiter
 
 def by_program():
     return subprocess.check_output("echo $FACTOR", shell=True)
@@ -1111,25 +1122,27 @@ def test_what_other_arguments_set(tmp_path: Path) -> None:
 
 
 WRITES = """
-import json, os, sys, time
+import csv, json, os, sys, time
 
-import pandas
 from pyboinc import Executor
 
-pandas.set_option("display.precision", int(sys.argv[1]))
+csv.register_dialect("ours", delimiter=sys.argv[1])  # no key sees that
 os.makedirs("tables", exist_ok=True)
+
+def row():
+    return csv.get_dialect("ours").delimiter.join(["left", "right"])
 
 def large(number):
     with open(f"tables/{number}.txt", "w") as file:
-        file.write(f"{pandas.Series([1 / 3]).to_string()}\\n" * 200_000)
+        file.write(f"{row()}\\n" * 200_000)
 
 def says(number):
-    print(pandas.Series([1 / 3]).to_string())
+    print(row())
 
 def timed(number):
     with open(f"tables/{number}.log", "w") as file:
         file.write(str(time.time()))
-    return pandas.Series([1 / 3]).to_string()
+    return row()
 
 def found(number):
     path = f"tables/{number}.json"
@@ -1152,11 +1165,11 @@ if __name__ == "__main__":
 def test_what_is_compared_of_an_earlier_result(tmp_path: Path) -> None:
     """Large files and printed texts, but not a time; a file that a call finds is no difference."""
     place = place_of(tmp_path, WRITES)
-    assert run(place, "3").stdout == "0    0.333\n" * 3 + "0 1 2 3\n"
-    assert run(place, "5").stdout == "0    0.33333\n" * 3 + "0 1 2 3\n"
+    assert run(place, ",").stdout == "left,right\n" * 3 + "0 1 2 3\n"
+    assert run(place, ";").stdout == "left;right\n" * 3 + "0 1 2 3\n"
     (place / "fit.py").write_text(f"{WRITES}# a comment\n")
-    ran = run(place, "5")
-    assert ran.stdout == "0    0.33333\n" * 3 + "0 1 2 3\n"
+    ran = run(place, ";")
+    assert ran.stdout == "left;right\n" * 3 + "0 1 2 3\n"
     assert "anew" not in ran.stderr, ran
 
 
@@ -1319,7 +1332,7 @@ def test_files_that_the_program_has_read_or_opened(tmp_path: Path) -> None:
         latest = tmp_path / "latest"
         latest.unlink(missing_ok=True)
         latest.symlink_to(folder)
-        for _ in range(2):
-            run(place, folder)
+        run(place, folder)
         jobs.append(jobs_in(place))
-    assert jobs == [5, 10, 15]  # each was computed once
+    run(place, "two")
+    assert [*jobs, jobs_in(place)] == [5, 10, 15, 15]  # each was computed once

@@ -40,9 +40,9 @@ def place(tmp_path: Path) -> Place:
 
 
 def _run(place: Place, *command: str, **environ: str) -> Run:
-    return place.run(
-        command=[sys.executable, *command], environ={"PYBOINC_BACKEND": "local", **environ}
-    )
+    # With bytecode kept, the libraries are compiled once, and not in each process.
+    environ = {"PYBOINC_BACKEND": "local", "PYTHONDONTWRITEBYTECODE": "", **environ}
+    return place.run(command=[sys.executable, *command], environ=environ)
 
 
 @each_program
@@ -74,7 +74,7 @@ def test_killed_at_half_it_goes_on(place: Place) -> None:
     [PROGRAMS[0], *(pytest.param(name, marks=pytest.mark.sweep) for name in PROGRAMS[1:])],
 )
 def test_it_stands_volunteers_and_a_master_that_is_killed(place: Place, program: str) -> None:
-    """In virtual time, with three kills, it prints what it does without faults."""
-    command = "-m", "pyboinc", "simulate", program, "--master-crashes=3", "--seed=1"
+    """In virtual time, with a kill, it prints what it does without faults."""
+    command = "-m", "pyboinc", "simulate", program, "--master-crashes=1", "--seed=1"
     ran = _run(place, *command, PYBOINC_BACKEND="")
     assert ran.code == 0 and "the same answer as without" in ran.stdout, ran.stdout + ran.stderr

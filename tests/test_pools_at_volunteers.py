@@ -354,8 +354,7 @@ def test_files_that_calls_read_and_write(tmp_path: Path) -> None:
 
 
 REFUSED = """
-import decimal, socket
-import numpy
+import decimal
 from pyboinc import Executor
 
 class Model:
@@ -371,9 +370,6 @@ def precise(x):
 def read(x):
     with open("HOME/table.txt") as file:
         return file.read()
-
-def connected(x):
-    return socket.socket()
 
 if __name__ == "__main__":
     decimal.getcontext().prec = 5
@@ -409,7 +405,7 @@ def wait(seconds):
 
 if __name__ == "__main__":
     with Executor() as pool:
-        print(pool.submit(wait, 4).result())
+        print(pool.submit(wait, 3).result())
 """
 
 

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
+import starter
 from masters import Place
 
 SCRIPT = """
 import random
 from pyboinc import Executor
 
+random.seed(1)
 rate = 1
 
 def first(x):
@@ -43,16 +44,16 @@ def replay(place: Place, *words: str, stdin: str = "") -> tuple[int, str, str]:
     """Type ``pyboinc replay``; return the exit code, and what it has printed."""
     environ = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
     command = [sys.executable, "-m", "pyboinc", "replay", *words]
-    ran = subprocess.run(
-        command, cwd=place.path, env=environ, input=stdin, capture_output=True, text=True
-    )
+    ran = starter.run(command, place.path, environ, stdin)
     return ran.returncode, ran.stdout, ran.stderr
 
 
 def test_a_call_is_done_again_in_its_program(tmp_path: Path) -> None:
-    """Earlier calls have their results, its random numbers are the same, and nothing changes."""
-    script = SCRIPT.replace("import random", "import random\nrandom.seed(1)")
-    place = Place(tmp_path, {"fit.py": script})
+    """Earlier calls have their results, its random numbers are the same, and nothing changes.
+
+    It can be debugged with ``--pdb`` where it fails, or at a breakpoint in an edited program.
+    """
+    place = Place(tmp_path, {"fit.py": SCRIPT})
     ran = place.run(command=[sys.executable, "fit.py"], environ={"PYBOINC_BACKEND": "local"})
     *_, drawn, third = ran.stdout.splitlines()
     assert third == "0 1 2 3", ran
@@ -61,23 +62,15 @@ def test_a_call_is_done_again_in_its_program(tmp_path: Path) -> None:
     code, printed, said = replay(place, "3")
     assert (code, printed) == (0, f"second(11, 'a') = {drawn.split()[0]}\n"), said
 
-    code, printed, said = replay(place, "4")
-    assert (code, printed) == (1, "second(12, 'a') raised ValueError: no 12\n"), said
+    code, printed, said = replay(place, "4", "--pdb", stdin="p x * 1000, rate\nq\n")
+    assert code == 1 and printed.endswith("second(12, 'a') raised ValueError: no 12\n"), said
+    assert "(12000, 5)" in printed
     assert "computes" not in said and 'fit.py", line ' in said
 
     code, printed, said = replay(place, "6")
     assert code == 0 and printed.endswith("third(0) = 0\n"), said
     assert "pyboinc: of the 4 calls of this job, the first" in said
     assert (place / ".pyboinc/journal").read_bytes() == before
-
-
-def test_a_call_of_an_edited_program_can_be_debugged(tmp_path: Path) -> None:
-    """With ``--pdb`` where it fails, or where the user has put a breakpoint."""
-    place = Place(tmp_path, {"fit.py": SCRIPT})
-    place.run(command=[sys.executable, "fit.py"], environ={"PYBOINC_BACKEND": "local"})
-
-    code, printed, said = replay(place, "4", "--pdb", stdin="p x * 1000, rate\nq\n")
-    assert code == 1 and "(12000, 5)" in printed, said
 
     stops = SCRIPT.replace("    found = random", "    breakpoint()\n    found = random")
     (place / "fit.py").write_text(stops)
