@@ -23,7 +23,7 @@ def remove(path: str) -> None:
     if _unlink_unless_directory(path):
         return
     free_names = _free_names(path)
-    _open_up(path)
+    _make_writable(path)
     while names := os.listdir(path):
         for name in names:
             _remove_or_empty(f"{path}/{name}", free_names)
@@ -41,7 +41,7 @@ def _unlink_unless_directory(path: str) -> bool:
         return False
 
 
-def _open_up(path: str) -> None:
+def _make_writable(path: str) -> None:
     """Let this user read and change a directory, which its maker may have forbidden."""
     try:
         os.chmod(path, 0o700)
@@ -56,14 +56,14 @@ def _free_names(directory: str) -> Iterator[str]:
 
 
 def _remove_or_empty(path: str, free_names: Iterator[str]) -> None:
-    """Remove a file; or move the entries of a directory to *free_names* names, and remove that."""
+    """Remove a file; or move the entries of a directory to *free_names*, and remove that."""
     if _unlink_unless_directory(path):
         return
-    _open_up(path)
+    _make_writable(path)
     for name in os.listdir(path):
         inner = f"{path}/{name}"
         if not os.path.islink(inner) and os.path.isdir(inner):
-            _open_up(inner)  # without permission to write, a directory can't be moved
+            _make_writable(inner)  # without permission to write, a directory can't be moved
             os.rename(inner, next(free_names))
         else:
             os.unlink(inner)

@@ -34,12 +34,12 @@ def _installed_folders() -> tuple[str, ...]:
     environment.
     """
     prefixes = {sys.prefix, sys.base_prefix}
-    places = {os.path.join(prefix, part) for prefix in prefixes for part in _FOLDERS_OF_PYTHON}
-    places |= {*site.getsitepackages(), site.getusersitepackages(), os.path.dirname(os.__file__)}
+    folders = {os.path.join(prefix, part) for prefix in prefixes for part in _FOLDERS_OF_PYTHON}
+    folders |= {*site.getsitepackages(), site.getusersitepackages(), os.path.dirname(os.__file__)}
     package = os.path.dirname(__file__)
     # In a checkout the simulator is beside this package; otherwise it is an installed package.
-    places |= {package, os.path.join(package, os.pardir, "simulator", "pyboinc_simulator")}
-    return tuple(os.path.join(os.path.realpath(place), "") for place in places)
+    folders |= {package, os.path.join(package, os.pardir, "simulator", "pyboinc_simulator")}
+    return tuple(os.path.join(os.path.realpath(folder), "") for folder in folders)
 
 
 @lru_cache(maxsize=4096)
@@ -48,7 +48,9 @@ def is_users_file(path: str) -> bool:
     folder, name = os.path.split(path)
     is_link = os.path.islink(path)
     real = os.path.realpath(path) if is_link else os.path.join(_real_folder(folder), name)
-    return _lies_with_users_files(path) and (real == path or _lies_with_users_files(real))
+    return _is_outside_system_and_python(path) and (
+        real == path or _is_outside_system_and_python(real)
+    )
 
 
 _real_folder = lru_cache(maxsize=4096)(os.path.realpath)
@@ -61,7 +63,7 @@ def users_file(module: object) -> str:
     return path if path and is_users_file(path) else ""
 
 
-def _lies_with_users_files(path: str) -> bool:
+def _is_outside_system_and_python(path: str) -> bool:
     path = os.path.join(path, "")  # with a slash at its end /usr/lib itself matches "/usr/lib/"
     if (
         "/site-packages/" in path

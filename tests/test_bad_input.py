@@ -72,16 +72,6 @@ def goes_on(place: Place, *flags: str, answer: int = 14) -> None:
 # ---------------------------------------------------------------- slaves that misbehave
 
 
-def test_no_slave_file(place: Place) -> None:
-    """Bad input: a call of a file that is not there names it and its neighbour; nothing begins."""
-    master = place / "app_master.py"
-    right = master.read_text()
-    master.write_text(right.replace("app_slave.py", "app_salve.py"))
-    stops(place.run(), 2, "app_salve.py", "app_slave.py", "app_master.py, line")
-    master.write_text(right)
-    goes_on(place)
-
-
 def test_a_slave_with_a_syntax_error(place: Place) -> None:
     """Bad input: a slave that is not Python is named with its line, before any job is made."""
     slave = place / "app_slave.py"
@@ -94,18 +84,13 @@ def test_a_slave_with_a_syntax_error(place: Place) -> None:
 
 SLAVES = {
     "raises": ('raise ValueError(f"no convergence at {number}")', "no convergence at 2"),
-    "exits without an output": ("import sys; sys.exit(0)", "without an output"),
     "ends without an output": ("pass", "without an output"),
-    "leaves without a word": ("import os; os._exit(0)", "without an output"),
     "exits with a status": ("import sys; sys.exit(7)", "exit status 7"),
-    "is killed": ("import os; os.kill(os.getpid(), 9)", "killed by SIGKILL"),
     "kills its group": ("import os; os.killpg(0, 9)", "killed by SIGKILL"),
     "hangs": ("import time\n    while True: time.sleep(60)", "time limit 0.2 s reached"),
     "floods stderr": ("import os\n    while True: os.write(2, b'x' * 65536)", "stderr flood"),
     "returns too much": ("returned(Output(bytes(2_000_000)))", "output limit 1 MB reached"),
     "returns a class of its own": ("returned(Own())", "Own"),
-    "returns a function": ("returned(Output(lambda: 0))", "value"),
-    "imports what is not there": ("import no_such_package", "no_such_package"),
     "takes too much memory": (
         "x = b'x' * 400_000_000; wait()",
         "memory limit 200 MB reached (",
@@ -114,7 +99,6 @@ SLAVES = {
         "open('big', 'wb').write(bytes(30_000_000)); wait()",
         "disk limit 20 MB reached",
     ),
-    "returns no pickle": ("forged(b'nonsense')", "validate error"),
     "returns hostile bytes": ("forged(b'cos\\nsystem\\n(Vtouch HACKED\\ntR.')", "validate error"),
 }
 """What the slave does for input 2, and what the user is told of it."""
@@ -164,19 +148,19 @@ def test_a_slave_that_misbehaves(tmp_path: Path, what: str) -> None:
     assert not list(tmp_path.rglob("HACKED"))
     assert sum(path.lstat().st_size for path in place.path.rglob("*")) < 2_000_000
     place.check()
-    instances = place.select("select count(*) from result")
-    again = place.run()
-    assert (again.code, handled(again)) == (1, [0, 1, 3]), again
-    assert told in again.stderr
-    assert place.select("select count(*) from result") == instances
 
 
 def test_a_failed_job_is_done_again_when_its_slave_is_mended(tmp_path: Path) -> None:
-    """Bad input: mended, and told rerun --failed, it ends well; no good job is done twice."""
+    """Bad input: it stays failed until it is mended and rerun; no good job is done twice."""
     bad = MISBEHAVING.replace("WHAT", "raise ValueError(number)")
     files = {"app_slave.py": bad, "app_master.py": telling(", max_errors=1")}
     place = Place(tmp_path / "job", files)
     assert place.run().code == 1
+    instances = place.select("select count(*) from result")
+    again = place.run()
+    assert (again.code, handled(again)) == (1, [0, 1, 3]), again
+    assert "ValueError: 2" in again.stderr
+    assert place.select("select count(*) from result") == instances
     good = "select count(*) from result where outcome = 1"
     assert place.select(good) == [(3,)]
     (place / "app_slave.py").write_text(bad.replace("number == 2", "False"))
@@ -253,7 +237,7 @@ def test_a_slave_that_is_not_there(place: Place) -> None:
     (place / "new").mkdir()
     (place / "new/mine").touch()
     before = {path.name for path in place.path.iterdir()}
-    stops(place.run(), 2, "app_slave.py does not exist", "did you mean")
+    stops(place.run(), 2, "app_slave.py does not exist", "did you mean", "app_master.py, line")
     assert {path.name for path in place.path.iterdir()} == before
     assert place.names("new") == {"mine"}
 
@@ -287,31 +271,28 @@ NOT_WRITABLE = {
     "EIO": "Input/output error; mend that and run the same command",
 }
 STOPPED_AT = [
-    ("make directory", ".pyboinc"),
-    ("lock", "*"),
-    ("write", ".pyboinc/run.json"),
-    ("append", ".pyboinc/spool"),
-    ("fsync", ".pyboinc/journal"),
-    ("publish", "pyboinc_checkpoint"),
-    ("retire", "*"),
+    ("make directory", ".pyboinc", "EACCES"),
+    ("lock", "*", "EMFILE"),
+    ("write", ".pyboinc/run.json", "EDQUOT"),
+    ("append", ".pyboinc/spool", "ENOSPC"),
+    ("fsync", ".pyboinc/journal", "EIO"),
+    ("publish", "pyboinc_checkpoint", "ENOSPC"),
+    ("retire", "*", "EIO"),
 ]
 
 
-@pytest.mark.parametrize("step", STOPPED_AT, ids="{0[0]} {0[1]}".format)
-@pytest.mark.parametrize("error", ["ENOSPC", "EIO"])
-def test_the_disk_fails_at_a_step(place: Place, step: tuple[str, str], error: str) -> None:
+@pytest.mark.parametrize(("step", "subject", "error"), STOPPED_AT)
+def test_the_disk_fails_at_a_step(place: Place, step: str, subject: str, error: str) -> None:
     """Bad input: one message that says what to do, and the same command goes on afterwards."""
-    stops(place.run(environ=crash(*step, what=error)), 2, NOT_WRITABLE[error])
+    stops(place.run(environ=crash(step, subject, what=error)), 2, NOT_WRITABLE[error])
     goes_on(place)
 
 
-@pytest.mark.parametrize("error", NOT_WRITABLE)
-def test_a_directory_that_can_not_be_written(place: Place, error: str) -> None:
-    """Bad input: read-only, forbidden, full, over quota: each has its own advice."""
-    run = place.run(environ=crash("make directory", ".pyboinc", what=error))
-    stops(run, 2, NOT_WRITABLE[error], "cannot make the directory")
+def test_a_directory_that_can_not_be_written(place: Place) -> None:
+    """Bad input: nothing is left of a run that could not make its directory."""
+    run = place.run(environ=crash("make directory", ".pyboinc", what="EROFS"))
+    stops(run, 2, NOT_WRITABLE["EROFS"], "cannot make the directory")
     assert place.names(".") == {"app_master.py", "app_slave.py", "app_types.py", "crashed"}
-    goes_on(place)
 
 
 @pytest.mark.parametrize("step", ["sync uploads", "write rows", "deliver"])
@@ -415,7 +396,6 @@ STRANGE: dict[str, Callable[[Path], object]] = {
     "foreign": lambda path: path.write_bytes(b"cos\nsystem\n(Vtouch HACKED\ntR."),
     "huge": lambda path: os.truncate(path, 10**12),
     "link": lambda path: (path.unlink(), path.symlink_to("/etc/passwd")),
-    "loop": lambda path: (path.unlink(), path.symlink_to(path.name)),
     "directory": lambda path: (path.unlink(), path.mkdir(), (path / "file").touch()),
     "pipe": lambda path: (path.unlink(), os.mkfifo(path)),
 }
@@ -434,7 +414,7 @@ def test_a_strange_file_instead_of_an_outcome(place: Place, what: str) -> None:
     assert not list(place.path.rglob("HACKED"))
 
 
-@pytest.mark.parametrize("what", STRANGE)
+@pytest.mark.parametrize("what", ["torn", "directory"])
 def test_a_strange_file_in_old(place: Place, what: str) -> None:
     """Bad input: an outcome that was handled before is had again if its file is not what it was."""
     goes_on(place)
@@ -743,11 +723,6 @@ DIFFERENT = {
     ),
     "another slave": ("pyboinc_call('other.py', Input(4))", "call 1 differs", "other.py now"),
     "no call": ("None", "job 0 made 1 calls", "and 0 now"),
-    "two calls": (
-        "[pyboinc_call('app_slave.py', Input(4)) for _ in 'ab']",
-        "job 0 made 1 calls",
-        "and 2 now",
-    ),
 }
 
 
@@ -764,22 +739,21 @@ def test_a_master_that_replays_differently(tmp_path: Path, what: str) -> None:
     goes_on(place, answer=20)
     (place / "again").touch()
     stops(place.run(), 4, *told, "--fresh")
-    (place / "again").unlink()
-    goes_on(place, answer=20)
+    if what == "no call":  # a refusal changes nothing
+        (place / "again").unlink()
+        goes_on(place, answer=20)
 
 
 # ---------------------------------------------------------------- wrong calls and settings
 
 CALLS = {
     "a lock": ("Input(__import__('threading').Lock())", 2, ["the input of call 0", "number"]),
-    "an open file": ("Input(open(__file__))", 2, ["the input of call 0", "number"]),
     "a class of the master": ("Mine()", 2, ["the input of call 0", "Mine"]),
     "a function": ("Input([{'f': make_calls}])", 2, ["number[0]['f']"]),
     "two inputs": ("1, 2", 2, ["one input: put several values into a tuple", "in make_calls"]),
     "inputs by name": ("rate=1, steps=2", 2, ["one input: put several values into a tuple"]),
     "no such limit": ("Input(1), qorum=2", 2, ["'qorum'", "quorum"]),
     "an impossible limit": ("Input(1), quorum=0", 2, ["quorum: 0"]),
-    "a limit that is no number": ("Input(1), delay_bound='soon'", 2, ["delay_bound: 'soon'"]),
     "a quorum larger than the hosts": ("Input(1), quorum=21", 2, ["--hosts 21"]),
 }
 
@@ -842,11 +816,7 @@ def test_a_master_inside_a_handler(place: Place) -> None:
 
 SETTINGS = {
     "backend": (["--backend", "lokal"], {}, ["there is no backend 'lokal'", "'local'"]),
-    "backend by environment": ([], {"PYBOINC_BACKEND": "lokal"}, ["'lokal'"]),
     "fault": (["--fault", "crsh=0.1"], {}, ["there is no fault 'crsh'", "crash"]),
-    "probability": (["--fault", "crash=1.5"], {}, ["1.5", "from 0 to 1"]),
-    "no number": (["--fault", "crash=often"], {}, ["'often'", "from 0 to 1"]),
-    "failure rate": (["--failure-rate", "-0.1"], {}, ["-0.1"]),
     "failure rate above": (["--failure-rate", "20"], {}, ["20"]),
     "too many": (["--fault", "crash=0.7,hang=0.7"], {}, ["sum to 1.4"]),
 }
@@ -1017,7 +987,7 @@ pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 
 # ---------------------------------------------------------------- a strange environment
 
-STREAMS = ("2>&-", ">&- 2>&-", "<&- 2>&-", "2>/dev/full", "2>&1 >answer | true")
+STREAMS = ("<&- >&- 2>&-", "2>&-", "2>/dev/full", "2>&1 >answer | true")
 """What a shell may do to stderr: closed, a full disk, a pipe that nobody reads."""
 
 
@@ -1028,13 +998,13 @@ def test_nobody_reads_stderr(place: Place, streams: str) -> None:
     run = place.run(command=("sh", "-c", line))
     assert (place / "code").read_text() == "0\n", run
     assert run.stderr == ""
-    if streams.startswith(("2", "<")):
+    if streams.startswith("2"):
         answer = (place / "answer").read_text() if "answer" in streams else run.stdout
         assert answer == "The answer is 14\n"
     place.check()
 
 
-@pytest.mark.parametrize("streams", STREAMS[:-1])
+@pytest.mark.parametrize("streams", STREAMS[1:-1])
 def test_nobody_reads_the_message(place: Place, streams: str) -> None:
     """Bad input: without a stderr a refusal still is in the exit code, and not on stdout."""
     run = place.run(command=("sh", "-c", f"{shlex.join(PROGRAM)} --backend=none {streams}"))

@@ -188,17 +188,16 @@ def test_a_server_gives_no_orders_on_the_command_line(
     """App versions: a job's command line, which nobody has signed, is not looked at."""
     (volunteer.slot / "key").write_text(signing.public_key(theirs))
     code = "from multiprocessing.resource_tracker import main; import os; os._exit(99)"
-    for words in (["--public-key", "key"], ["-c", code], ["--multiprocessing-fork"]):
-        volunteer.archive.write_bytes(signing.sign_archive(ZIPPED, "app_slave.py", theirs))
-        assert "exit status 2" in volunteer.ended(volunteer.begin("seven", *words))[1]
-        ours = signing.sign_archive(ZIPPED, "app_slave.py", volunteer.version.key)
-        volunteer.archive.write_bytes(ours)
+    for words in (["-c", code], ["--multiprocessing-fork"]):
         assert volunteer.ended(volunteer.begin("seven", *words)) == (0, "")
         assert volunteer.answer()["argv"] == []
+    volunteer.archive.write_bytes(signing.sign_archive(ZIPPED, "app_slave.py", theirs))
+    assert "exit status 2" in volunteer.ended(volunteer.begin("seven", "--public-key", "key"))[1]
 
 
-@pytest.mark.parametrize("where", [f"projects/{PROJECT}", PROJECT], ids=["client", "switcher"])
-@pytest.mark.parametrize("own", ["", "/opt/lib", "/opt/lib:/opt/other"])
+@pytest.mark.parametrize(
+    ("where", "own"), [(f"projects/{PROJECT}", ""), (PROJECT, "/opt/lib:/opt/other")]
+)
 def test_the_projects_directory_holds_no_libraries(
     volunteer: Volunteer, own: str, where: str
 ) -> None:

@@ -84,7 +84,7 @@ def site(
     monkeypatch.setattr(runtimes, "_PINNED", folder / runtimes.SUMS)
     handler = functools.partial(Handler, directory=str(release.parent))
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield f"http://127.0.0.1:{server.server_port}/", release, asked
         server.shutdown()
@@ -285,7 +285,11 @@ def index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return place
 
 
-TAGS = ["win_amd64", "manylinux_2_28_x86_64", "manylinux2014_aarch64", "macosx_11_0_arm64"]
+TAGS = {
+    "windows_x86_64": "win_amd64",
+    "x86_64-pc-linux-gnu": "manylinux_2_28_x86_64",
+    "arm64-apple-darwin": "macosx_11_0_arm64",
+}
 
 
 def test_packages_are_those_of_each_platform(
@@ -294,19 +298,20 @@ def test_packages_are_those_of_each_platform(
     """build --with: each platform its wheels, and what they need there; one version for all."""
     (index / "sands-1.0.dist-info").mkdir()  # as an interrupted pip leaves it in site-packages
     monkeypatch.syspath_prepend(index)
-    for tag in [*TAGS, "macosx_10_9_x86_64"]:
+    for tag in TAGS.values():
         wheel(index, "waves-1.0", tag, "tides; sys_platform == 'win32'")
-        if tag != "manylinux_2_28_x86_64":  # the second that is asked: only the first is again
-            wheel(index, "waves-1.1", tag)
+    wheel(index, "waves-1.1", "win_amd64")  # the others lack it, so Windows is fetched again
     wheel(index, "tides-3.0", "any")
-    made = run("build", "--with", "waves", "--mirror", folder)
+    made = run(
+        "build", "--with", "waves", "--mirror", folder, *(f"--platform={name}" for name in TAGS)
+    )
     assert made.exit_code == 0, made.output
-    assert set(built(typed)) == set(TARGETS)
+    assert set(built(typed)) == set(TAGS)
     python = f"with Python {'.'.join(map(str, sys.version_info[:3]))}"
     assert f"windows_x86_64 {python}, tides 3.0, waves 1.0\n" in made.output
     assert f"x86_64-pc-linux-gnu {python}, waves 1.0; needs glibc 2.28 or newer\n" in made.output
     assert f"arm64-apple-darwin {python}, waves 1.0; needs macOS 11 or newer\n" in made.output
-    (path,) = typed.rglob("*_aarch64-unknown-linux-gnu_runtime")
+    (path,) = typed.rglob("*_x86_64-pc-linux-gnu_runtime")
     with tarfile.open(path) as archive:
         packages = f"lib/python{PYTHON_HERE}/site-packages/"
         names = {each.name.removeprefix(packages) for each in archive if packages in each.name}

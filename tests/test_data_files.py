@@ -140,6 +140,8 @@ def test_names_with_blanks_travel(job: Path) -> None:
         "os.system('tool --output=results.csv')",
         "import shutil\nshutil.copy('/etc/hostname', 'results.csv')",
         "os.rename('made', 'results.csv')",
+        "os.remove(path='results.csv')",
+        "exists(), remove()",
         "open('/etc/hostname')",
         "s = ''\ns = s + s\ns += s\nopen(s)",
     ],
@@ -373,6 +375,30 @@ def test_what_a_module_of_the_master_makes_is_sent_if_it_is_named(
     (job / "report.py").write_text("def save(): open('results.csv', 'w')")
 
     assert packed(job, text).included == tuple(sent.split())
+
+
+@pytest.mark.parametrize(
+    ("master", "sent"),
+    [
+        ("open(shared.OUT, 'w')", False),
+        ("print(f'see {shared.OUT}')\nPath(shared.OUT).write_text('')", False),
+        ("def save(rows, to): np.savetxt(to, rows)\nsave([], shared.OUT)", False),
+        ("def save(to): open(to, 'w')\nname = shared.OUT\nsave(to=name)", False),
+        ("open(shared.SETTINGS['report'], 'w')\nos.path.exists(shared.OUT)", False),
+        ("open(shared.SETTINGS.get('report'), 'w')", False),
+        ("open(shared.OUT, 'w')\nnp.loadtxt(shared.OUT)", True),
+        ("open(shared.OUT, 'w')\nnames = [shared.OUT]", True),
+    ],
+)
+def test_a_shared_module_may_name_the_masters_output(job: Path, master: str, sent: bool) -> None:
+    """A name whose value is only ever written to is no data, wherever the value goes on its way."""
+    setting = (
+        "SETTINGS = {'report': 'results.csv'}" if "SETTINGS" in master else "OUT = 'results.csv'"
+    )
+    (job / "shared.py").write_text(setting)
+    (job / "app_master.py").write_text(f"import shared\npyboinc_master()\n{master}")
+
+    assert packed(job, "import shared").included == (("results.csv",) if sent else ())
 
 
 def test_what_a_master_prints_to_is_not_sent(job: Path) -> None:

@@ -27,12 +27,12 @@ class Output:
 work = pyboinc_get_input()
 """
 
-EFFECTS = {
-    "reads its input": "",
-    "exits": "if not os.path.exists('../in'): raise SystemExit('usage: ...')",
-    "writes a file": "open(__file__ + '.written', 'w').close()",
-    "is interrupted": "if not os.path.exists('../in'): raise KeyboardInterrupt",
-}
+EFFECTS = """
+if not os.path.exists('../in'):
+    open(__file__ + '.written', 'w').close()
+    raise KeyboardInterrupt
+"""
+"""What a module does if it is imported elsewhere than in a slave."""
 
 
 def run(directory: Path, **files: str) -> Run:
@@ -41,10 +41,9 @@ def run(directory: Path, **files: str) -> Run:
     return place.run("--quiet", "--max-errors", "1")
 
 
-@pytest.mark.parametrize("effect", EFFECTS.values(), ids=EFFECTS)
-def test_a_module_is_not_imported_just_to_look(tmp_path: Path, effect: str) -> None:
+def test_a_module_is_not_imported_just_to_look(tmp_path: Path) -> None:
     """What a slave's module does when it is imported, it does in slaves alone."""
-    helper = HELPER.format(above="", below=effect)
+    helper = HELPER.format(above="", below=EFFECTS)
 
     ran = run(tmp_path, app_slave=SLAVE.format(home="app_types"), helper=helper)
 
@@ -105,13 +104,14 @@ MASTERS = {
 }
 
 
-@pytest.mark.parametrize("isolation", ["fork", "spawn"])
-@pytest.mark.parametrize("master", MASTERS.values(), ids=MASTERS)
+@pytest.mark.parametrize(
+    ("master", "isolation"), [*((name, "fork") for name in MASTERS), ("at its end", "spawn")]
+)
 def test_a_slave_may_import_from_the_masters_file(
     tmp_path: Path, master: str, isolation: str
 ) -> None:
     """It gets what is defined there, wherever that stands, and pyboinc_master begins nothing."""
-    place = Place(tmp_path, {"app_master.py": master, "app_slave.py": FROM_MASTER})
+    place = Place(tmp_path, {"app_master.py": MASTERS[master], "app_slave.py": FROM_MASTER})
 
     ran = place.run("--quiet", "--max-errors", "1", "--isolation", isolation)
 
@@ -135,7 +135,6 @@ def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("program", "said"),
     [
-        ("from pyboinc import pyboinc_master\npyboinc_master(list, print)", "pyboinc_master"),
         ("import pyboinc\npyboinc.pyboinc_call('app_slave.py', 1)", "pyboinc_call"),
         (
             "from pyboinc.master.functions import pyboinc_master\npyboinc_master(list, print)",

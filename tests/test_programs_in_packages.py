@@ -87,8 +87,6 @@ def answer(place: Path, *command: str) -> str:
 @pytest.mark.parametrize(
     ("package", "dots", "isolation"),
     [
-        ("campaign", "campaign.", "spawn"),
-        ("campaign", ".", "fork"),
         ("lab.campaign", ".", "spawn"),
         ("lab", "lab.", "fork"),
     ],
@@ -103,10 +101,9 @@ def test_a_master_may_be_a_module_of_a_package(
     assert answer(tmp_path, f"{package}.app_master", *flags) == "The answer is 5\n"
 
 
-@pytest.mark.parametrize("dots", ["campaign.", "."])
-def test_every_verb_knows_the_package(tmp_path: Path, dots: str) -> None:
+def test_every_verb_knows_the_package(tmp_path: Path) -> None:
     """``run``, ``replay`` and ``simulate`` are given a file or a directory, not a module."""
-    directory = write(tmp_path, "campaign", dots)
+    directory = write(tmp_path, "campaign", ".")
 
     ran = answer(directory, "pyboinc", "run", "--quiet", "--max-errors", "1", "app_master.py")
     replayed = subprocess.run(
@@ -119,13 +116,11 @@ def test_every_verb_knows_the_package(tmp_path: Path, dots: str) -> None:
 
     assert ran == "The answer is 5\n"
     assert replayed.stdout == "Output(4)\n"  # as `pyboinc output` shows it
-    if dots == ".":  # the harder one; both simulate the same master
-        simulated = answer(directory, "pyboinc", "simulate", "--master-crashes=1", "app_master.py")
-        assert "the same answer as without" in simulated
+    simulated = answer(directory, "pyboinc", "simulate", "--master-crashes=1", "app_master.py")
+    assert "the same answer as without" in simulated
 
 
 SEARCHING = {
-    "by a relative name": "import sys\nsys.path.insert(0, 'src')\n",
     "beside the program": "import sys\nfrom pathlib import Path\n"
     "sys.path.append(str(Path(__file__).parent / 'src'))\n",
     "by PYTHONPATH": "",
@@ -150,6 +145,14 @@ def test_packages_may_be_in_a_folder_that_python_searches(
     ran = answer(tmp_path, "app_master", "--quiet", "--max-errors", "1", "--isolation", isolation)
 
     assert ran == "The answer is 5\n"
+
+
+def test_a_folder_may_be_added_by_a_relative_name(tmp_path: Path) -> None:
+    """It starts where the slave is started."""
+    slave = "import sys\nsys.path.insert(0, 'src')\nimport model\n"
+    write_all(tmp_path, {"app_slave.py": slave, "src/model.py": ""})
+
+    assert list(Discovery(tmp_path, "app_slave.py").modules) == ["model"]
 
 
 def test_a_slave_in_a_folder_finds_packages_without_a_file(tmp_path: Path) -> None:

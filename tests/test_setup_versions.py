@@ -46,7 +46,7 @@ class Site:
             made = app_version("pyboinc", version, platform, self.key(key).read_text())
             packages = [f"{name}/__init__.pyc" for name in brings]
             text = version_xml(made, made.name, (), packages)
-            place(made, output, {made.name: made.trusts.encode(), "version.xml": text})
+            place(made, output, {made.name: made.key_statement.encode(), "version.xml": text})
         return output
 
     def setup(self, *flags: object) -> Result:

@@ -53,7 +53,10 @@ def parts(archive: bytes) -> tuple[bytes, bytes, bytes, bytes]:
 def with_block(archive: bytes, key: rsa.RSAPrivateKey, block: bytes) -> bytes:
     """Return *archive* with the signature that stands for the padded *block*."""
     numbers = key.private_numbers()
-    number = pow(int.from_bytes(block, "big"), numbers.d, numbers.public_numbers.n)
+    message = int.from_bytes(block, "big")
+    # pow(message, d, n) by the Chinese remainder theorem, which is much quicker.
+    mod_p, mod_q = pow(message, numbers.dmp1, numbers.p), pow(message, numbers.dmq1, numbers.q)
+    number = mod_q + numbers.q * (numbers.iqmp * (mod_p - mod_q) % numbers.p)
     first, second, _, signed = parts(archive)
     return first + second + b"signature %0768x\n" % number + signed
 

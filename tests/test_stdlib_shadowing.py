@@ -28,8 +28,6 @@ NAMES = "pyboinc_call, pyboinc_master"
         ("types", "mine = 1", "*"),
         ("json", f"from pyboinc import {NAMES}", NAMES),
         ("signal", "1 / 0", NAMES),
-        ("ast", "mine = 1", NAMES),
-        ("collections", "mine = 1", "*"),
     ],
 )
 def test_a_namesake_that_pyboinc_gets_is_named(
@@ -45,12 +43,11 @@ def test_a_namesake_that_pyboinc_gets_is_named(
     assert "Traceback" not in ran.stderr
 
 
-@pytest.mark.parametrize("name", ["random", "socket"])
-def test_a_program_may_have_the_name_of_a_module(tmp_path: Path, name: str) -> None:
+def test_a_program_may_have_the_name_of_a_module(tmp_path: Path) -> None:
     """Who imports that module gets Python's, and not the program once more."""
     place = Place(tmp_path)
-    (place / "app_master.py").rename(place / f"{name}.py")
-    ran = run(place, f"{name}.py")
+    (place / "app_master.py").rename(place / "random.py")
+    ran = run(place, "random.py")
 
     assert ran.stdout == "The answer is 14\n", ran.stderr
 

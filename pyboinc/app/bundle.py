@@ -61,7 +61,7 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
     if a file is missing, outside, not Python, or if it is too much in all.
     """
     program_files = find_program_files(job_directory, slave, include)
-    program_files.note_left_behind()
+    program_files.note_written_results()
     outside = OutsideFiles(program_files)
     check_size(slave, {name: len(data) for name, data in program_files.files.items()})
     discovery = program_files.discovery
@@ -98,9 +98,8 @@ def uncompressed_zip(files: Mapping[str, bytes], executable: Collection[str] = (
     because without it zipimport finds no namespace packages.  We don't use ``zipfile``, because its
     bytes may differ from one version of Python to the next.
     """
-    entries = {f"{folder}/": b"" for name in files for folder in _parent_folders(name)} | dict(
-        files
-    )
+    entries = {f"{folder}/": b"" for name in files for folder in _parent_folders(name)}
+    entries.update(files)
     check_member_count(len(entries))
     body, directory, offset = [], [], 0
     for name in sorted(entries):

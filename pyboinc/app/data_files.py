@@ -11,7 +11,6 @@ import posixpath
 import re
 import stat
 from collections.abc import Container, Iterator, Sequence
-from functools import partial
 from itertools import islice
 from pathlib import Path, PurePosixPath
 from unicodedata import normalize
@@ -61,7 +60,7 @@ class DataFiles:
         self._found_by_pattern: set[str] = set()
 
     def add_from_master(self, tree: ast.Module, module: Path) -> None:
-        """Note the files that a master writes after it has made its jobs.
+        """Record the files that a master writes after it has made its jobs.
 
         Slaves don't need these files.  But files that it writes before may be their parameters.
         """
@@ -71,7 +70,7 @@ class DataFiles:
         self.add_from_module(tree, module, written_only=True)
 
     def add_from_masters_module(self, tree: ast.Module, module: Path) -> None:
-        """Note the files that a module of a master writes, if they are results and not parameters.
+        """Record the files that a module of a master writes, if they are results, not parameters.
 
         A slave names the files of its parameters, while only a pattern in its text matches results.
         """
@@ -81,15 +80,15 @@ class DataFiles:
         self._written -= named_by_slave - written_before
 
     def add_outputs(self, names: Container[str], tree: ast.Module, module: Path) -> None:
-        """Note as written the files that variables and items with these *names* have in *module*.
+        """Record as written the files that the variables and items *names* hold in *module*.
 
         So ``OUTPUT = "sum.txt"`` is no data, even in a module that a master shares with its slaves.
         """
-        texts = StringEvaluator(tree)
+        evaluator = StringEvaluator(tree)
         for name, value in _values_by_name(tree):
             if f".{name}" in names:
-                self._note_files(
-                    PathExpression(PathUse.WRITTEN, partial(texts.evaluate, value)), module.parent
+                self._record_files(
+                    PathExpression(PathUse.WRITTEN, evaluator.evaluate(value)), module.parent
                 )
 
     def has_files_found_by_pattern(self) -> bool:
@@ -97,45 +96,40 @@ class DataFiles:
         return bool(self._found_by_pattern)
 
     def add_from_module(self, tree: ast.Module, module: Path, written_only: bool = False) -> None:
-        """Note the files that the text of *module*, parsed as *tree*, names."""
+        """Record the files that the text of *module*, parsed as *tree*, names."""
         uses = _WRITING_USES if written_only else _READING_USES | _WRITING_USES
-        for path_in_text in paths_in(tree):
-            if path_in_text.use in uses:
-                path_in_text.is_file = self._note_files(path_in_text, module.parent)
+        for expression in paths_in(tree):
+            if expression.use in uses:
+                expression.is_file = self._record_files(expression, module.parent)
 
     def add_from_script(self, text: str, script: Path) -> None:
-        """Note the files that the *text* of a shell script names: a slave may start the script."""
-        for path_in_text in paths_in_script(text):
-            self._note_files(path_in_text, script.parent)
+        """Record the files named in the *text* of a shell script, which a slave may start."""
+        for expression in paths_in_script(text):
+            self._record_files(expression, script.parent)
 
-    def _note_files(self, path_in_text: PathExpression, module_folder: Path) -> bool:
-        """Note the files that an expression names; return whether it names any.
+    def _record_files(self, expression: PathExpression, module_folder: Path) -> bool:
+        """Record the files that an expression names; return whether it names any.
 
         *module_folder* is the directory of its module.
         """
-        is_listed = path_in_text.use is PathUse.LISTED
-        texts = path_in_text.texts if is_listed else map(_without_unknown_start, path_in_text.texts)
-        files = {
-            name: path
-            for text in texts
-            if is_specific(text, is_listed)
-            for name, path in self._files_named(text, module_folder)
-        }
-        outside = {
-            name: path
-            for text in path_in_text.texts
-            if is_specific(text, is_listed=False)
-            for name, path in islice(
-                self._find_outside(text, module_folder), MAX_FILES_COMPARED + 1
-            )
-        }
-        if path_in_text.use is PathUse.UPDATED:
+        is_listed = expression.use is PathUse.LISTED
+        files: dict[str, Path] = {}
+        outside: dict[str, Path] = {}
+        for text in expression.texts:
+            relative = text if is_listed else _without_unknown_start(text)
+            if _is_specific(relative, is_listed):
+                files.update(self._find_inside(relative, module_folder))
+            if _is_specific(text, is_listed=False):
+                outside.update(
+                    islice(self._find_outside(text, module_folder), MAX_FILES_COMPARED + 1)
+                )
+        if expression.use is PathUse.UPDATED:
             self.updated |= outside.keys()
-        elif path_in_text.use is PathUse.WRITTEN:
+        elif expression.use is PathUse.WRITTEN:
             self._written |= files.keys() | outside.keys()
         else:
             self._read_outside.update(outside)
-            if any(map(_is_pattern, path_in_text.texts)):
+            if any(map(_is_pattern, expression.texts)):
                 self._found_by_pattern |= files.keys() - self._read.keys()
             else:
                 self._found_by_pattern -= files.keys()
@@ -145,7 +139,7 @@ class DataFiles:
     def files_read(self) -> dict[str, Path]:
         """Return the files that are read and not written, by their names in texts."""
         read = {name: self._read[name] for name in sorted(self._read.keys() - self._written)}
-        return {name: path for name, path in read.items() if not _is_printed_to(path)}
+        return {name: path for name, path in read.items() if not _is_stdout_or_stderr(path)}
 
     def files_read_outside(self) -> dict[str, Path]:
         """Return the files outside the job directory that are read, by their names in texts."""
@@ -171,19 +165,19 @@ class DataFiles:
         """Yield the user's files with the path *text*, which begins with ``/`` or ``~/``."""
         home = os.path.expanduser("~") if text.startswith("~") else ""
         parts = PurePosixPath(os.path.normpath(os.path.expanduser(text))).parts
-        unknown = [number for number, part in enumerate(parts) if _is_pattern(part)]
+        unknown = [index for index, part in enumerate(parts) if _is_pattern(part)]
         first = min([*unknown, len(parts) - 1])
         folder = Path(*parts[:first])
         if ANY_DEPTH in text or (unknown and (first < 2 or _is_shared_folder(folder))):
             return  # it matches too many files, and most of them are not this program's data
         for name, path in self._files_below(folder, os.path.join(folder, ""), parts[first:]):
-            is_pyboincs = path.is_relative_to(self._root) and is_pyboinc_file(
+            is_internal = path.is_relative_to(self._root) and is_pyboinc_file(
                 path.relative_to(self._root).as_posix()
             )
-            if is_users_file(str(path)) and not is_pyboincs:
+            if is_users_file(str(path)) and not is_internal:
                 yield f"~{name.removeprefix(home)}" if home else name, path
 
-    def _files_named(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
+    def _find_inside(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
         """Yield the files in the job directory that *text* names in a module in *module_folder*."""
         if text.startswith("/"):
             return  # volunteers' computers do not have this path
@@ -265,7 +259,7 @@ def _is_shared_folder(folder: Path) -> bool:
         return False
 
 
-def _is_printed_to(path: Path) -> bool:
+def _is_stdout_or_stderr(path: Path) -> bool:
     """Return whether this process prints to the file, as in ``python app_master.py > results``."""
     for descriptor in (1, 2):
         try:
@@ -285,18 +279,18 @@ def _remove_statements_before_jobs(
     a loop every statement runs before the jobs of the next round.
     """
     jobs = [
-        number
-        for number, statement in enumerate(scope.body)
+        index
+        for index, statement in enumerate(scope.body)
         if called_names(statement) & MASTER_FUNCTIONS
     ]
     if not jobs:
         return
     end = len(scope.body) if isinstance(scope, ast.For | ast.While) else jobs[-1]
-    for number in reversed(range(end)):
-        statement = scope.body[number]
+    for index in reversed(range(end)):
+        statement = scope.body[index]
         may_write = isinstance(statement, ast.Expr | ast.With | ast.For | ast.If)
-        if may_write and number not in jobs and not called_names(statement) & _LOG_FUNCTIONS:
-            del scope.body[number]
+        if may_write and index not in jobs and not called_names(statement) & _LOG_FUNCTIONS:
+            del scope.body[index]
 
 
 def _is_pattern(text: str) -> bool:
@@ -312,11 +306,11 @@ def _without_unknown_start(text: str) -> str:
     return text
 
 
-def is_specific(text: str, is_listed: bool) -> bool:
+def _is_specific(text: str, is_listed: bool) -> bool:
     """Return whether *text* is specific enough to name files.
 
     ``f"data/{name}"`` and ``f"table_{n}.csv"`` are.  ``f"{name}.csv"`` may be any file; it is
-    specific only if the program has *is_listed* it, because then it wants all such files.
+    specific only if the program lists it (*is_listed*), because then it wants all such files.
     """
     if len(text) > _MAX_PATH_CHARACTERS or "\n" in text:
         return False
@@ -347,7 +341,7 @@ def needs_digest(name: str, path: Path) -> bool:
 def may_be_named_by(file: str, text: str) -> bool:
     """Return whether *text*, a value of a path expression, may name the *file* of a slave."""
     path = posixpath.normpath(text.rpartition(MODULE_FOLDER)[2]).lstrip("./~")
-    if not is_specific(path, is_listed=True):
+    if not _is_specific(path, is_listed=True):
         return False
     pattern = re.escape(path).replace(re.escape(UNKNOWN), "[^/]*")
     any_depth = re.escape(ANY_DEPTH)

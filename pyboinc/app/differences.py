@@ -20,83 +20,86 @@ _MAX_VALUE_CHARACTERS = 60
 
 _PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 
+_Seen = dict[tuple[int, int], Any]
+"""The pairs of objects that were compared, by their ids."""
 
-def describe_difference(then: Any, now: Any, place: str = "") -> str | None:
+
+def describe_difference(old: Any, new: Any, path: str = "") -> str | None:
     """Return the first difference, as in ``.points[3].x was 1.0 then, and is 2.0 now``.
 
-    *place* is put before the path.  Return None if no difference is found.
+    *path* is put before the path.  Return None if no difference is found.
     """
     try:
-        return _compare(then, now, place, {})
+        return _compare(old, new, path, {})
     except Exception:  # noqa: BLE001  # the user's __eq__ or __repr__ may raise anything
         return None
 
 
-def _compare(
-    then: Any, now: Any, place: str, compared_pairs: dict[tuple[int, int], Any]
-) -> str | None:
-    """Do the same; *compared_pairs* stops the recursion if a value contains itself."""
-    if (id(then), id(now)) in compared_pairs:
+def _compare(old: Any, new: Any, path: str, seen: _Seen) -> str | None:
+    """Return the first difference; *seen* stops the recursion if a value contains itself."""
+    if (id(old), id(new)) in seen:
         return None
     # Both are kept, so that no other object gets their ids.
-    compared_pairs[id(then), id(now)] = then, now
-    if type(then) is not type(now):
-        return _describe_change(place, then, now)
-    if type(then) in (list, tuple):
-        return _compare_items(then, now, place, compared_pairs)
-    if hasattr(then, "reshape"):
-        array_types = [f"{each.dtype}{list(each.shape)}" for each in (then, now)]
-        if array_types[0] != array_types[1]:
-            return (
-                f"{place or 'it'} was an array {array_types[0]} then, and is {array_types[1]} now"
-            )
-        if then.ndim == 0:
-            return _compare(then.item(), now.item(), place, compared_pairs)
-        flat = then.reshape(-1).tolist(), now.reshape(-1).tolist()
-        return _compare(*flat, f"{place}.flat", compared_pairs)
-    if (state := _state_of_generator(then)) is not None:
-        is_same = repr(state) == repr(_state_of_generator(now))
-        return None if is_same else f"{place or 'it'} had another state then; has it a seed?"
-    before, after = _parts(then), _parts(now)
-    if before is None or after is None:
-        return None if _is_same(then, now) else _describe_change(place, then, now)
-    for name in before:
-        if name in after and (
-            difference := _compare(before[name], after[name], place + name, compared_pairs)
+    seen[id(old), id(new)] = old, new
+    if type(old) is not type(new):
+        return _describe_change(path, old, new)
+    if type(old) in (list, tuple):
+        return _compare_items(old, new, path, seen)
+    if hasattr(old, "reshape"):
+        return _compare_arrays(old, new, path, seen)
+    if (state := _state_of_generator(old)) is not None:
+        is_same = repr(state) == repr(_state_of_generator(new))
+        return None if is_same else f"{path or 'it'} had another state then; has it a seed?"
+    old_parts, new_parts = _parts(old), _parts(new)
+    if old_parts is None or new_parts is None:
+        return None if _is_same(old, new) else _describe_change(path, old, new)
+    for name in old_parts:
+        if name in new_parts and (
+            difference := _compare(old_parts[name], new_parts[name], path + name, seen)
         ):
             return difference
-    for name in before.keys() ^ after.keys():
-        was, is_now = ("was", "is not") if name in before else ("was not", "is")
-        return f"{place}{name} {was} there then, and {is_now} now"
+    for name in old_parts.keys() ^ new_parts.keys():
+        was, is_now = ("was", "is not") if name in old_parts else ("was not", "is")
+        return f"{path}{name} {was} there then, and {is_now} now"
     return None
 
 
-def _compare_items(
-    then: Sequence[Any], now: Sequence[Any], place: str, compared_pairs: dict[tuple[int, int], Any]
-) -> str | None:
+def _compare_items(old: Sequence[Any], new: Sequence[Any], path: str, seen: _Seen) -> str | None:
     """Return the first difference of two lists, which may have millions of numbers."""
-    for number, (before, after) in enumerate(zip(then, now, strict=False)):
-        is_plain = type(before) in _PLAIN_TYPES and type(before) is type(after)
-        if not (is_plain and _is_same(before, after)):
-            difference = _compare(before, after, f"{place}[{number}]", compared_pairs)
-            if difference:
-                return difference
-    if len(then) != len(now):
-        return f"{place or 'it'} had {len(then)} items then, and has {len(now)} now"
+    for index, (old_item, new_item) in enumerate(zip(old, new, strict=False)):
+        if (
+            type(old_item) in _PLAIN_TYPES
+            and type(old_item) is type(new_item)
+            and old_item == new_item
+        ):
+            continue
+        if difference := _compare(old_item, new_item, f"{path}[{index}]", seen):
+            return difference
+    if len(old) != len(new):
+        return f"{path or 'it'} had {len(old)} items then, and has {len(new)} now"
     return None
 
 
-def _is_same(then: Any, now: Any) -> bool:
-    return bool(then == now or (then != then and now != now))  # both are NaN
+def _compare_arrays(old: Any, new: Any, path: str, seen: _Seen) -> str | None:
+    old_type, new_type = (f"{array.dtype}{list(array.shape)}" for array in (old, new))
+    if old_type != new_type:
+        return f"{path or 'it'} was an array {old_type} then, and is {new_type} now"
+    if old.ndim == 0:
+        return _compare(old.item(), new.item(), path, seen)
+    return _compare(old.reshape(-1).tolist(), new.reshape(-1).tolist(), f"{path}.flat", seen)
+
+
+def _is_same(old: Any, new: Any) -> bool:
+    return bool(old == new or (old != old and new != new))  # both are NaN
 
 
 def _state_of_generator(value: Any) -> Any:
     """Return the state of a generator of random numbers, Python's or numpy's; None for all else."""
     if isinstance(value, Random):
         return value.getstate()
-    return (
-        generators.parts_of_generator(value) if generators.is_generator_class(type(value)) else None
-    )
+    if generators.is_generator_class(type(value)):
+        return generators.parts_of_generator(value)
+    return None
 
 
 def _parts(value: Any) -> dict[str, Any] | None:
@@ -106,21 +109,18 @@ def _parts(value: Any) -> dict[str, Any] | None:
     if isinstance(value, dict):
         return {f"[{name!r}]": item for name, item in value.items()}
     if isinstance(value, list | tuple):  # a subclass
-        return {f"[{number}]": item for number, item in enumerate(value)}
+        return {f"[{index}]": item for index, item in enumerate(value)}
     if isinstance(value, MethodType):
         return {"": value.__self__}
     if type(value).__module__.partition(".")[0] == "pandas":
         return _parts_of_table(value)
     names = [name for base in type(value).__mro__ for name in base.__dict__.get("__slots__", ())]
-    if isinstance(value, set | frozenset | PurePath | Number) or not (
-        names or hasattr(value, "__dict__")
-    ):
+    has_attributes = names or hasattr(value, "__dict__")
+    if not has_attributes or isinstance(value, set | frozenset | PurePath | Number):
         return None
-    values_of_slots = {name: getattr(value, name) for name in names if hasattr(value, name)}
-    return {
-        f".{name}": item
-        for name, item in {**values_of_slots, **getattr(value, "__dict__", {})}.items()
-    }
+    attributes = {name: getattr(value, name) for name in names if hasattr(value, name)}
+    attributes |= getattr(value, "__dict__", {})
+    return {f".{name}": item for name, item in attributes.items()}
 
 
 def _parts_of_table(value: Any) -> dict[str, Any] | None:
@@ -134,10 +134,8 @@ def _parts_of_table(value: Any) -> dict[str, Any] | None:
     return {**index, "": value.to_numpy()}
 
 
-def _describe_change(place: str, then: Any, now: Any) -> str:
-    texts = [f"{value!r:.{_MAX_VALUE_CHARACTERS}}" for value in (then, now)]
-    if texts[0] == texts[1]:
-        texts = [
-            f"{type(value).__name__} {value!r:.{_MAX_VALUE_CHARACTERS}}" for value in (then, now)
-        ]
-    return f"{place or 'it'} was {texts[0]} then, and is {texts[1]} now"
+def _describe_change(path: str, old: Any, new: Any) -> str:
+    old_text, new_text = repr(old)[:_MAX_VALUE_CHARACTERS], repr(new)[:_MAX_VALUE_CHARACTERS]
+    if old_text == new_text:
+        old_text, new_text = f"{type(old).__name__} {old_text}", f"{type(new).__name__} {new_text}"
+    return f"{path or 'it'} was {old_text} then, and is {new_text} now"

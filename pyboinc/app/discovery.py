@@ -41,7 +41,7 @@ from pyboinc.app.module_search import (
     package_name_at,
     search_folders_below,
 )
-from pyboinc.app.path_expressions import PathUse, paths_used
+from pyboinc.app.path_expressions import sys_path_additions
 from pyboinc.app.string_evaluator import MODULE_FOLDER
 from pyboinc.app.syntax import called_names, parse
 from pyboinc.errors import ConfigurationError
@@ -136,7 +136,9 @@ class Discovery:
 
     def add_file(self, path: Path) -> bool:
         """Add the module *path* and what it imports; return False if it can't be imported."""
-        search_folder = next(d for d in self._search.directories if path.is_relative_to(d))
+        search_folder = next(
+            folder for folder in self._search.directories if path.is_relative_to(folder)
+        )
         parts = path.relative_to(search_folder).with_suffix("").parts
         parts = parts[:-1] if parts[-1] == "__init__" else parts
         if path.suffix != ".py" or not parts or not all(map(str.isidentifier, parts)):
@@ -160,25 +162,23 @@ class Discovery:
         size = os.stat(path).st_size if os.path.isfile(path) else 0
         self._size += size
         if self._size > archive_size.MAX_ARCHIVE_BYTES:
-            sizes = {known: len(data) for known, data in self.files.items()}
+            sizes = {file: len(data) for file, data in self.files.items()}
             check_size(self.relative(self.program), {**sizes, name: size})
 
     def _read_module(self, path: Path, package: str) -> None:
         """Read a module of *package*, and all that it imports."""
-        text = self.read(path)
-        tree = parse(text, path)
-        if b"path." in text:  # most texts don't change sys.path
-            self._add_search_folders(tree, path)
-        calls, before = called_names(tree), self._is_inside_master
-        self._is_inside_master = before or bool(calls & MASTER_FUNCTIONS)
+        tree = parse(self.read(path), path)
+        self._add_search_folders(tree, path)
+        calls, was_inside_master = called_names(tree), self._is_inside_master
+        self._is_inside_master = was_inside_master or bool(calls & MASTER_FUNCTIONS)
         self.parsed_modules.append(Module(path, tree, calls, self._is_inside_master))
         for statement in imports_in(tree, package, self._package_of_root):
             self.follow_import(statement)
-        self._is_inside_master = before
+        self._is_inside_master = was_inside_master
 
     def _add_search_folders(self, tree: ast.Module, path: Path) -> None:
         """Search the directories that the text of *path* adds to ``sys.path``."""
-        for text in paths_used(tree, PathUse.SEARCHED_FOR_MODULES):
+        for text in sys_path_additions(tree):
             for start in [path.parent] if MODULE_FOLDER in text else self.start_folders:
                 folder = Path(os.path.normpath(start / text.replace(f"{MODULE_FOLDER}/", "")))
                 if not folder.is_relative_to(self.root):
@@ -196,12 +196,12 @@ class Discovery:
             for name in imported.names if not name_in_package else ():
                 self._add_module(name)
             return
-        top = imported.module.partition(".")[0]
-        if not self._is_local(top):
+        top_level = imported.module.partition(".")[0]
+        if not self._is_local(top_level):
             if ALL_MODULES in imported.names:  # a package that is installed, if it is one
                 return
-            self._refuse_outside(top, imported.module)
-            self._note_external(top, imported)
+            self._refuse_outside(top_level, imported.module)
+            self._note_external(top_level, imported)
             return
         self._add_module(imported.module)
         for name in self._submodule_names(imported):
@@ -254,14 +254,16 @@ class Discovery:
         """Return the names that a star import takes: __all__, or all modules if that is unknown."""
         if package not in self.modules:
             return []
-        init = next(each for each in self.parsed_modules if each.path == self.modules[package])
+        init = next(
+            module for module in self.parsed_modules if module.path == self.modules[package]
+        )
         names = names_in_all(init.tree)
         return self._modules_in_package(package) if names is None else names
 
     def _modules_in_package(self, package: str) -> list[str]:
         """Return the names of all modules in *package*."""
-        places = self._packages.get(package, ())
-        entries = [entry for place in places for entry in sorted(self._search.names_in(place))]
+        paths = self._packages.get(package, ())
+        entries = [entry for path in paths for entry in sorted(self._search.names_in(path))]
         return [entry.removesuffix(".py") for entry in entries if entry != "__init__.py"]
 
     def _add_module(self, module: str) -> None:
@@ -283,49 +285,54 @@ class Discovery:
                     name if found_module.directories else ".".join(parts[: end - 1]),
                 )
 
-    def _is_local(self, top: str) -> bool:
-        """Return whether the top-level module *top* is found in the job directory."""
-        if top in self.modules or top in self._packages:
+    def _is_local(self, top_level: str) -> bool:
+        """Return whether the top-level module *top_level* is found in the job directory."""
+        if top_level in self.modules or top_level in self._packages:
             return True
-        if top in _MODULES_OF_EVERY_SLAVE or top in sys.builtin_module_names or is_frozen(top):
+        if (
+            top_level in _MODULES_OF_EVERY_SLAVE
+            or top_level in sys.builtin_module_names
+            or is_frozen(top_level)
+        ):
             return False  # builtin and frozen modules go before any file
-        module = self._find_module(top)
+        module = self._find_module(top_level)
         if module is None:
             return False
         # A directory without __init__.py: any real module of that name wins.
         if module.file is None:
             return not (
-                top in sys.stdlib_module_names or is_installed(top, self._search.directories)
+                top_level in sys.stdlib_module_names
+                or is_installed(top_level, self._search.directories)
             )
-        self._refuse_namesakes(top, module.file)
+        self._refuse_name_conflicts(top_level, module.file)
         return True
 
-    def _refuse_namesakes(self, top: str, file: Path) -> None:
-        if top in sys.stdlib_module_names:
+    def _refuse_name_conflicts(self, top_level: str, file: Path) -> None:
+        if top_level in sys.stdlib_module_names:
             raise ConfigurationError(
-                f"{file} has the name of the standard library's module {top!r}: which of"
+                f"{file} has the name of the standard library's module {top_level!r}: which of"
                 " them a slave gets would be chance; rename the file"
             )
-        places = [module.file for module in self._search.modules_named(top)]
-        if len(places) > 1:
+        paths = [module.file for module in self._search.modules_named(top_level)]
+        if len(paths) > 1:
             raise ConfigurationError(
-                f"{self.program} imports {top}, and there are {places[0]} and {places[1]}: the"
+                f"{self.program} imports {top_level}, and there are {paths[0]} and {paths[1]}: the"
                 " master would take the latter for the same module; rename one of them"
             )
 
-    def _refuse_outside(self, top: str, module: str) -> None:
-        """Raise if the job directory is in the package *top*, but *module* is elsewhere in it."""
-        package_folder = next((path for path in self.root.parents if path.name == top), None)
+    def _refuse_outside(self, top_level: str, module: str) -> None:
+        """Raise if *module* is in a package around the job directory, which does not travel."""
+        package_folder = next((path for path in self.root.parents if path.name == top_level), None)
         if package_folder is None or self._is_inside_master:
             return
-        if is_installed(top, [package_folder.parent]):
+        if is_installed(top_level, [package_folder.parent]):
             return
         path = package_folder.parent.joinpath(*module.split("."))
         if path.is_dir() or path.with_suffix(".py").is_file():
             raise ConfigurationError(
                 f"{self.program} imports {module}, which is outside the job directory {self.root}:"
                 f" only what is in it travels; move the master into {package_folder}, or install"
-                f" {top} as a package"
+                f" {top_level} as a package"
             )
 
     def _find_module(self, name: str) -> FoundModule | None:
@@ -333,15 +340,15 @@ class Discovery:
         parent, _, last = name.rpartition(".")
         return self._search.find(last, self._packages.get(parent, ()) if parent else None)
 
-    def _note_external(self, top: str, imported: Import) -> None:
+    def _note_external(self, top_level: str, imported: Import) -> None:
         """Note an import of a module that is not in the job directory."""
-        if top in _MODULES_OF_EVERY_SLAVE:
-            if top == "pyboinc" and not _NAMES_FROM_BACKENDS.isdisjoint(imported.names):
+        if top_level in _MODULES_OF_EVERY_SLAVE:
+            if top_level == "pyboinc" and not _NAMES_FROM_BACKENDS.isdisjoint(imported.names):
                 self.preload.append("pyboinc.backends")
             return
-        if top not in sys.stdlib_module_names:
-            if top not in self.external:
-                self.external.append(top)
+        if top_level not in sys.stdlib_module_names:
+            if top_level not in self.external:
+                self.external.append(top_level)
             if not self._is_inside_master:
                 self.external_imports.append(imported)
         if not imported.is_deferred:

@@ -1,4 +1,4 @@
-"""Tells whether the content of a file has changed, without reading a large file in each run.
+"""Hashes files to detect changes, with a cache so that large files are not read in each run.
 
 A program may read a data set of 100 GB to make its calls.  To compute its digest takes minutes.  So
 the digests of large files are kept in the job directory for the next run.
@@ -51,24 +51,24 @@ def key_of_content(path: str) -> str | None:
 
 def _digest_of(path: str, status: os.stat_result) -> str:
     """Return the digest of a file, from an earlier reading if the file was not changed since."""
-    identity = [status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns]
+    signature = [status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns]
     # This is decided before the file is read, because that may take long.
-    may_be_reused = are_dates_reliable(status)
-    known = _digests.get(path) or _earlier_digests.get(path) or []
-    if known[:-1] != identity:
-        known = [*identity, _compute_digest(path, status)]
-    if may_be_reused:
-        _digests[path] = known
-    return str(known[-1])
+    is_cacheable = are_dates_reliable(status)
+    entry = _digests.get(path) or _earlier_digests.get(path) or []
+    if entry[:-1] != signature:
+        entry = [*signature, _compute_digest(path, status)]
+    if is_cacheable:
+        _digests[path] = entry
+    return str(entry[-1])
 
 
 def _compute_digest(path: str, status: os.stat_result) -> str:
-    number = open_descriptor(status)
-    if number is None:
+    descriptor = open_descriptor(status)
+    if descriptor is None:
         with open(path, "rb") as file:
             return file_digest(file, "sha256").hexdigest()
     digest, offset = sha256(), 0
-    while data := os.pread(number, 1 << 20, offset):
+    while data := os.pread(descriptor, 1 << 20, offset):
         digest.update(data)
         offset += len(data)
     return digest.hexdigest()
@@ -79,11 +79,11 @@ def open_descriptor(status: os.stat_result) -> int | None:
 
     If we opened and closed another one, the program would lose its locks on the file.
     """
-    for number in map(int, os.listdir("/dev/fd")):
+    for descriptor in map(int, os.listdir("/dev/fd")):
         with suppress(OSError):  # the list has its own descriptor, which is closed now
-            if os.path.samestat(os.fstat(number), status):
-                os.pread(number, 1, 0)  # fails if it is open only for writing
-                return number
+            if os.path.samestat(os.fstat(descriptor), status):
+                os.pread(descriptor, 1, 0)  # fails if it is open only for writing
+                return descriptor
     return None
 
 
@@ -116,7 +116,7 @@ def load_digests(state: Path) -> None:
 
 def save_digests(state: Path) -> None:
     """Keep the digests of large files in the folder *state* for the next run."""
-    large = {path: known for path, known in _digests.items() if int(known[1]) >= _MIN_BYTES_KEPT}
+    large = {path: entry for path, entry in _digests.items() if int(entry[1]) >= _MIN_BYTES_KEPT}
     if large and large != _earlier_digests:
         disk.publish(state / _DIGESTS_FILE, json.dumps(large).encode())
         _earlier_digests.clear()

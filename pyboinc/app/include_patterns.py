@@ -50,7 +50,7 @@ class IncludedFiles:
             requested_by = RequestedBy.NAME if is_named else RequestedBy.PATTERN
             reason = reason_not_to_send(name, path, requested_by, folder)
             if not is_named:
-                reason = reason or _why_useless(self._root, path)
+                reason = reason or _reason_if_useless(self._root, path)
             if reason and is_named:
                 raise ConfigurationError(
                     f"include {pattern!r} can not be sent: {reason}, and whoever attaches a"
@@ -61,7 +61,7 @@ class IncludedFiles:
             else:
                 self.files[path] = None
 
-    def note_on_files_left_out(self, sent: Container[str]) -> str:
+    def note_on_files_left_out(self, sent: Container[str]) -> str | None:
         """Return a line about files that match a pattern but do not travel, if there are any.
 
         Files whose names are in *sent* travel for another reason.
@@ -72,7 +72,7 @@ class IncludedFiles:
             if path not in self.files and path.relative_to(self._root).as_posix() not in sent
         }
         if not reasons:
-            return ""
+            return None
         names = sorted(reasons, key=lambda name: (reasons[name] != PRIVATE_KEY_REASON, name))
         names_text = shorten_list(
             [f"{printable_line(name)} ({reasons[name]})" for name in names], _MAX_NAMES_SHOWN
@@ -87,13 +87,13 @@ def _hidden_folder_or_name(name: str, reason: str) -> str:
     always named.
     """
     folders = name.split("/")[:-1]
-    hidden = next((number for number, part in enumerate(folders) if part.startswith(".")), None)
+    hidden = next((index for index, part in enumerate(folders) if part.startswith(".")), None)
     if hidden is None or reason == PRIVATE_KEY_REASON:
         return name
     return "/".join([*folders[: hidden + 1], ""])
 
 
-def _why_useless(root: Path, path: Path) -> str | None:
+def _reason_if_useless(root: Path, path: Path) -> str | None:
     """Return why no host needs the file, or None if one may need it."""
     if has_control_characters(path.name):  # such as "Icon\r", which Macs put into folders
         return "its name has a control character"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterable, Iterator
+from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import NamedTuple
 
@@ -43,7 +44,7 @@ class ModuleSearch:
             module = self._module_in(directory, name)
             if module:
                 return module
-        portions = tuple(d / name for d in directories if name in self.names_in(d))
+        portions = tuple(folder / name for folder in directories if name in self.names_in(folder))
         portions = tuple(filter(Path.is_dir, portions))
         return FoundModule(None, portions) if portions else None
 
@@ -92,13 +93,11 @@ def package_name_at(directory: Path) -> str:
     return ".".join(names)
 
 
-def is_installed(top: str, without: Iterable[Path]) -> bool:
-    """Return whether Python finds the module *top* in ``sys.path`` *without* these directories."""
-    from importlib.machinery import PathFinder  # rarely needed
-
+def is_installed(top_level: str, without: Iterable[Path]) -> bool:
+    """Return whether Python finds a *top_level* module in ``sys.path`` *without* these folders."""
     skipped = {str(directory) for directory in without}
     path = [entry for entry in sys.path if os.path.realpath(entry or ".") not in skipped]
-    spec = PathFinder.find_spec(top, path)
+    spec = PathFinder.find_spec(top_level, path)
     return spec is not None and spec.origin is not None
 
 

@@ -28,7 +28,7 @@ _FUNCTIONS_THAT_DONT_READ = frozenset(
 )
 """Functions and methods that get a path, but do not read the file or folder."""
 
-_READ_FILE, _WRITTEN_FILE = "", "w"
+_READ_FILE, _WRITTEN_FILE = "<read>", "<written>"
 """Where the value of a name may end: in a file that may be read, or in one that is written."""
 
 
@@ -47,9 +47,9 @@ def output_names(trees: Iterable[ast.Module]) -> set[str]:
     return written - maybe_read - {_WRITTEN_FILE}
 
 
-def _names_leading_to(ends: set[str], destinations: Mapping[str, set[str]]) -> set[str]:
-    """Return *ends*, and all names whose values reach one of them, maybe through other names."""
-    names = ends
+def _names_leading_to(sinks: set[str], destinations: Mapping[str, set[str]]) -> set[str]:
+    """Return *sinks*, and all names whose values reach one of them, maybe through other names."""
+    names = sinks
     while new_names := {name for name, targets in destinations.items() if targets & names} - names:
         names = names | new_names
     return names
@@ -80,7 +80,7 @@ class _ValueFlow:
         self._nodes = list(ast.walk(tree))
         self._parents = {part: node for node in self._nodes for part in ast.iter_child_nodes(node)}
         self._parameters = {
-            node.name: [each.arg for each in [*node.args.posonlyargs, *node.args.args]]
+            node.name: [parameter.arg for parameter in [*node.args.posonlyargs, *node.args.args]]
             for node in self._nodes
             if isinstance(node, _FUNCTION_NODES)
         }
@@ -98,13 +98,21 @@ class _ValueFlow:
             case ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(value=str(name))):
                 return f".{name}"
             case ast.Name(id=name):
-                function, parent = None, self._parents.get(node)
-                while parent is not None:
-                    function = parent if isinstance(parent, _FUNCTION_NODES) else function
-                    parent = self._parents.get(parent)
-                is_local = function is not None and name in _names_bound(function)
-                return f"{function.name if function and is_local else ''}.{name}"
+                function = self._outermost_function(node)
+                return (
+                    f"{function.name}.{name}"
+                    if function and name in _names_bound(function)
+                    else f".{name}"
+                )
         return _READ_FILE
+
+    def _outermost_function(self, node: ast.AST) -> ast.FunctionDef | ast.AsyncFunctionDef | None:
+        function = None
+        while node in self._parents:
+            node = self._parents[node]
+            if isinstance(node, _FUNCTION_NODES):
+                function = node
+        return function
 
     def _destinations(self, node: ast.AST) -> set[str]:
         parent = self._parents[node]

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
-from typing import Any, NoReturn, Protocol
+from typing import Any, Protocol
 
 from pyboinc import codec
 from pyboinc.app.discovery import package_name_of
@@ -43,7 +43,7 @@ _MAX_ERRORS_SHOWN = 20
 """So many different errors of an app's functions are shown."""
 
 
-class Undecided(Exception):  # no error: the author's computer says it later
+class Undecided(Exception):  # no error: the author's computer decides later
     """It is not known whether two outputs agree, as long as the file *question* is there."""
 
     def __init__(self, question: Path) -> None:
@@ -155,13 +155,13 @@ class Rules:
 
 def _describe_error(name: str, error: BaseException) -> str:
     """Return a line that says what an app's function has raised, and where."""
-    place, trace = "", error.__traceback__
+    location, trace = "", error.__traceback__
     while trace is not None:
         if Path(trace.tb_frame.f_code.co_filename).name == TYPES_FILE:
-            place = f" ({TYPES_FILE}, line {trace.tb_lineno})"
+            location = f" ({TYPES_FILE}, line {trace.tb_lineno})"
         trace = trace.tb_next
     text = first_line(error)
-    return f"{name} in {TYPES_FILE} raised {type(error).__name__}{text and ': ' + text}{place}"
+    return f"{name} in {TYPES_FILE} raised {type(error).__name__}{text and ': ' + text}{location}"
 
 
 # ---------------------------------------------------------------- the app's own rules
@@ -180,10 +180,13 @@ def load_app_rules(job_directory: Path) -> AppRules:
     module = _import_types(job_directory, path, min(lines.values()))
     rules = {name: getattr(module, name, None) for name in _RULE_PARAMETERS}
     for name, function in rules.items():
-        if function is not None:
-            _check_function(
-                name, function, f"{path}, line {_line_of(function, path, lines.get(name, 1))}"
-            )
+        # This is checked before any job is made, because the validator would refuse every output.
+        if function is not None and (problem := _problem_with_rule(name, function)):
+            code = getattr(function, "__code__", None)
+            line = lines.get(name, 1)
+            if code and Path(code.co_filename).name == path.name:
+                line = code.co_firstlineno
+            raise ConfigurationError(f"{path}, line {line}: {problem}")
     return AppRules(**rules)
 
 
@@ -225,39 +228,25 @@ def _import_types(job_directory: Path, path: Path, line: int) -> ModuleType:
         ) from error
 
 
-def _line_of(function: object, path: Path, line: int) -> int:
-    """Return the line where a function is defined, or *line* if it is defined in another file."""
-    code = getattr(function, "__code__", None)
-    if code is not None and Path(code.co_filename).name == path.name:
-        return int(code.co_firstlineno)
-    return line
-
-
-def _check_function(name: str, function: object, place: str) -> None:
-    """Raise :class:`ConfigurationError` unless *function* can be called as *name* has to be.
-
-    This happens before any job is made, because the validator would refuse every output.
-    """
+def _problem_with_rule(name: str, function: object) -> str | None:
+    """Return why *function* can't be called as the rule *name*; None if it can."""
     parameters = _RULE_PARAMETERS[name]
     call = f"{name}({', '.join(parameters)})"
     if function is close_to:
-        _raise_at(place, "compare is close_to itself; call it: compare = close_to(relative=1e-9)")
+        return "compare is close_to itself; call it: compare = close_to(relative=1e-9)"
     if not callable(function):
         advice = f"define a function {call}"
         if name == "compare":
             advice += ", or name pyboinc.bitwise or pyboinc.close_to(...)"
-        _raise_at(place, f"{name} is {function!r:.60}; {advice}")
+        return f"{name} is {function!r:.60}; {advice}"
     if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-        _raise_at(place, f"{name} would do nothing when it is called: it is async or has a yield")
+        return f"{name} would do nothing when it is called: it is async or has a yield"
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):
-        return  # some functions that are written in C do not tell their parameters
+        return None  # some functions that are written in C do not tell their parameters
     try:
         signature.bind(*[None] * len(parameters))
     except TypeError as error:
-        _raise_at(place, f"{name}{signature} can not be called as {call}: {error}")
-
-
-def _raise_at(place: str, problem: str) -> NoReturn:
-    raise ConfigurationError(f"{place}: {problem}")
+        return f"{name}{signature} can not be called as {call}: {error}"
+    return None

@@ -40,13 +40,12 @@ class OutsideFiles:
         data = program_files.data.files_read_outside()
         modules = self._add_modules(program_files.discovery)
         self.notes = _notes_on_outside_files(program_files.name, data, modules)
-        root = program_files.discovery.root
-        for name, path in data.items() if len(data) <= MAX_FILES_COMPARED else ():
-            travels = (
-                path.is_relative_to(root)
-                and program_files.discovery.relative(path) in program_files.files
-            )
-            if not travels and name not in program_files.data.updated and needs_digest(name, path):
+        if len(data) > MAX_FILES_COMPARED:
+            return
+        sent = {program_files.discovery.root / name for name in program_files.files}
+        for name, path in data.items():
+            is_updated = name in program_files.data.updated
+            if path not in sent and not is_updated and needs_digest(name, path):
                 self.files[name] = path
 
     def _add_modules(self, program: Discovery) -> list[Path]:
@@ -104,17 +103,18 @@ def _module_outside(name: str, folders: Sequence[Path]) -> Path | None:
 
 def digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
     """Return the members of an archive that have the digests of *files* outside."""
-    keys = {
-        name: _digest_text(path) for name, path in files.items() if len(files) <= MAX_FILES_COMPARED
-    }
+    if len(files) > MAX_FILES_COMPARED:
+        return {}
     return {
-        f"{OUTSIDE_FOLDER}/{name.lstrip('/')}": key.encode() for name, key in keys.items() if key
+        f"{OUTSIDE_FOLDER}/{name.lstrip('/')}": digest.encode()
+        for name, path in files.items()
+        if (digest := _digest_text(path))
     }
 
 
-def _digest_text(path: Path) -> str:
+def _digest_text(path: Path) -> str | None:
     """Return the digest of a file; for a module a second line, which comments don't change."""
-    digest = key_of_content(str(path)) or ""
+    digest = key_of_content(str(path))
     if digest and path.suffix == ".py":
         return f"{digest}\n{key_of_file(path.name, path.read_bytes())}"
     return digest

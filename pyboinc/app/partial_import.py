@@ -29,11 +29,12 @@ def check_master_may_start() -> None:
         master_only_stub("pyboinc_master")()
 
 
-def import_for_class(name: str, spec: ModuleSpec | None = None) -> tuple[ModuleType | None, str]:
+def import_for_class(
+    name: str, spec: ModuleSpec | None = None
+) -> tuple[ModuleType | None, str | None]:
     """Import the module *name*; return it, maybe half imported, and the error that has stopped it.
 
-    The error is empty if there was none.  *spec* is needed if Python can't find the module by its
-    name.
+    *spec* is needed if Python can't find the module by its name.
     """
     package = name.rpartition(".")[0]
     if package and package not in sys.modules:
@@ -51,7 +52,7 @@ def import_for_class(name: str, spec: ModuleSpec | None = None) -> tuple[ModuleT
         module = sys.modules[name] = module_from_spec(spec)
         if spec.loader is not None:
             spec.loader.exec_module(module)
-        return sys.modules.get(name, module), ""
+        return sys.modules.get(name, module), None
     except (Exception, SystemExit, NoMasterHere) as error:  # noqa: BLE001  # of the user's code
         sys.modules.pop(name, None)
         return module, f"{type(error).__name__}: {first_line(error)}"

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Callable, Iterable, Iterator, Set
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from functools import cached_property, partial
-from itertools import islice, product
+from itertools import chain, islice, product
 
 from pyboinc.app.string_evaluator import (
     ANY_DEPTH,
@@ -23,7 +22,7 @@ from pyboinc.app.string_evaluator import (
     UNKNOWN,
     StringEvaluator,
 )
-from pyboinc.app.syntax import called_names, last_name, literal_text
+from pyboinc.app.syntax import called_names, last_name, literal_text, walk_in_order
 
 _COMMAND_FUNCTIONS = frozenset(
     {"system", "popen", "run", "Popen", "call", "check_call", "check_output", "getoutput"}
@@ -34,9 +33,6 @@ _WRITING_FUNCTION = re.compile(
 )
 #: Names of the parameter for the path, in functions that write.
 _PATH_PARAMETERS = frozenset({"file", "filename", "fname", "path", "path_or_buf", "excel_writer"})
-_SEARCH_PATH_CHANGES = frozenset(
-    {"sys.path.insert", "sys.path.append", "path.insert", "path.append"}
-)
 #: Functions and methods that tell whether a file exists.
 _EXISTENCE_CHECKS = frozenset({"exists", "lexists", "isfile", "is_file"})
 _MOVING_FUNCTIONS = frozenset(
@@ -74,8 +70,6 @@ class PathUse(Enum):
     CHECKED = auto()
     #: It removes the file, or makes a folder at this path.
     NO_FILE = auto()
-    #: It searches the folder for modules.
-    SEARCHED_FOR_MODULES = auto()
 
 
 @dataclass
@@ -83,79 +77,73 @@ class PathExpression:
     """An expression that may be a path, and how the program uses it."""
 
     use: PathUse
-    evaluate: Callable[[], Iterable[str]]
+    #: Each string that the expression can evaluate to.
+    texts: Sequence[str]
     #: The caller of :func:`paths_in` sets this if the expression names a file.  Then the parts of
     #: the expression are skipped.
     is_file: bool = False
 
-    @cached_property
-    def texts(self) -> tuple[str, ...]:
-        """Each text that the expression can have."""
-        return tuple(self.evaluate())
-
 
 def paths_in(tree: ast.AST) -> Iterator[PathExpression]:
     """Yield each expression of *tree* that may be a path, and then its parts."""
-    texts = StringEvaluator(tree)
+    evaluator = StringEvaluator(tree)
     pending: list[ast.AST] = [tree]
     while pending:
         node = pending.pop()
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
             continue  # a docstring
-        parts: Iterable[ast.AST] = ast.iter_child_nodes(node)
+        parts = [*ast.iter_child_nodes(node)]
         use, written = PathUse.READ, None
         if isinstance(node, ast.Call):
-            parts, name, written = (
-                _receiver_and_arguments(node),
-                last_name(node.func),
-                path_written(node),
-            )
-            for other, path in _special_uses(node):
-                yield PathExpression(other, partial(texts.evaluate, path))
-            if written is not None:
-                yield PathExpression(PathUse.WRITTEN, partial(texts.evaluate, written))
-            elif name in _COMMAND_FUNCTIONS and node.args:
-                yield PathExpression(PathUse.READ, partial(_words_of_command, texts, node.args[0]))
-                yield PathExpression(
-                    PathUse.WRITTEN, partial(_outputs_of_command, texts, node.args[0])
-                )
-            use = PathUse.LISTED if name in LISTING_FUNCTIONS else use
+            yield from _paths_in_call(node, evaluator)
+            written = path_written(node)
+            parts = [part for part in _receiver_and_arguments(node) if part is not written]
+            if last_name(node.func) in LISTING_FUNCTIONS:
+                use = PathUse.LISTED
         if isinstance(node, TEXT_EXPRESSIONS) and written is None:
-            path_in_text = PathExpression(use, partial(texts.evaluate, node))
-            yield path_in_text
-            if path_in_text.is_file:
+            expression = PathExpression(use, evaluator.evaluate(node))
+            yield expression
+            if expression.is_file:
                 continue
-        if written is not None:
-            parts = [part for part in parts if part is not written]
-        pending += reversed([*parts])
+        pending += reversed(parts)
 
 
-def _special_uses(call: ast.Call) -> Iterator[tuple[PathUse, ast.expr]]:
-    """Yield the paths that *call* neither reads nor writes."""
-    name, parts = last_name(call.func), _receiver_and_arguments(call)
-    if name in _EXISTENCE_CHECKS:
-        yield PathUse.CHECKED, parts[-1]
-    if name in _FUNCTIONS_LEAVING_NO_FILE:
-        yield PathUse.NO_FILE, path_written(call) or parts[0]
-    if (
-        name in ("insert", "append")
-        and call.args
-        and ast.unparse(call.func) in _SEARCH_PATH_CHANGES
-    ):
-        yield PathUse.SEARCHED_FOR_MODULES, call.args[-1]
-    if (updated := _path_updated(call)) is not None:
-        yield PathUse.UPDATED, updated
+def _paths_in_call(call: ast.Call, evaluator: StringEvaluator) -> Iterator[PathExpression]:
+    """Yield the paths that *call* checks, removes or writes, and those in a command it runs."""
+    name, parts, written = last_name(call.func), _receiver_and_arguments(call), path_written(call)
+    if name in _EXISTENCE_CHECKS and parts:
+        yield PathExpression(PathUse.CHECKED, evaluator.evaluate(parts[-1]))
+    if name in _FUNCTIONS_LEAVING_NO_FILE and parts:
+        yield PathExpression(PathUse.NO_FILE, evaluator.evaluate(written or parts[0]))
+    if updated := _path_updated(call):
+        yield PathExpression(PathUse.UPDATED, evaluator.evaluate(updated))
+    if written:
+        yield PathExpression(PathUse.WRITTEN, evaluator.evaluate(written))
+    elif name in _COMMAND_FUNCTIONS and call.args:
+        yield from _paths_in_command(call.args[0], evaluator)
 
 
-def paths_used(tree: ast.AST, *uses: PathUse) -> Set[str]:
-    """Return the paths that the program uses in one of these ways, in the order of its text."""
-    texts = (
-        text
-        for path_in_text in paths_in(tree)
-        if path_in_text.use in uses
-        for text in path_in_text.texts
-    )
-    return dict.fromkeys(texts).keys()
+def _paths_in_command(command: ast.expr, evaluator: StringEvaluator) -> Iterator[PathExpression]:
+    """Yield the words of a command line as files that it reads; then ``> x`` and ``-o x``."""
+    arguments = command.elts if isinstance(command, ast.List | ast.Tuple) else [command]
+    choices = [evaluator.evaluate(argument) for argument in arguments]
+    words = [word for text in chain(*choices) for word in _COMMAND_WORDS.findall(text)]
+    yield PathExpression(PathUse.READ, words)
+    lines = map(" ".join, islice(product(*choices), MAX_TEXTS))
+    outputs = [word for line in lines for word in _OUTPUT_OF_COMMAND.findall(line)]
+    yield PathExpression(PathUse.WRITTEN, outputs)
+
+
+def sys_path_additions(tree: ast.AST) -> Iterator[str]:
+    """Yield the folders that the program adds to ``sys.path``, in the order of its source."""
+    evaluator = StringEvaluator(tree)
+    for node, _ in walk_in_order(tree):
+        match node:
+            case ast.Call(
+                func=ast.Attribute(value=target, attr="insert" | "append"), args=[*_, folder]
+            ):
+                if ast.unparse(target) in ("sys.path", "path"):
+                    yield from evaluator.evaluate(folder)
 
 
 def results_left_behind(tree: ast.AST) -> list[str]:
@@ -167,11 +155,11 @@ def results_left_behind(tree: ast.AST) -> list[str]:
         return []
     written: dict[str, None] = {}
     used_otherwise: set[str] = set()
-    for path_in_text in paths_in(tree):
+    for expression in paths_in(tree):
         texts = [
-            text.removeprefix(f"{MODULE_FOLDER}/").removeprefix("./") for text in path_in_text.texts
+            text.removeprefix(f"{MODULE_FOLDER}/").removeprefix("./") for text in expression.texts
         ]
-        if path_in_text.use is PathUse.WRITTEN:
+        if expression.use is PathUse.WRITTEN:
             written.update(dict.fromkeys(texts))
         else:
             used_otherwise.update(texts)
@@ -192,7 +180,7 @@ def paths_in_script(text: str) -> Iterator[PathExpression]:
         for word in {*_COMMAND_WORDS.findall(command), *written}:
             below = word.removeprefix(f"{UNKNOWN}/")
             use = PathUse.WRITTEN if word in written else PathUse.READ
-            yield PathExpression(use, partial(tuple, (below, f"{MODULE_FOLDER}/{below}")))
+            yield PathExpression(use, (below, f"{MODULE_FOLDER}/{below}"))
 
 
 def optional_paths(tree: ast.AST) -> set[str]:
@@ -202,25 +190,24 @@ def optional_paths(tree: ast.AST) -> set[str]:
     opened.
     """
     paths: set[str] = set()
-    for path_in_text in paths_in(tree):
-        if path_in_text.use is PathUse.READ:
-            paths.update(
-                text for text in path_in_text.texts if not {UNKNOWN, ANY_DEPTH} & set(text)
-            )
-        elif path_in_text.use in (PathUse.LISTED, PathUse.CHECKED):
-            paths.update(path_in_text.texts)
-    texts = StringEvaluator(tree)
+    for expression in paths_in(tree):
+        if expression.use is PathUse.READ:
+            paths.update(text for text in expression.texts if not {UNKNOWN, ANY_DEPTH} & set(text))
+        elif expression.use in (PathUse.LISTED, PathUse.CHECKED):
+            paths.update(expression.texts)
+    evaluator = StringEvaluator(tree)
+    for call in _calls_allowed_to_miss_a_file(tree):
+        for part in _receiver_and_arguments(call):
+            paths.update(evaluator.evaluate(part))
+    return paths
+
+
+def _calls_allowed_to_miss_a_file(tree: ast.AST) -> Iterator[ast.Call]:
+    """Yield the calls inside a ``try`` that catches the error for a missing file."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Try) and any(map(_catches_missing_file, node.handlers)):
-            calls = [call for part in node.body for call in ast.walk(part)]
-            parts = [
-                part
-                for call in calls
-                if isinstance(call, ast.Call)
-                for part in _receiver_and_arguments(call)
-            ]
-            paths.update(text for part in parts for text in texts.evaluate(part))
-    return paths
+            for statement in node.body:
+                yield from (call for call in ast.walk(statement) if isinstance(call, ast.Call))
 
 
 def _catches_missing_file(handler: ast.ExceptHandler) -> bool:
@@ -246,7 +233,7 @@ def path_written(call: ast.Call) -> ast.expr | None:
     if first is None or _WRITING_FUNCTION.fullmatch(name):
         return first
     if name in _MOVING_FUNCTIONS and last_name(receiver) in ("os", "shutil"):
-        return call.args[-1]
+        return call.args[-1] if call.args else first
     mode_arguments = [keyword.value for keyword in call.keywords if keyword.arg == "mode"]
     for mode in [*mode_arguments, *call.args[:2]]:
         text = literal_text(mode)
@@ -262,21 +249,3 @@ def _path_updated(call: ast.Call) -> ast.expr | None:
     if modes and modes[0] is arguments[0]:
         return call.func.value if isinstance(call.func, ast.Attribute) else None
     return arguments[0] if modes else None
-
-
-def _words_of_command(texts: StringEvaluator, command: ast.expr) -> tuple[str, ...]:
-    """Return the words of a command line, which may be files."""
-    nodes = command.elts if isinstance(command, ast.List | ast.Tuple) else [command]
-    return tuple(
-        word
-        for node in nodes
-        for text in texts.evaluate(node)
-        for word in _COMMAND_WORDS.findall(text)
-    )
-
-
-def _outputs_of_command(texts: StringEvaluator, command: ast.expr) -> tuple[str, ...]:
-    """Return the files that a command line writes in one of the usual forms: ``> x``, ``-o x``."""
-    nodes = command.elts if isinstance(command, ast.List | ast.Tuple) else [command]
-    lines = islice(product(*map(texts.evaluate, nodes)), MAX_TEXTS)
-    return tuple(word for line in lines for word in _OUTPUT_OF_COMMAND.findall(" ".join(line)))

@@ -89,12 +89,14 @@ class ProgramFiles:
             self.discovery.learn_package(tree)
             self._find_named_data()
             self.data.add_from_master(tree, path)
-            modules = [each.tree for each in self.discovery.parsed_modules if not each.is_of_master]
-            self._note_outputs(output_names([tree, *modules]))
+            modules = [
+                module.tree for module in self.discovery.parsed_modules if not module.is_of_master
+            ]
+            self._exclude_outputs(output_names([tree, *modules]))
             if self.data.has_files_found_by_pattern():
                 self._learn_from_modules_of(path)
 
-    def _note_outputs(self, names: Container[str]) -> None:
+    def _exclude_outputs(self, names: Container[str]) -> None:
         """Leave out the files that variables and items with these *names* have, as outputs."""
         for module in self.discovery.parsed_modules if names else ():
             if not module.is_of_master:
@@ -119,15 +121,16 @@ class ProgramFiles:
             return
         seen_names: set[str] = set()
         self._find_named_data()
-        while new_files := {k: v for k, v in self.data.files_read().items() if k not in seen_names}:
-            check_member_count(len(self.files) + len(new_files))
-            for name, path in new_files.items():
-                seen_names.add(name)
+        while new_names := (read := self.data.files_read()).keys() - seen_names:
+            check_member_count(len(self.files) + len(new_names))
+            seen_names |= new_names
+            for name in sorted(new_names):
+                path = read[name]
                 if self._rename_if_included(name, path) or is_pyboinc_file(name):
                     continue
-                requested_by = RequestedBy.TEXT | (
-                    RequestedBy.PATTERN if path in matched else RequestedBy(0)
-                )
+                requested_by = RequestedBy.TEXT
+                if path in matched:
+                    requested_by |= RequestedBy.PATTERN
                 self._note_named_file(name, self._add_named_file(name, path, requested_by))
             self._find_named_data()  # programs that were added now may name more files
         if self._files_not_sent > _MAX_FILES_SHOWN:
@@ -183,7 +186,7 @@ class ProgramFiles:
         self.discovery.executable |= program.executable
         return None
 
-    def note_left_behind(self) -> None:
+    def note_written_results(self) -> None:
         """Add a note if the slave writes results into files, because these stay on the host."""
         program = self.discovery.parsed_modules[0]
         if not program.is_of_master and (patterns := results_left_behind(program.tree)):
@@ -234,16 +237,17 @@ def describe_changes_since(
     without it or did not need it.  A file that exists, but does not travel any more, does not count
     either.
     """
-    now: dict[str, str] = {}
+    current: dict[str, str] = {}
     automatic_files: set[str] = set()
-    for program_files in [
-        find_program_files(job_directory, program, include) for program in programs
-    ]:
-        now |= {name: sha256(data).hexdigest() for name, data in program_files.files.items()}
+    for program in programs:
+        program_files = find_program_files(job_directory, program, include)
+        current |= {name: sha256(data).hexdigest() for name, data in program_files.files.items()}
         automatic_files |= {*program_files.automatic_files}
-    changes = {name: "changed" for name in recorded.keys() & now if recorded[name] != now[name]}
-    changes |= dict.fromkeys(now.keys() - recorded - automatic_files, "is new")
-    changes |= {
-        name: "is gone" for name in recorded.keys() - now if not (job_directory / name).exists()
+    changes = {
+        name: "changed" for name in recorded.keys() & current if recorded[name] != current[name]
     }
-    return [f"{name} {how}" for name, how in sorted(changes.items())]
+    changes |= dict.fromkeys(current.keys() - recorded - automatic_files, "is new")
+    changes |= {
+        name: "is gone" for name in recorded.keys() - current if not (job_directory / name).exists()
+    }
+    return [f"{name} {change}" for name, change in sorted(changes.items())]

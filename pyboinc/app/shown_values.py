@@ -7,8 +7,9 @@ of a class as it stands in the bytes, as in ``Output(square=49)``, and import no
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from reprlib import recursive_repr
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.app.bundle import FUNCTION_SUFFIX
@@ -19,9 +20,6 @@ from pyboinc.errors import RejectedResult
 from pyboinc.printed import excerpt_line, printable
 from pyboinc.slave.calls.call_runner import calls_and_attachments
 from pyboinc.slave.calls.portable_paths import is_encoded_path
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 MAX_CHARACTERS = 4_000
 """A longer text of a value is cut."""
@@ -50,7 +48,7 @@ _NAMELESS_FUNCTION = "_function"
 class _NamedObject(Shape):
     """Stands for a class or function that the bytes name, or for an object of such a class."""
 
-    __slots__ = ("args", "held", "state")
+    __slots__ = ("args", "contents", "state")
 
     def __init__(self, name: str, args: tuple[Any, ...] | None = None) -> None:
         self.cls, self.name, self.runs_setstate = _NamedObject, name, False
@@ -58,7 +56,7 @@ class _NamedObject(Shape):
         self.has_only_dict = False
         self.is_safe_key = True
         self.args = args
-        self.held: list[Any] = []
+        self.contents: list[Any] = []
         self.state: Any = None
 
     def new(self, args: tuple[Any, ...]) -> _NamedObject:
@@ -76,11 +74,11 @@ class _NamedObject(Shape):
 
     def extend(self, instance: _NamedObject, items: Iterable[Any]) -> None:
         """Give *instance* the items of a list of its class."""
-        instance.held.append(list(items))
+        instance.contents.append(list(items))
 
     def update(self, instance: _NamedObject, pairs: Iterable[tuple[Any, Any]]) -> None:
         """Give *instance* the keys and values of a dictionary of its class."""
-        instance.held.append(dict(pairs))
+        instance.contents.append(dict(pairs))
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
         """Return nothing, because here no two objects are the same."""
@@ -88,7 +86,7 @@ class _NamedObject(Shape):
 
     def children(self, instance: _NamedObject) -> Sequence[Any]:
         """Return what the object is made of."""
-        return [instance.args, instance.held, instance.state]
+        return [instance.args, instance.contents, instance.state]
 
     @recursive_repr()
     def __repr__(self) -> str:
@@ -106,7 +104,7 @@ class _NamedObject(Shape):
             name: value for part in parts if type(part) is dict for name, value in part.items()
         }
         items = [value for part in parts if type(part) is list for value in part]
-        return f"{self.name}({_arguments_text((*self.args, *self.held, *items), fields)})"
+        return f"{self.name}({_arguments_text((*self.args, *self.contents, *items), fields)})"
 
 
 class _RegistryOfNames(Registry):
@@ -197,9 +195,8 @@ def tracebacks_in(slave: str, output: bytes) -> dict[int, str]:
 def _read_calls(job_input: bytes) -> Sequence[Any]:
     value = _decode(job_input)
     if type(value) is tuple and type(value[0]) is bytes:
-        value = value[
-            1
-        ]  # before it are the keys of the calls, which earlier versions did not write
+        # The keys of the calls come first; earlier versions did not write them.
+        value = value[1]
     return calls_and_attachments(value)[0]
 
 
@@ -210,7 +207,9 @@ def _read_results(output: bytes) -> _CallResults:
         return _results_of_ends(ends)
     if type(returned) is bytes:
         returned = _decode(returned)
-    return _CallResults(returned, {number: str(each[4]) for number, each in raised.items()})
+    return _CallResults(
+        returned, {number: str(exception[4]) for number, exception in raised.items()}
+    )
 
 
 def _results_of_ends(ends: Sequence[Any]) -> _CallResults:
@@ -228,11 +227,9 @@ def _text_of_value(data: bytes) -> str:
         text = repr(_decode(data))
     except RejectedResult:
         return f"{len(data):,} bytes, which only the program itself can read"
-    return printable(
-        text
-        if len(text) <= MAX_CHARACTERS
-        else f"{text[:MAX_CHARACTERS]}... ({len(text):,} characters)"
-    )
+    if len(text) > MAX_CHARACTERS:
+        text = f"{text[:MAX_CHARACTERS]}... ({len(text):,} characters)"
+    return printable(text)
 
 
 def _texts_of_calls(slave: str, calls: Sequence[Any], results: _CallResults | None) -> JobTexts:
@@ -245,7 +242,8 @@ def _texts_of_calls(slave: str, calls: Sequence[Any], results: _CallResults | No
         for number, result in enumerate(results.returned[:MAX_CALLS]):
             result_texts[number] = f"= {result!r}"
         for number in results.raised.keys() & {*range(MAX_CALLS)}:
-            result_texts[number] = f"raised {results.raised[number].strip().rpartition(chr(10))[2]}"
+            last_line = results.raised[number].strip().rpartition("\n")[2]
+            result_texts[number] = f"raised {last_line}"
     lines = [
         f"{call} {result_text}".rstrip()
         for call, result_text in zip(call_texts, result_texts, strict=True)

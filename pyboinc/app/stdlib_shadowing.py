@@ -21,24 +21,23 @@ if TYPE_CHECKING:
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__)
 _PYBOINC_FOLDER = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-_original_hooks: list[object] = []
 
 
 def explain_shadowing_errors() -> None:
-    """Let errors that come from such a file end the program with a message that names the file."""
-    if _original_hooks:
+    """Install hooks so that errors from such a file end the program with a line that names it."""
+    if any(isinstance(finder, _StandardModuleFinder) for finder in sys.meta_path):
         return
-    show = sys.excepthook
-    _original_hooks.append(show)
     sys.meta_path.insert(0, _StandardModuleFinder())
+    previous_hook = sys.excepthook
 
-    def show_cause(
+    def excepthook(
         kind: type[BaseException], error: BaseException, trace: TracebackType | None
     ) -> None:
-        name, file = _find_namesake(error, trace)
-        if not name:
-            show(kind, error, trace)
+        culprit = _find_shadowing_module(error, trace)
+        if culprit is None:
+            previous_hook(kind, error, trace)
             return
+        name, file = culprit
         sys.stderr.write(
             f"pyboinc: {file} has the name of the standard library's module"
             f" {name!r}, which PyBOINC needs and did not get; rename the file\n"
@@ -46,7 +45,7 @@ def explain_shadowing_errors() -> None:
         if not (hasattr(sys, "ps1") or sys.flags.inspect):  # a prompt would end, too
             sys.exit(2)
 
-    sys.excepthook = show_cause
+    sys.excepthook = excepthook
 
 
 class _StandardModuleFinder:
@@ -70,28 +69,24 @@ class _StandardModuleFinder:
         return PathFinder.find_spec(name, other_folders, target)
 
 
-def _find_namesake(error: BaseException, trace: TracebackType | None) -> tuple[str, str]:
-    """Return the name and the file of the module that has caused *error* in our code or Python's.
-
-    Return empty texts if the error has another cause.
-    """
-    standard, file_name, is_ours = sys.stdlib_module_names, "", False
+def _find_shadowing_module(
+    error: BaseException, trace: TracebackType | None
+) -> tuple[str, str] | None:
+    """Return name and file of the user's module that has caused *error* in our code or Python's."""
+    in_library = False
     while trace is not None:
-        module = trace.tb_frame.f_globals.get("__name__", "")
-        code, came_from_us = trace.tb_frame.f_code, is_ours
-        file_name = code.co_filename
-        is_ours = file_name.startswith((_PYBOINC_FOLDER, _STANDARD_LIBRARY, "<frozen "))
-        if came_from_us and not is_ours and module in standard and code.co_name == "<module>":
-            return module, file_name  # the error was raised while we imported this file
+        name, code = trace.tb_frame.f_globals.get("__name__", ""), trace.tb_frame.f_code
+        called_by_library = in_library
+        in_library = code.co_filename.startswith((_PYBOINC_FOLDER, _STANDARD_LIBRARY, "<frozen "))
+        is_imported = called_by_library and not in_library and code.co_name == "<module>"
+        if is_imported and name in sys.stdlib_module_names:
+            return name, code.co_filename
         trace = trace.tb_next
-    if not is_ours or not isinstance(error, (ImportError, AttributeError)):
-        return "", ""  # the error is in the user's own code, where its traceback is enough
-    names_in_message = [name for name in standard if f"'{name}'" in str(error)]
-    files = [
-        (name, getattr(sys.modules.get(name), "__file__", None) or "") for name in names_in_message
-    ]
-    return next((found for found in files if found[1] and _is_users_file(found[1])), ("", ""))
-
-
-def _is_users_file(file: str) -> bool:
-    return not file.startswith(_STANDARD_LIBRARY) and "-packages" not in file
+    if not in_library or not isinstance(error, (ImportError, AttributeError)):
+        return None  # the error is in the user's own code, where its traceback is enough
+    for name in sys.stdlib_module_names:
+        if f"'{name}'" in str(error):
+            file = getattr(sys.modules.get(name), "__file__", None)
+            if file and not file.startswith(_STANDARD_LIBRARY) and "-packages" not in file:
+                return name, file
+    return None

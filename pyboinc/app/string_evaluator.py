@@ -1,4 +1,4 @@
-"""Finds the texts that an expression in a program can have, without running the program.
+"""Evaluates a program's expressions to the strings that they can have, without running it.
 
 An unknown part can be any text.  So ``HERE / "tables" / f"{name}.npy"``, with ``HERE =
 Path(__file__).parent``, can be each ``*.npy`` in ``tables``.
@@ -17,17 +17,25 @@ from math import prod
 
 from pyboinc.app.syntax import last_name
 
-#: A sign in a text for an unknown part: any characters but a slash.
+#: A placeholder for an unknown part: any characters but a slash.
 UNKNOWN = "\0"
-#: A sign in a text for folders at any depth, as ``**`` in a pattern.
+#: A placeholder for folders at any depth, as ``**`` in a pattern.
 ANY_DEPTH = "\1"
-#: A sign in a text for the directory of the module itself.
+#: A placeholder for the directory of the module itself.
 MODULE_FOLDER = "\2"
+_PLACEHOLDERS = frozenset({UNKNOWN, ANY_DEPTH, MODULE_FOLDER})
 
 #: The kinds of expressions that :class:`StringEvaluator` can evaluate.
 TEXT_EXPRESSIONS = (
-    *(ast.Constant, ast.Name, ast.JoinedStr, ast.BinOp, ast.IfExp, ast.BoolOp),
-    *(ast.Attribute, ast.Subscript, ast.Call),
+    ast.Constant
+    | ast.Name
+    | ast.JoinedStr
+    | ast.BinOp
+    | ast.IfExp
+    | ast.BoolOp
+    | ast.Attribute
+    | ast.Subscript
+    | ast.Call
 )
 #: If an expression can have more texts, it counts as unknown.
 MAX_TEXTS = 64
@@ -51,12 +59,12 @@ class StringEvaluator:
     def __init__(self, tree: ast.AST, package: str = "") -> None:
         self._tree = tree
         #: a cache of the texts that names can have
-        self._texts: dict[str, tuple[str, ...]] = {"__file__": (f"{MODULE_FOLDER}/{UNKNOWN}",)}
+        self._cache: dict[str, tuple[str, ...]] = {"__file__": (f"{MODULE_FOLDER}/{UNKNOWN}",)}
         if package:
-            self._texts |= dict.fromkeys(["__name__", "__package__"], (package,))
+            self._cache |= dict.fromkeys(["__name__", "__package__"], (package,))
 
     @cached_property
-    def _values(self) -> dict[str, list[ast.expr | None]]:
+    def _assignments(self) -> dict[str, list[ast.expr | None]]:
         """The values that each name can get; None is an unknown one."""
         values_by_name: dict[str, list[ast.expr | None]] = defaultdict(list)
         bound: set[int] = set()
@@ -77,7 +85,7 @@ class StringEvaluator:
     def modules(self) -> dict[str, str]:
         """The full names of imported modules, by their names in this module.
 
-        Those of relative imports begin with HERE and a slash.
+        Those of relative imports begin with MODULE_FOLDER and a slash.
         """
         imports = ast.Import | ast.ImportFrom
         nodes = [node for node in ast.walk(self._tree) if isinstance(node, imports)]
@@ -94,9 +102,7 @@ class StringEvaluator:
 
     def _evaluate(self, node: ast.AST, depth: int) -> Iterable[str]:
         match node:
-            case ast.Constant(value=str(text)) if not {UNKNOWN, ANY_DEPTH, MODULE_FOLDER} & set(
-                text
-            ):
+            case ast.Constant(value=str(text)) if _PLACEHOLDERS.isdisjoint(text):
                 return [text]
             case ast.Name(id=name):
                 return self._evaluate_name(name, depth)
@@ -119,22 +125,20 @@ class StringEvaluator:
                 return filter(None, [self.modules.get(ast.unparse(module))])
             case ast.Attribute(value=path, attr="parent"):
                 return map(_parent_folder, self.evaluate(path, depth))
-            case ast.Subscript(
-                value=ast.Attribute(value=path, attr="parents"), slice=ast.Constant()
-            ):
-                return self._ancestors(path, node.slice, depth)
+            case ast.Subscript(ast.Attribute(value=path, attr="parents"), ast.Constant(int(index))):
+                return self._ancestors(path, index, depth)
             case ast.Call():
                 return self._evaluate_call(node, depth)
         return []
 
     def _evaluate_name(self, name: str, depth: int) -> tuple[str, ...]:
-        if name not in self._texts:
-            self._texts[name] = (UNKNOWN,)  # in case its value depends on the name itself
-            values = self._values.get(name, [])
-            self._texts[name] = _unknown_if_many(
+        if name not in self._cache:
+            self._cache[name] = (UNKNOWN,)  # in case its value depends on the name itself
+            values = self._assignments.get(name, [])
+            self._cache[name] = _unknown_if_many(
                 text for value in values for text in self.evaluate(value, depth)
             )
-        return self._texts[name]
+        return self._cache[name]
 
     def _combinations(
         self, parts: Sequence[ast.AST | None], depth: int
@@ -147,10 +151,10 @@ class StringEvaluator:
     def _joined_paths(self, parts: Sequence[ast.AST | None], depth: int) -> Iterable[str]:
         return (posixpath.join(*texts) for texts in self._combinations(parts, depth) if texts)
 
-    def _ancestors(self, path: ast.AST, up: ast.AST, depth: int) -> Iterable[str]:
+    def _ancestors(self, path: ast.AST, index: int, depth: int) -> Iterable[str]:
+        """Return the values of ``path.parents[index]``."""
         texts = self.evaluate(path, depth)
-        times = up.value if isinstance(up, ast.Constant) and isinstance(up.value, int) else 0
-        for _ in range(min(times, _MAX_NESTING) + 1):
+        for _ in range(min(index, _MAX_NESTING) + 1):
             texts = tuple(map(_parent_folder, texts))
         return texts
 
@@ -182,23 +186,20 @@ class StringEvaluator:
         if name == "format":
             return [re.sub(r"\{[^{}]*\}", UNKNOWN, text) for text in self.evaluate(receiver, depth)]
         if name == "files" or (name in _PACKAGE_DATA_FUNCTIONS and len(call.args) > 1):
-            return [posixpath.join(*texts) for texts in self._paths_in_package(call.args, depth)]
+            return self._package_data_paths(call.args, depth)
         if name in LISTING_FUNCTIONS:
             return self._patterns_listed(name, receiver, first_argument, depth)
         return []
 
-    def _paths_in_package(
-        self, arguments: Sequence[ast.expr], depth: int
-    ) -> Iterable[tuple[str, ...]]:
-        """Yield the path parts of data in a package: its directory first."""
-        for package, *rest in (
-            self._combinations(arguments[:2], depth) if arguments else [(UNKNOWN,)]
-        ):
+    def _package_data_paths(self, arguments: Sequence[ast.expr], depth: int) -> Iterable[str]:
+        """Yield the paths that a package and a file in it name, as for ``importlib.resources``."""
+        if not arguments:
+            yield MODULE_FOLDER
+            return
+        for package, *rest in self._combinations(arguments[:2], depth):
             if package == UNKNOWN:  # the argument may be a module instead of its name
-                package = self.modules.get(
-                    ast.unparse(arguments[0]) if arguments else "", MODULE_FOLDER
-                )
-            yield (package.replace(".", "/"), *rest)
+                package = self.modules.get(ast.unparse(arguments[0]), MODULE_FOLDER)
+            yield posixpath.join(package.replace(".", "/"), *rest)
 
     def _patterns_listed(
         self, name: str, receiver: ast.expr | None, first_argument: ast.expr | None, depth: int
@@ -210,7 +211,7 @@ class StringEvaluator:
             return [
                 f"{text}/{deep}{UNKNOWN}" for text in (self.evaluate(path, depth) if path else ".")
             ]
-        patterns = [as_pattern(text) for text in self.evaluate(first_argument, depth)]
+        patterns = [_from_glob(text) for text in self.evaluate(first_argument, depth)]
         if receiver is None or last_name(receiver) == "glob":
             return patterns
         folders = [
@@ -268,7 +269,7 @@ def _parent_folder(path: str) -> str:
     return posixpath.dirname(path) or "."
 
 
-def as_pattern(text: str) -> str:
+def _from_glob(text: str) -> str:
     """Return a pattern of ``glob`` with UNKNOWN and ANY_DEPTH for its wildcards."""
     with_any_depth = re.sub(r"(^|/)\*\*(?=/|$)", rf"\1{ANY_DEPTH}", text)
     return re.sub(r"\*+|\?|\[[^]]*\]", UNKNOWN, with_any_depth)

@@ -41,8 +41,8 @@ class Classes:
         self._modules: dict[str, ModuleType | None] = {}
         #: a cache of :func:`class_names` for each module
         self._class_names_by_module: dict[str, set[tuple[str, str]] | None] = {}
-        #: the error that has stopped the import of a module; empty if there was none
-        self._failures: dict[str, str] = {}
+        #: the errors that have stopped the import of modules, by their names
+        self.import_errors: dict[str, str] = {}
 
     def add(self, modules: Iterable[str]) -> None:
         """Let the classes that are defined in these local *modules* travel.
@@ -52,8 +52,8 @@ class Classes:
         for name in modules:
             if not name.endswith("/"):
                 self._module_names.add(name)
-            elif (place := self._job_directory / name) not in self._search_folders:
-                self._search_folders.append(place)
+            elif (folder := self._job_directory / name) not in self._search_folders:
+                self._search_folders.append(folder)
         self._registry = None
 
     def add_installed(self, classes: Iterable[type]) -> None:
@@ -74,15 +74,13 @@ class Classes:
                 return action(registry)
             except (RejectedResult, EncodeError) as refusal:
                 unknown_classes = [
-                    missing
-                    for missing in registry.unknown_classes
-                    if missing[0] in self._module_names
+                    key for key in registry.unknown_classes if key[0] in self._module_names
                 ]
                 if not self._import_unknown(unknown_classes):
                     if isinstance(refusal.__cause__, NotInstalled):
-                        self._failures[refusal.__cause__.library] = "it is not installed"
+                        self.import_errors[refusal.__cause__.library] = "it is not installed"
                     if isinstance(refusal, RejectedResult):
-                        self._raise_clearer_error(refusal, unknown_classes)
+                        self._raise_if_import_failed(refusal, unknown_classes)
                     raise
 
     def import_modules(self) -> None:
@@ -90,13 +88,8 @@ class Classes:
         for name in sorted(self._module_names):
             defines = any(not source for _, source in self._class_names(name) or ())
             if name not in self._modules and defines:
-                self._modules[name] = sys.modules.get(name) or self._import_module(name)
+                self._modules[name] = self._import_module(name)
         self._registry = None
-
-    @property
-    def import_errors(self) -> dict[str, str]:
-        """The errors that have stopped the import of modules, by their names."""
-        return {name: error for name, error in self._failures.items() if error}
 
     def encode(self, value: Any, what: str) -> bytes:
         """Return the bytes of a value, which may have objects of any of these classes.
@@ -130,7 +123,7 @@ class Classes:
         for module, name in unknown_classes:
             if module not in self._modules and self._may_define(module, name):
                 has_imported = True
-                self._modules[module] = sys.modules.get(module) or self._import_module(module)
+                self._modules[module] = self._import_module(module)
                 self._registry = None
         return has_imported
 
@@ -156,7 +149,7 @@ class Classes:
         return self._class_names_by_module[module]
 
     def _find_class_names(self, module: str) -> set[tuple[str, str]] | None:
-        names_by_folder = (class_names(place, module) for place in self._search_folders)
+        names_by_folder = (class_names(folder, module) for folder in self._search_folders)
         return next((names for names in names_by_folder if names is not None), None)
 
     def _package_prefix_of(self, module: str) -> str:
@@ -170,18 +163,24 @@ class Classes:
         return package if package and self._find_class_names(package) is None else ""
 
     def _import_module(self, name: str) -> ModuleType | None:
-        sys.path[:0] = [str(place) for place in self._search_folders if str(place) not in sys.path]
+        if module := sys.modules.get(name):
+            return module
+        sys.path[:0] = [
+            str(folder) for folder in self._search_folders if str(folder) not in sys.path
+        ]
         if package := self._package_prefix_of(name):
             import_as_package(self._job_directory, package)
-        module, self._failures[name] = import_for_class(name)
+        module, error = import_for_class(name)
+        if error:
+            self.import_errors[name] = error
         return module
 
-    def _raise_clearer_error(
+    def _raise_if_import_failed(
         self, refusal: RejectedResult, unknown_classes: Iterable[tuple[str, str]]
     ) -> None:
         """Raise a clearer error if a class is missing because its module can't be imported."""
         for module, name in unknown_classes:
-            if failure := self._failures.get(module):
+            if failure := self.import_errors.get(module):
                 raise RejectedResult(
                     f"class {name} is not known here, because {module} can not be imported "
                     f"({failure}); move the class to {TYPES_FILE}"
@@ -202,11 +201,9 @@ class _Registry(codec.Registry):
 
     def part(self, name: str) -> Any:
         """Return the path that a result of a pool names, as seen from the job directory."""
-        return (
-            portable_paths.decode_path(name, self.folder)
-            if portable_paths.is_encoded_path(name)
-            else super().part(name)
-        )
+        if portable_paths.is_encoded_path(name):
+            return portable_paths.decode_path(name, self.folder)
+        return super().part(name)
 
     def find_shape(self, module: str, name: str) -> Shape | None:
         """Return how to rebuild a class; if it is unknown, remember that and return None."""

@@ -26,6 +26,7 @@ def command(directory: Path, as_json: bool) -> None:
     if as_json:
         echo_json([row._asdict() for row in rows])
         return
-    wide = [max(len(row[column]) for row in rows) for column in range(2)]
+    name_width = max(len(row.name) for row in rows)
+    value_width = max(len(row.value) for row in rows)
     for row in rows:
-        echo(f"{row.name:<{wide[0]}}  {row.value:<{wide[1]}}  {row.origin}")
+        echo(f"{row.name:<{name_width}}  {row.value:<{value_width}}  {row.origin}")

@@ -34,6 +34,7 @@ _SETTINGS_HEAD = """\
 # holds.  What is commented out is the default.
 """
 _EXAMPLE_VALUES = {
+    "backend": '"local"',
     "project_timeout": "600",
     "public_url": '"https://boinc.example.org/"',
     "project_dir": '"/home/boincadm/projects/mine"',
@@ -90,8 +91,6 @@ def _describe_setting(setting: Setting) -> str:
 
 def _example_value(setting: Setting) -> str:
     default = setting.value_if_not_given()
-    if setting.name == "backend":
-        return '"local"'
     if setting.name in _EXAMPLE_VALUES:
         return _EXAMPLE_VALUES[setting.name]
     if isinstance(default, bool | int | float):

@@ -168,5 +168,5 @@ def notes_on_flags(argv: Sequence[str], program: ProgramText) -> Iterator[str]:
             yield f"{typed} is not a flag, but was taken for {repaired}: its dashes differ"
         elif not _FLAG.match(name) or name in BY_FLAG or program.has(name):
             continue
-        elif near := find_misspelt(name, BY_FLAG):
-            yield f"{typed} is not a flag of PyBOINC and was left to the program (not {near}?)"
+        elif meant := find_misspelt(name, BY_FLAG):
+            yield f"{typed} is not a flag of PyBOINC and was left to the program (not {meant}?)"

@@ -2,26 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import floor, log10
-from typing import NamedTuple
 
 _UNITS_OF_SIZE = ("bytes", "kB", "MB", "GB", "TB", "PB")
 
-
-class _TimeUnit(NamedTuple):
-    """A unit of time: its length, its name in messages, and what users type for it."""
-
-    seconds: float
-    name: str
-    letter: str
-
-
-_UNITS_OF_TIME = (
-    _TimeUnit(86_400.0, "days", "d"),
-    _TimeUnit(3_600.0, "hours", "h"),
-    _TimeUnit(1.0, "s", "s"),
-)
+_TITLES = {"memory": "memory", "disk": "disk", "max_output": "output", "delay_bound": "time"}
 
 
 def size_text(number: float) -> str:
@@ -33,14 +18,17 @@ def size_text(number: float) -> str:
 
 def _time_text(seconds: float) -> str:
     """Return a time with a unit: "7 days" for 604800."""
-    unit = _unit_for(seconds)
-    return f"{float(f'{seconds / unit.seconds:.4g}'):.10g} {unit.name}"
+    length, name = _time_unit(seconds)
+    rounded = float(f"{seconds / length:.4g}")
+    return f"{rounded:.10g} {name}"
 
 
-def _unit_for(seconds: float) -> _TimeUnit:
-    """Return the largest unit that fits twice into a time."""
-    fitting = (unit for unit in _UNITS_OF_TIME if seconds >= 2 * unit.seconds)
-    return next(fitting, _UNITS_OF_TIME[-1])
+def _time_unit(seconds: float) -> tuple[int, str]:
+    """Return length and name of the largest unit that fits twice into a time."""
+    for length, name in (86_400, "days"), (3_600, "hours"):
+        if seconds >= 2 * length:
+            return length, name
+    return 1, "s"
 
 
 def _larger_size(needed: float) -> str:
@@ -53,26 +41,8 @@ def _larger_size(needed: float) -> str:
 
 def _longer_time(needed: float) -> str:
     """Return about twice the time that was needed, as it is typed."""
-    unit = _unit_for(needed)
-    return f"{max(1, round(2 * needed / unit.seconds))}{unit.letter}"
-
-
-class _LimitWords(NamedTuple):
-    """How messages write about a limit."""
-
-    title: str
-    text_of: Callable[[float], str]
-    """Returns a value of the limit with its unit."""
-    suggestion: Callable[[float], str]
-    """Returns a larger limit to try, from what was needed."""
-
-
-_LIMITS = {
-    "memory": _LimitWords("memory limit", size_text, _larger_size),
-    "disk": _LimitWords("disk limit", size_text, _larger_size),
-    "max_output": _LimitWords("output limit", size_text, _larger_size),
-    "delay_bound": _LimitWords("time limit", _time_text, _longer_time),
-}
+    length, name = _time_unit(needed)
+    return f"{max(1, round(2 * needed / length))}{name[0]}"
 
 
 def _how_to_set(name: str, value: str, in_program: bool) -> str:
@@ -88,11 +58,12 @@ def limit_message(name: str, limit: float, used: float = 0.0, in_program: bool =
     *used* is what the instance took, 0 if that is not known.  With *in_program* the limit is a
     keyword of the call or of the master, so no flag changes it.
     """
-    words = _LIMITS[name]
-    limit_text, used_text = words.text_of(limit), words.text_of(used)
+    is_time = name == "delay_bound"
+    as_text, enlarge = (_time_text, _longer_time) if is_time else (size_text, _larger_size)
+    limit_text, used_text = as_text(limit), as_text(used)
     usage = f" (it used {used_text})" if used > limit and used_text != limit_text else ""
-    remedy = _how_to_set(name, words.suggestion(max(limit, used)), in_program)
-    return f"{words.title} {limit_text} reached{usage}; give {remedy}"
+    remedy = _how_to_set(name, enlarge(max(limit, used)), in_program)
+    return f"{_TITLES[name]} limit {limit_text} reached{usage}; give {remedy}"
 
 
 def deadline_message(delay_bound: float, hosts: int, in_program: bool = False) -> str:

@@ -32,7 +32,7 @@ def find_spelling_on_disk(path: Path) -> Path:
     parts = path.relative_to(path.anchor).parts
     for part in parts:
         spellings = [part, *(unicodedata.normalize(form, part) for form in ("NFC", "NFD"))]
-        spelled /= next((each for each in spellings if (spelled / each).exists()), part)
+        spelled /= next((spelling for spelling in spellings if (spelled / spelling).exists()), part)
     return spelled
 
 

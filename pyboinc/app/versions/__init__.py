@@ -45,7 +45,7 @@ _APP = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,39}")
 _VERSION = re.compile(r"(0|[1-9][0-9]{0,3})\.[0-9]{1,2}")
 _VERSION_FOLDER = re.compile(r"[0-9]+\.[0-9]+")
 
-_BRINGS = "Modules of packages in it: "
+_MODULES_LABEL = "Modules of packages in it: "
 
 #: Clients need 6.0 or more here; otherwise they offer no shared memory.
 _API_VERSION = "7.0.0"
@@ -66,7 +66,7 @@ class AppVersion:
         return f"{self.app}_{self.version}_{self.platform}"
 
     @property
-    def trusts(self) -> str:
+    def key_statement(self) -> str:
         """The sentence that names the key, in ``version.xml`` and in the main program."""
         return f"It runs what the key {key_id(self.public_key)} has signed, and nothing else."
 
@@ -129,7 +129,7 @@ def app_version(app: str, version: str, platform: str, public_key: str) -> AppVe
 
 
 def version_xml(
-    built: AppVersion, main: str, others: Collection[str] = (), packages: Iterable[str] = ()
+    version: AppVersion, main: str, others: Collection[str] = (), packages: Iterable[str] = ()
 ) -> bytes:
     """Return the text of version.xml for the program *main* and the *others* files.
 
@@ -144,12 +144,12 @@ def version_xml(
         for name in [main, *others]
     ]
     api = f"    <api_version>{_API_VERSION}</api_version>\n"
-    brings = f"{_BRINGS}{' '.join(_modules(packages)) or '-'}"
-    notes = f"    <!-- {built.trusts} -->\n    <!-- {brings} -->\n"
-    return f"<version>\n{notes}{''.join(files)}{api}</version>\n".encode()
+    modules = f"{_MODULES_LABEL}{' '.join(_top_level_modules(packages)) or '-'}"
+    comments = f"    <!-- {version.key_statement} -->\n    <!-- {modules} -->\n"
+    return f"<version>\n{comments}{''.join(files)}{api}</version>\n".encode()
 
 
-def _modules(packages: Iterable[str]) -> list[str]:
+def _top_level_modules(packages: Iterable[str]) -> list[str]:
     """Return the top-level modules that a program can import from these files in site-packages."""
     names = {path.partition("/")[0].partition(".")[0] for path in packages if ".py" in path}
     return sorted(name for name in names if name.isidentifier() and not name.startswith("_"))
@@ -160,16 +160,16 @@ def modules_in(text: bytes) -> frozenset[str] | None:
 
     Return None if an earlier PyBOINC has built it, because then the text does not tell.
     """
-    found = re.search(rb"<!-- " + _BRINGS.encode() + rb"([^<>]*) -->", text)
-    if found is None:
+    match = re.search(rb"<!-- " + _MODULES_LABEL.encode() + rb"([^<>]*) -->", text)
+    if match is None:
         return frozenset() if b"_python3</physical_name>" in text else None
-    return frozenset(found[1].decode().split()) - {"-"}
+    return frozenset(match[1].decode().split()) - {"-"}
 
 
 def key_in(text: bytes) -> str:
     """Return the name of the key that a ``version.xml`` or a main program trusts, or nothing."""
-    found = re.search(rb"the key ([0-9a-f]{16}) has signed", text)
-    return found[1].decode() if found else ""
+    match = re.search(rb"the key ([0-9a-f]{16}) has signed", text)
+    return match[1].decode() if match else ""
 
 
 def built_for(directory: Path, app: str) -> list[str]:
@@ -177,16 +177,16 @@ def built_for(directory: Path, app: str) -> list[str]:
     return sorted({version.platform for version in versions_in(directory / "apps" / app)})
 
 
-def place(built: AppVersion, output: Path, files: Mapping[str, bytes]) -> bool:
+def place(version: AppVersion, output: Path, files: Mapping[str, bytes]) -> bool:
     """Write *files* (name -> content) of an app version below *output*.
 
     Return False if the same files are there already.  Raise ``ConfigurationError`` if other files
     are there, because volunteers may have them and would never fetch these.
     """
-    directory = built.directory(output)
+    directory = version.directory(output)
     if directory.exists():
-        found = {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
-        if found == files:
+        existing = {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
+        if existing == files:
             return False
         raise ConfigurationError(
             f"{directory} is there already, with other files; volunteers who have them would "

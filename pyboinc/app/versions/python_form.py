@@ -19,7 +19,7 @@ from __future__ import annotations
 from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import AppVersion, slave_half, version_xml
 
-REMOVE_CLIENTS_FOLDERS = """\
+RESET_LIBRARY_PATH = """\
 # A BOINC client puts the project's directory, the slot and its own before the volunteer's.
 for name in LD_LIBRARY_PATH DYLD_LIBRARY_PATH; do
     eval "path=\\$$name"
@@ -34,8 +34,8 @@ done
 _HEAD = """\
 #!/bin/sh
 # {name}: the volunteer's side of PyBOINC, a zip file that python3 (3.8 or newer) runs.
-# {trusts}
-{cleaned}PATH="${{PATH:+$PATH:}}/usr/local/bin:/opt/homebrew/bin:/usr/bin:/bin"
+# {key_statement}
+{reset_library_path}PATH="${{PATH:+$PATH:}}/usr/local/bin:/opt/homebrew/bin:/usr/bin:/bin"
 export PATH
 python=$(command -v python3)
 if [ "$python" = /usr/bin/python3 ] && [ "$(uname)" = Darwin ] && ! xcode-select -p > /dev/null 2>&1
@@ -55,9 +55,11 @@ exit 1
 """
 
 
-def build(built: AppVersion) -> dict[str, bytes]:
-    """Return the files of the app version *built*: name -> content."""
-    name = f"{built.name}_python3"
-    head = _HEAD.format(name=name, trusts=built.trusts, cleaned=REMOVE_CLIENTS_FOLDERS)
-    zipped = uncompressed_zip(slave_half.program(built.public_key))
-    return {name: head.encode() + zipped, "version.xml": version_xml(built, name)}
+def build(version: AppVersion) -> dict[str, bytes]:
+    """Return the files of the app version *version*: name -> content."""
+    name = f"{version.name}_python3"
+    head = _HEAD.format(
+        name=name, key_statement=version.key_statement, reset_library_path=RESET_LIBRARY_PATH
+    )
+    zipped = uncompressed_zip(slave_half.program(version.public_key))
+    return {name: head.encode() + zipped, "version.xml": version_xml(version, name)}

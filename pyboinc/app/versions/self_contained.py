@@ -28,21 +28,21 @@ class Builder:
             self._runtimes.fetch(archive)
         self._wheels.fetch(pythons)
 
-    def build(self, built: AppVersion) -> tuple[dict[str, bytes], str]:
-        """Return the files of the app version *built*, name -> content, and a text about them.
+    def build(self, version: AppVersion) -> tuple[dict[str, bytes], str]:
+        """Return the files of the app version *version*, name -> content, and a text about them.
 
         :meth:`fetch` must have been called for its platform.
         """
-        archive = self._runtimes.archive(built.platform)
+        archive = self._runtimes.archive(version.platform)
         python = self._runtimes.files(archive)
-        packages = self._wheels.packages(built.platform)
+        packages = self._wheels.packages(version.platform)
         modules = with_compiled(packages.files)
-        if built.platform == WINDOWS:
-            name = f"{built.name}.exe"
-            program = windows_exe.executable(python, modules, built.public_key)
-            files = {name: program, "version.xml": version_xml(built, name, (), modules)}
+        if version.platform == WINDOWS:
+            name = f"{version.name}.exe"
+            program = windows_exe.executable(python, modules, version.public_key)
+            files = {name: program, "version.xml": version_xml(version, name, (), modules)}
         else:
-            files = unix.build(built, python, modules)
-        versions = [f"{name} {version}" for name, version in packages.versions.items()]
-        needs = f"; needs {packages.needs} or newer" if packages.needs else ""
+            files = unix.build(version, python, modules)
+        versions = [f"{name} {number}" for name, number in packages.versions.items()]
+        needs = f"; needs {packages.oldest_system} or newer" if packages.oldest_system else ""
         return files, f"with {', '.join([f'Python {archive.version}', *versions])}{needs}"

@@ -27,7 +27,7 @@ from collections.abc import Iterator, Mapping
 from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import AppVersion, slave_half, version_xml
 from pyboinc.app.versions.bytecode import compiled
-from pyboinc.app.versions.python_form import REMOVE_CLIENTS_FOLDERS
+from pyboinc.app.versions.python_form import RESET_LIBRARY_PATH
 from pyboinc.app.versions.runtimes import PYTHON_HERE, UNUSED_MODULES
 
 UNPACKED = "_runtime"
@@ -43,8 +43,8 @@ _TIMESTAMP = 315532800
 _MAIN = """\
 #!/bin/sh
 # {name}: unpacks the Python in {runtime}, which lies beside it, and runs it.
-# {trusts}
-{cleaned}case "$0" in
+# {key_statement}
+{reset_library_path}case "$0" in
     */*) runtime=${{0%/*}}/{runtime} ;;
     *) runtime=./{runtime} ;;
 esac
@@ -67,25 +67,25 @@ exit 1
 
 
 def build(
-    built: AppVersion, python: Mapping[str, bytes], packages: Mapping[str, bytes]
+    version: AppVersion, python: Mapping[str, bytes], packages: Mapping[str, bytes]
 ) -> dict[str, bytes]:
-    """Return the files of the app version *built*: name -> content.
+    """Return the files of the app version *version*: name -> content.
 
     *python* is an installed CPython, path -> content; *packages* is what lies in its site-packages.
     """
-    runtime = f"{built.name}_runtime"
-    data = _tar(dict(_tree(python, packages, built.public_key)))
+    runtime = f"{version.name}_runtime"
+    data = _tar(dict(_tree(python, packages, version.public_key)))
     main = _MAIN.format(
-        name=built.name,
+        name=version.name,
         runtime=runtime,
-        trusts=built.trusts,
-        cleaned=REMOVE_CLIENTS_FOLDERS,
+        key_statement=version.key_statement,
+        reset_library_path=RESET_LIBRARY_PATH,
         unpacked=UNPACKED,
         megabytes=len(data) // 1_000_000 + 1,
         zipped=_ZIPPED,
     )
-    xml = version_xml(built, built.name, [runtime], packages)
-    return {built.name: main.encode(), runtime: data, "version.xml": xml}
+    xml = version_xml(version, version.name, [runtime], packages)
+    return {version.name: main.encode(), runtime: data, "version.xml": xml}
 
 
 def _tree(
@@ -103,7 +103,7 @@ def _tree(
             # Most Pythons have this library built in, and few packages need it.
             if any(name.encode() in binary for binary in linked):
                 yield path, data
-        elif inside == path or not is_wanted(inside.removeprefix("lib-dynload/")):
+        elif inside == path or not _is_needed(inside.removeprefix("lib-dynload/")):
             continue
         elif inside.endswith(".py"):
             modules[inside] = data
@@ -114,7 +114,7 @@ def _tree(
         yield f"{_LIBRARY}/site-packages/{path}", data
 
 
-def is_wanted(path: str) -> bool:
+def _is_needed(path: str) -> bool:
     """Return whether a slave may need the file *path* of the standard library."""
     name = re.split("[/.]", path, maxsplit=1)[0]
     return name not in UNUSED_MODULES and not name.startswith(("config-", "_test"))

@@ -22,7 +22,7 @@ from pyboinc.app.versions.runtimes import PYTHON_HERE, Archive
 from pyboinc.errors import ConfigurationError
 
 
-def _linux(machine: str) -> list[str]:
+def _manylinux_tags(machine: str) -> list[str]:
     tags = [f"manylinux_2_{minor}_{machine}" for minor in range(17, 40)]
     return [tags[0], f"manylinux2014_{machine}", *tags[1:]]
 
@@ -31,8 +31,8 @@ _MACOS = ("10_15", "11_0", "12_0", "13_0", "14_0")
 
 _TAGS = {
     "windows_x86_64": ["win_amd64"],
-    "x86_64-pc-linux-gnu": _linux("x86_64"),
-    "aarch64-unknown-linux-gnu": _linux("aarch64"),
+    "x86_64-pc-linux-gnu": _manylinux_tags("x86_64"),
+    "aarch64-unknown-linux-gnu": _manylinux_tags("aarch64"),
     "arm64-apple-darwin": [f"macosx_{version}_arm64" for version in _MACOS[1:]],
     "x86_64-apple-darwin": [f"macosx_{version}_x86_64" for version in _MACOS],
 }
@@ -68,7 +68,7 @@ _WHEEL = re.compile(r"([^-]+)-([^-+]+)(?:\+[^-]+)?(?:-[0-9][^-]*)?-[^-]+-[^-]+-(
 _VERSION = re.compile(r"[0-9]+(\.[0-9]+)*((a|b|rc|\.post|\.dev)[0-9]+)*", re.ASCII)
 _REQUIREMENT = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(.*)", re.ASCII)
 
-_FOR_COMPILERS = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
+_BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
 """Suffixes of files that no slave needs.  Packages may read all others when they run: astropy
 imports its tests, and scikit-image reads its ``.pyi`` files."""
 
@@ -81,7 +81,7 @@ class Packages:
     #: path in site-packages -> content
     files: Mapping[str, bytes]
     #: the oldest system that they run on, as "glibc 2.17"; empty for Windows
-    needs: str
+    oldest_system: str
 
 
 class Wheels:
@@ -91,9 +91,9 @@ class Wheels:
     """
 
     def __init__(self, names: Sequence[str], scratch: Path) -> None:
-        self._wanted = [_requirement(name) for name in names]
+        self._requirements = [_requirement(name) for name in names]
         #: the newest version that each distribution may have, on every platform
-        self._newest = _installed()
+        self._max_versions = _installed_versions()
         self._scratch = scratch
 
     def fetch(self, pythons: Mapping[str, Archive]) -> None:
@@ -102,80 +102,74 @@ class Wheels:
         If a platform has only an older version of a package, that becomes the newest allowed one,
         and the wheels for other platforms are fetched again, until all have the same.
         """
-        found: dict[str, dict[str, str]] = {}
-        todo = list(pythons) if self._wanted else []
-        while todo:
-            for platform in todo:
+        fetched: dict[str, dict[str, str]] = {}
+        pending = list(pythons) if self._requirements else []
+        while pending:
+            for platform in pending:
                 error = self._download(platform, pythons[platform])
-                if error and not found:  # what is installed here may be older than all wheels
-                    self._newest.clear()
+                if error and not fetched:  # what is installed here may be older than all wheels
+                    self._max_versions.clear()
                     error = self._download(platform, pythons[platform])
                 if error:
-                    raise ConfigurationError(self._lacking(platform, error, found))
-                found[platform] = {name: version for name, version, _ in self._names(platform)}
-                self._newest |= found[platform]
-            todo = [
+                    raise ConfigurationError(self._no_wheels_message(platform, error, fetched))
+                fetched[platform] = {
+                    name: version for name, version, _ in self._parse_names(platform)
+                }
+                self._max_versions |= fetched[platform]
+            pending = [
                 platform
-                for platform, versions in found.items()
-                if any(self._newest[name] != version for name, version in versions.items())
+                for platform, versions in fetched.items()
+                if any(self._max_versions[name] != version for name, version in versions.items())
             ]
 
-    def _lacking(self, platform: str, error: str, others: Mapping[str, object]) -> str:
+    def _no_wheels_message(self, platform: str, error: str, others: Mapping[str, object]) -> str:
         """Return the message about packages that have no wheels for *platform*."""
         if others and "reached" not in error:
             error = f"none as old as those for {', '.join(others)}"
         return (
-            f"--with {' '.join(self._wanted)}: pip finds no wheels for {platform} and Python "
+            f"--with {' '.join(self._requirements)}: pip finds no wheels for {platform} and Python "
             f"{PYTHON_HERE}: {error}. Name another version (--with numpy==2.2.0), or with "
             "--platform only those that have them"
         )
 
     def packages(self, platform: str) -> Packages:
         """Return what was fetched for *platform*."""
-        names = self._names(platform)
+        names = self._parse_names(platform)
         return Packages(
             {name: version for name, version, _ in names},
             {path: data for wheel in self._wheels(platform) for path, data in _unpacked(wheel)},
-            _needs(platform, [tags for _, _, tags in names]),
+            _oldest_system(platform, [tags for _, _, tags in names]),
         )
 
     def _wheels(self, platform: str) -> list[Path]:
         return sorted((self._scratch / platform).glob("*.whl"))
 
-    def _names(self, platform: str) -> list[tuple[str, ...]]:
+    def _parse_names(self, platform: str) -> list[tuple[str, ...]]:
         """Return name, version and tags of each wheel for *platform*."""
         names = [_WHEEL.fullmatch(wheel.name) for wheel in self._wheels(platform)]
-        return [found.groups() for found in names if found]
+        return [match.groups() for match in names if match]
 
     def _download(self, platform: str, python: Archive) -> str | None:
         """Fetch the wheels for *platform*; return what pip says if it can't, else None."""
         folder = self._scratch / platform
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
-        newest = folder / "constraints.txt"
-        lines = [f"{name}<={version}\n" for name, version in self._newest.items()]
-        newest.write_text("".join(lines))
-        command = ["download", *self._wanted, "--dest", str(folder), "--constraint", str(newest)]
+        constraints = folder / "constraints.txt"
+        lines = [f"{name}<={version}\n" for name, version in self._max_versions.items()]
+        constraints.write_text("".join(lines))
+        command = ["download", *self._requirements, "--dest", str(folder)]
+        command += ["--constraint", str(constraints)]
         command += ["--only-binary=:all:", "--retries=2", "--quiet", "--disable-pip-version-check"]
         command += ["--implementation", "cp", "--python-version", python.version]
         command += [word for tag in _TAGS[platform] for word in ("--platform", tag)]
-        run = subprocess.run(
-            [
-                sys.executable,
-                "-P",
-                "-c",
-                _PIP,
-                json.dumps(_environment(platform, python)),
-                *command,
-            ],
-            capture_output=True,
-            text=True,
-            errors="replace",
-            check=False,
+        markers = json.dumps(_marker_environment(platform, python))
+        command = [sys.executable, "-P", "-c", _PIP, markers, *command]
+        process = subprocess.run(
+            command, capture_output=True, text=True, errors="replace", check=False
         )
-        if not run.returncode:
+        if not process.returncode:
             return None
-        lines = run.stderr.strip().splitlines() or ["pip failed"]
+        lines = process.stderr.strip().splitlines() or ["pip failed"]
         if any("connection broken by" in line for line in lines):
             return "the package index can not be reached"
         return next((line for line in lines if line.startswith("ERROR: ")), lines[-1])
@@ -183,21 +177,23 @@ class Wheels:
 
 def _requirement(name: str) -> str:
     """Return what pip calls the package *name*, which may be its name in the import statement."""
-    found = _REQUIREMENT.fullmatch(name.strip())
-    if found is None:
+    match = _REQUIREMENT.fullmatch(name.strip())
+    if match is None:
         raise ConfigurationError(f"--with {name}: a package's name is expected, as in --with numpy")
-    package, rest = found.groups()
+    package, rest = match.groups()
     return packages_distributions().get(package, [package])[0] + rest
 
 
-def _installed() -> dict[str, str]:
+def _installed_versions() -> dict[str, str]:
     """Return the versions of the distributions on this computer, where slaves were tested."""
     # An interrupted pip leaves folders of packages that have no version.
-    found = {package.name: (package.version or "").partition("+")[0] for package in distributions()}
-    return {name: version for name, version in found.items() if _VERSION.fullmatch(version)}
+    versions = {
+        package.name: (package.version or "").partition("+")[0] for package in distributions()
+    }
+    return {name: version for name, version in versions.items() if _VERSION.fullmatch(version)}
 
 
-def _environment(platform: str, python: Archive) -> dict[str, str]:
+def _marker_environment(platform: str, python: Archive) -> dict[str, str]:
     """Return the values for a *platform* on which it may depend what else a package needs."""
     name, system, long_name, machine = _SYSTEMS[platform]
     return {
@@ -222,11 +218,11 @@ def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
             # A wheel has files for other places, such as scripts, in folders of NAME.data.
             path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
             first = path.partition("/")[0]
-            if not (path.endswith(("/", *_FOR_COMPILERS)) or first.endswith(".data")):
+            if not (path.endswith(("/", *_BUILD_SUFFIXES)) or first.endswith(".data")):
                 yield path, files.read(member)
 
 
-def _needs(platform: str, wheels: Iterable[str]) -> str:
+def _oldest_system(platform: str, wheels: Iterable[str]) -> str:
     """Return the oldest system that all wheels run on; *wheels* has the tags of each."""
     order, newest = _TAGS[platform], 0
     for tags in wheels:
