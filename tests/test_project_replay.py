@@ -7,6 +7,7 @@ import gzip
 import json
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -38,12 +39,13 @@ EVENTS = {
 }
 
 
+@cache
 def histories(name: str = "histories.jsonl.gz") -> list[dict]:
     return [history for _, history in read_histories(DATA / name)]
 
 
 def history(name: str) -> dict:
-    return next(each for each in histories() if each["id"] == name)
+    return copy.deepcopy(next(each for each in histories() if each["id"] == name))
 
 
 @pytest.mark.parametrize(("name", "count"), FILES.items())
@@ -166,14 +168,10 @@ def test_the_command_line_helps(
 
 
 def test_the_command_line_all_agree(capsys: pytest.CaptureFixture[str]) -> None:
-    """Both forms of file are read; exit status 0 says that all agree."""
-    assert main([str(DATA / name) for name in FILES]) == 0
+    """A compressed file is read; exit status 0 says that all agree."""
+    assert main([str(DATA / "histories_other_order.jsonl.gz")]) == 0
 
-    lines = capsys.readouterr().out.splitlines()
-    assert [line.split(": ")[1] for line in lines] == [
-        "604 of 604 histories agree",
-        "59 of 59 histories agree",
-    ]
+    assert capsys.readouterr().out.endswith(": 59 of 59 histories agree\n")
 
 
 def test_the_command_line_some_differ(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

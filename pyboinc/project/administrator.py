@@ -7,12 +7,12 @@ Sources: BOINC ``tools/backend_lib.cpp`` (``create_work2()``, ``cancel_job()``) 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Any
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.project.states import (
     EXIT_ABORTED_BY_PROJECT,
-    EXIT_ABORTED_VIA_GUI,
     NOT_YET_JUDGED,
     AssimilateState,
     ErrorMask,
@@ -88,8 +88,7 @@ def limit(
     for index, row in enumerate(rows):
         deadline = (row.sent_time or 0.0) + delay_bound
         if row.server_state == ServerState.IN_PROGRESS and deadline > row.report_deadline:
-            rows[index] = row = row.copy()
-            row.report_deadline = deadline
+            rows[index] = replace(row, report_deadline=deadline)
     updated = workunit.copy()
     updated.priority, updated.delay_bound = priority, delay_bound
     updated.max_error_results = max_error_results
@@ -111,16 +110,11 @@ def cancel(workunit: Workunit, results: Sequence[Result], now: float) -> tuple[W
     Instances in progress go on until their clients hear of it; see
     :func:`pyboinc.project.abort_request`.
     """
-    rows = list(results)
-    for index, row in enumerate(rows):
-        if row.server_state <= ServerState.UNSENT:
-            rows[index] = row = row.copy()
-            row.server_state = ServerState.OVER
-            row.outcome = Outcome.DIDNT_NEED
-    updated = workunit.copy()
-    updated.error_mask |= ErrorMask.CANCELLED
-    updated.transition_time = now
-    return updated, tuple(rows)
+    rows = tuple(
+        row.as_not_needed() if row.server_state <= ServerState.UNSENT else row for row in results
+    )
+    error_mask = workunit.error_mask | ErrorMask.CANCELLED
+    return replace(workunit, error_mask=error_mask, transition_time=now), rows
 
 
 def expire(
@@ -135,12 +129,11 @@ def expire(
     rows = list(results)
     for instance in instances:
         index = find_index(workunit, rows, instance)
-        if rows[index].server_state == ServerState.IN_PROGRESS:
-            rows[index] = row = rows[index].copy()
-            row.report_deadline = min(row.report_deadline, now)
+        row = rows[index]
+        if row.server_state == ServerState.IN_PROGRESS:
+            rows[index] = replace(row, report_deadline=min(row.report_deadline, now))
             if workunit.transition_time > now:
-                workunit = workunit.copy()
-                workunit.transition_time = now
+                workunit = replace(workunit, transition_time=now)
     return workunit, tuple(rows)
 
 
@@ -155,12 +148,14 @@ def withdraw(
     rows = list(results)
     for instance in instances:
         index = find_index(workunit, rows, instance)
-        rows[index] = row = rows[index].copy()
-        row.server_state, row.outcome = ServerState.OVER, Outcome.CLIENT_DETACHED
-        row.exit_status, row.received_time = EXIT_ABORTED_BY_PROJECT, now
-    updated = workunit.copy()
-    updated.transition_time = now
-    return updated, tuple(rows)
+        rows[index] = replace(
+            rows[index],
+            server_state=ServerState.OVER,
+            outcome=Outcome.CLIENT_DETACHED,
+            exit_status=EXIT_ABORTED_BY_PROJECT,
+            received_time=now,
+        )
+    return replace(workunit, transition_time=now), tuple(rows)
 
 
 def is_withdrawn(result: Result) -> bool:
@@ -172,7 +167,7 @@ def is_withdrawn(result: Result) -> bool:
 def renew_attempts(workunit: Workunit, results: Sequence[Result]) -> Workunit:
     """Return *workunit* with as many attempts as it had at first, whatever became of *results*."""
     updated = workunit.copy()
-    updated.max_error_results += sum(map(_is_error, results))
+    updated.max_error_results += sum(row.is_error for row in results)
     updated.max_total_results += len(results)
     return updated
 
@@ -200,8 +195,7 @@ def reissue(
     rows = list(results)
     for index, row in enumerate(rows):
         if row.outcome == Outcome.SUCCESS and row.validate_state != ValidateState.INVALID:
-            rows[index] = row = row.copy()
-            row.validate_state = ValidateState.INVALID
+            rows[index] = replace(row, validate_state=ValidateState.INVALID)
     updated = renew_attempts(workunit, rows)
     updated.need_validate = False
     updated.canonical_instance = None
@@ -211,10 +205,3 @@ def reissue(
     updated.target_nresults = target_nresults or workunit.min_quorum
     updated.transition_time = now
     return updated, tuple(rows)
-
-
-def _is_error(row: Result) -> bool:
-    """Whether the transitioner counts this result as an error."""
-    if row.outcome == Outcome.CLIENT_ERROR:
-        return row.exit_status != EXIT_ABORTED_VIA_GUI
-    return row.outcome == Outcome.VALIDATE_ERROR

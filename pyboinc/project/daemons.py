@@ -33,8 +33,6 @@ TRANSITIONER, VALIDATOR, ASSIMILATOR, FILE_DELETER = Daemon
 #: The order in which the daemons work on a server that has little to do.
 DEFAULT_ORDER = (TRANSITIONER, VALIDATOR, ASSIMILATOR, FILE_DELETER)
 
-_READY = AssimilateState.READY
-
 
 class Settled(NamedTuple):
     """The rows when no daemon has anything to do, and what was assimilated on the way."""
@@ -51,7 +49,7 @@ def has_work(daemon: Daemon, workunit: Workunit, results: Sequence[Result], now:
     if daemon is VALIDATOR:
         return workunit.need_validate
     if daemon is ASSIMILATOR:
-        return workunit.assimilate_state == _READY
+        return workunit.assimilate_state == AssimilateState.READY
     return has_released_files(workunit, results)
 
 

@@ -115,10 +115,10 @@ def _apply_event(event: Record, workunit: Workunit, results: Results, now: float
             workunit, results = detach(workunit, results, f"host_{instance}", now)
         return workunit, results
     events = event["events"] if kind == "together" else [event]
-    return report(workunit, results, [_report_of(each) for each in events], now)[:2]
+    return report(workunit, results, [_parse_report(event) for event in events], now)[:2]
 
 
-def _report_of(event: Record) -> Report:
+def _parse_report(event: Record) -> Report:
     """Return the report of an event: one that a client made, or one that a server must ignore."""
     instance = event["instance"]
     if "client_state" in event:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
@@ -33,11 +34,6 @@ from pyboinc.project.states import (
     find_index,
 )
 
-_UNSENT = ServerState.UNSENT
-_IN_PROGRESS = ServerState.IN_PROGRESS
-_OVER = ServerState.OVER
-_FILES_UPLOADED = ClientState.FILES_UPLOADED
-
 
 class Report(NamedTuple):
     """What a client says about one instance when it has finished with it.
@@ -48,14 +44,14 @@ class Report(NamedTuple):
 
     instance: int
     output: Output = None
-    client_state: ClientState = _FILES_UPLOADED
+    client_state: ClientState = ClientState.FILES_UPLOADED
     exit_status: int = 0
     host: str | None = None
 
     @classmethod
     def success(cls, instance: int, output: Output, host: str | None = None) -> Report:
         """Return the report of a computed instance; *output* is None if no file was uploaded."""
-        return cls(instance, output, _FILES_UPLOADED, 0, host)
+        return cls(instance, output, ClientState.FILES_UPLOADED, 0, host)
 
     @classmethod
     def error(
@@ -113,7 +109,7 @@ def may_send(
         return False
     if one_result_per_host and any(row.host == host for row in results):
         return False
-    return any(row.server_state == _UNSENT for row in results)
+    return any(row.server_state == ServerState.UNSENT for row in results)
 
 
 def quorum_hosts(results: Iterable[Result]) -> set[str | None]:
@@ -125,7 +121,7 @@ def quorum_hosts(results: Iterable[Result]) -> set[str | None]:
     return {
         row.host
         for row in results
-        if row.server_state == _IN_PROGRESS
+        if row.server_state == ServerState.IN_PROGRESS
         or (row.outcome == Outcome.SUCCESS and row.validate_state != ValidateState.INVALID)
     }
 
@@ -147,19 +143,22 @@ def send(
     :class:`PyboincError` if the instance is not UNSENT.
     """
     index = find_index(workunit, results, instance)
-    row = results[index].copy()
-    if row.server_state != _UNSENT:
+    row = results[index]
+    if row.server_state != ServerState.UNSENT:
         raise PyboincError(
             f"result {row.name} can not be sent to {host}: it is "
             f"{ServerState(row.server_state).name}; only an UNSENT one can be"
         )
-    row.server_state = _IN_PROGRESS
-    row.host = host
-    row.sent_time = now
-    row.report_deadline = deadline = now + workunit.delay_bound + grace_period
+    deadline = now + workunit.delay_bound + grace_period
+    row = replace(
+        row,
+        server_state=ServerState.IN_PROGRESS,
+        host=host,
+        sent_time=now,
+        report_deadline=deadline,
+    )
     if deadline < workunit.transition_time:
-        workunit = workunit.copy()
-        workunit.transition_time = deadline
+        workunit = replace(workunit, transition_time=deadline)
     return workunit, (*results[:index], row, *results[index + 1 :])
 
 
@@ -194,9 +193,7 @@ def report(
             ignored.append((report.instance, reason))
     if len(ignored) == len(reports) and not reported_twice:
         return Reported(workunit, tuple(results), tuple(ignored))
-    workunit = workunit.copy()
-    workunit.transition_time = now
-    return Reported(workunit, tuple(rows), tuple(ignored))
+    return Reported(replace(workunit, transition_time=now), tuple(rows), tuple(ignored))
 
 
 def _reported_twice(reports: Sequence[Report]) -> set[int]:
@@ -206,9 +203,8 @@ def _reported_twice(reports: Sequence[Report]) -> set[int]:
     same copy of the row, and the second report marks this copy as "not to be written".  What is
     written is another copy, as it was read.  So the instance misses its deadline.
     """
-    if len(reports) == 1:
-        return set()
-    return {n for n, times in Counter(report.instance for report in reports).items() if times > 1}
+    counts = Counter(report.instance for report in reports)
+    return {instance for instance, count in counts.items() if count > 1}
 
 
 def _as_written_back(row: Result) -> Result:
@@ -216,10 +212,7 @@ def _as_written_back(row: Result) -> Result:
 
     Its exit status becomes 0, because ``DB_SCHED_RESULT_ITEM_SET`` does not read that column.
     """
-    if row.exit_status:
-        row = row.copy()
-        row.exit_status = 0
-    return row
+    return replace(row, exit_status=0) if row.exit_status else row
 
 
 def _reason_to_ignore(row: Result, report: Report, same_user: bool) -> str | None:
@@ -229,9 +222,9 @@ def _reason_to_ignore(row: Result, report: Report, same_user: bool) -> str | Non
     ago, because a late answer is better than none.  The report of a host that has detached is not
     taken, because detaching has set the received time.
     """
-    if row.server_state <= _UNSENT:
+    if row.server_state <= ServerState.UNSENT:
         return "it was never sent"
-    if row.server_state == _OVER and row.outcome in _REASONS_TO_IGNORE:
+    if row.server_state == ServerState.OVER and row.outcome in _REASONS_TO_IGNORE:
         return _REASONS_TO_IGNORE[row.outcome]
     if row.received_time is not None:
         return "its host detached"
@@ -253,14 +246,14 @@ _REASONS_TO_IGNORE = {
 def _with_report(row: Result, report: Report, now: float) -> Result:
     """Return *row* as reported: a SUCCESS if all was uploaded, and the exit status is 0."""
     row = row.copy()
-    row.server_state = _OVER
+    row.server_state = ServerState.OVER
     row.client_state = report.client_state
     row.exit_status = report.exit_status
     row.received_time = now
     row.output = report.output
     if report.host is not None:
         row.host = report.host
-    if report.client_state == _FILES_UPLOADED and report.exit_status == 0:
+    if report.client_state == ClientState.FILES_UPLOADED and report.exit_status == 0:
         row.outcome = Outcome.SUCCESS
     else:
         row.outcome = Outcome.CLIENT_ERROR
@@ -277,14 +270,15 @@ def detach(
     """
     rows = list(results)
     for index, row in enumerate(rows):
-        if row.server_state == _IN_PROGRESS and row.host == host:
-            rows[index] = row = row.copy()
-            row.server_state = _OVER
-            row.outcome = Outcome.CLIENT_DETACHED
-            row.received_time = now
+        if row.server_state == ServerState.IN_PROGRESS and row.host == host:
+            rows[index] = replace(
+                row,
+                server_state=ServerState.OVER,
+                outcome=Outcome.CLIENT_DETACHED,
+                received_time=now,
+            )
             if workunit.transition_time != now:
-                workunit = workunit.copy()
-                workunit.transition_time = now
+                workunit = replace(workunit, transition_time=now)
     return workunit, tuple(rows)
 
 
@@ -294,6 +288,6 @@ def abort_request(workunit: Workunit, result: Result) -> AbortRequest:
         return AbortRequest.NOW
     if workunit.assimilate_state == AssimilateState.DONE:
         return AbortRequest.IF_NOT_STARTED
-    if result.server_state == _OVER and result.outcome == Outcome.NO_REPLY:
+    if result.server_state == ServerState.OVER and result.outcome == Outcome.NO_REPLY:
         return AbortRequest.IF_NOT_STARTED
     return AbortRequest.NONE

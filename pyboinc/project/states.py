@@ -13,7 +13,7 @@ sees by identity (``old is new``) which rows have to be written back.
 from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum, IntFlag
 from math import inf
 from typing import TypeAlias
@@ -190,25 +190,8 @@ class Workunit:
         return self.assimilate_state == AssimilateState.DONE
 
     def copy(self) -> Workunit:
-        """Return an equal row that may be changed (several times faster than ``replace``)."""
-        return Workunit(
-            self.id,
-            self.name,
-            self.batch,
-            self.priority,
-            self.delay_bound,
-            self.min_quorum,
-            self.target_nresults,
-            self.max_error_results,
-            self.max_total_results,
-            self.max_success_results,
-            self.need_validate,
-            self.canonical_instance,
-            self.transition_time,
-            self.error_mask,
-            self.assimilate_state,
-            self.file_delete_state,
-        )
+        """Return an equal row that may be changed."""
+        return replace(self)
 
 
 @dataclass(slots=True)
@@ -245,25 +228,23 @@ class Result:
         """Whether the server has closed it at a host's word (a report, or a detach)."""
         return self.received_time is not None
 
+    @property
+    def is_error(self) -> bool:
+        """Whether it counts against ``max_error_results``.
+
+        A time-out does not, and neither does a volunteer's abort: the job is not to blame for them.
+        """
+        if self.outcome == Outcome.CLIENT_ERROR:
+            return self.exit_status != EXIT_ABORTED_VIA_GUI
+        return self.outcome == Outcome.VALIDATE_ERROR
+
+    def as_not_needed(self) -> Result:
+        """Return this unsent result as one that will never be sent."""
+        return replace(self, server_state=ServerState.OVER, outcome=Outcome.DIDNT_NEED)
+
     def copy(self) -> Result:
-        """Return an equal row that may be changed (several times faster than ``replace``)."""
-        return Result(
-            self.workunit,
-            self.workunit_name,
-            self.instance,
-            self.server_state,
-            self.outcome,
-            self.client_state,
-            self.validate_state,
-            self.exit_status,
-            self.host,
-            self.sent_time,
-            self.report_deadline,
-            self.received_time,
-            self.file_delete_state,
-            self.output,
-            self.credited,
-        )
+        """Return an equal row that may be changed."""
+        return replace(self)
 
 
 #: The results of one workunit, in the order of their numbers.

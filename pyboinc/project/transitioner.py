@@ -18,11 +18,10 @@ the next pass is never due in the past.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import is_
+from dataclasses import replace
 from typing import NamedTuple
 
 from pyboinc.project.states import (
-    EXIT_ABORTED_VIA_GUI,
     NEVER,
     NOT_YET_JUDGED,
     AssimilateState,
@@ -36,21 +35,6 @@ from pyboinc.project.states import (
     Workunit,
     find_index,
 )
-
-# Names of this module: looking a member up in its enumeration costs more than the rule.
-_UNSENT = ServerState.UNSENT
-_IN_PROGRESS = ServerState.IN_PROGRESS
-_OVER = ServerState.OVER
-_SUCCESS = Outcome.SUCCESS
-_CLIENT_ERROR = Outcome.CLIENT_ERROR
-_VALIDATE_ERROR = Outcome.VALIDATE_ERROR
-_COULDNT_SEND = Outcome.COULDNT_SEND
-_NO_REPLY = Outcome.NO_REPLY
-_UNCHECKED = ValidateState.INIT
-_INVALID = ValidateState.INVALID
-_KEPT = FileDeleteState.INIT
-_RELEASED = FileDeleteState.READY
-_DELETED = FileDeleteState.DONE
 
 TEN_DAYS = 10 * 86400.0
 
@@ -95,25 +79,24 @@ def transition(
     if workunit.assimilate_state == AssimilateState.DONE:
         release_time = _release_files_or_wait(updated, rows, now, delete_delay)
     updated.transition_time = min(_next_pass_time(updated, rows, now), release_time)
-    return workunit if workunit == updated else updated, _reuse_if_unchanged(results, rows)
+    if updated == workunit:
+        updated = workunit
+    return updated, tuple(results if rows == list(results) else rows)
 
 
 def _time_out_overdue(workunit: Workunit, rows: list[Result], now: float) -> None:
     """Time out what is overdue, and mark the successes that came too late to be judged."""
     is_canonical_file_deleted = _is_canonical_file_deleted(workunit, rows)
     for index, row in enumerate(rows):
-        if row.server_state == _IN_PROGRESS:
+        if row.server_state == ServerState.IN_PROGRESS:
             if row.report_deadline <= now:
-                rows[index] = row = row.copy()
-                row.server_state = _OVER
-                row.outcome = _NO_REPLY
+                rows[index] = replace(row, server_state=ServerState.OVER, outcome=Outcome.NO_REPLY)
         elif (
             is_canonical_file_deleted
-            and row.outcome == _SUCCESS
-            and row.validate_state == _UNCHECKED
+            and row.outcome == Outcome.SUCCESS
+            and row.validate_state == ValidateState.INIT
         ):
-            rows[index] = row = row.copy()
-            row.validate_state = ValidateState.TOO_LATE
+            rows[index] = replace(row, validate_state=ValidateState.TOO_LATE)
 
 
 def _is_canonical_file_deleted(workunit: Workunit, rows: Sequence[Result]) -> bool:
@@ -121,35 +104,22 @@ def _is_canonical_file_deleted(workunit: Workunit, rows: Sequence[Result]) -> bo
     if workunit.canonical_instance is None:
         return False
     canonical = rows[find_index(workunit, rows, workunit.canonical_instance)]
-    return canonical.file_delete_state == _DELETED
+    return canonical.file_delete_state == FileDeleteState.DONE
 
 
 def _count_instances(rows: Sequence[Result]) -> InstanceCounts:
-    """Count the instances by what became of them.
-
-    Time-outs, detached hosts and instances that were not needed are no errors: they don't count.
-    """
-    unsent = in_progress = successes = errors = 0
-    has_unsendable = has_new_success = False
-    for row in rows:
-        outcome = row.outcome
-        if row.server_state == _IN_PROGRESS:
-            in_progress += 1
-        elif row.server_state != _OVER:
-            unsent += 1
-        elif outcome == _SUCCESS:
-            has_new_success = has_new_success or row.validate_state == _UNCHECKED
-            if row.validate_state != _INVALID:
-                successes += 1
-        elif outcome == _CLIENT_ERROR:
-            # A volunteer who aborts has done nothing wrong, and neither has the job.
-            if row.exit_status != EXIT_ABORTED_VIA_GUI:
-                errors += 1
-        elif outcome == _VALIDATE_ERROR:
-            errors += 1
-        elif outcome == _COULDNT_SEND:
-            has_unsendable = True
-    return InstanceCounts(unsent, in_progress, successes, errors, has_unsendable, has_new_success)
+    """Count the instances by what became of them."""
+    finished = [row for row in rows if row.server_state == ServerState.OVER]
+    successes = [row for row in finished if row.outcome == Outcome.SUCCESS]
+    in_progress = sum(row.server_state == ServerState.IN_PROGRESS for row in rows)
+    return InstanceCounts(
+        unsent=len(rows) - len(finished) - in_progress,
+        in_progress=in_progress,
+        successes=sum(row.validate_state != ValidateState.INVALID for row in successes),
+        errors=sum(row.is_error for row in finished),
+        has_unsendable=any(row.outcome == Outcome.COULDNT_SEND for row in finished),
+        has_new_success=any(row.validate_state == ValidateState.INIT for row in successes),
+    )
 
 
 def _new_instances_needed(
@@ -174,13 +144,10 @@ def _give_up(updated: Workunit, rows: list[Result]) -> None:
     Instances in progress are left alone: nothing marks them, and they may still report.
     """
     for index, row in enumerate(rows):
-        if row.server_state <= _UNSENT:
-            rows[index] = row = row.copy()
-            row.server_state = _OVER
-            row.outcome = Outcome.DIDNT_NEED
-        elif row.outcome == _SUCCESS and row.validate_state in NOT_YET_JUDGED:
-            rows[index] = row = row.copy()
-            row.validate_state = ValidateState.NO_CHECK
+        if row.server_state <= ServerState.UNSENT:
+            rows[index] = row.as_not_needed()
+        elif row.outcome == Outcome.SUCCESS and row.validate_state in NOT_YET_JUDGED:
+            rows[index] = replace(row, validate_state=ValidateState.NO_CHECK)
     if updated.assimilate_state == AssimilateState.INIT:
         updated.assimilate_state = AssimilateState.READY
 
@@ -200,30 +167,31 @@ def _release_files_or_wait(
     otherwise NEVER.
     """
     if delete_delay:
-        received = [row.received_time or 0.0 for row in rows if row.server_state == _OVER]
+        received = [
+            row.received_time or 0.0 for row in rows if row.server_state == ServerState.OVER
+        ]
         release_time = max(received, default=0.0) + delete_delay
         if now < release_time:
             return release_time
     are_all_over = all(_is_over_and_judged(row, now) for row in rows)
-    if are_all_over and updated.file_delete_state == _KEPT:
-        updated.file_delete_state = _RELEASED
+    if are_all_over and updated.file_delete_state == FileDeleteState.INIT:
+        updated.file_delete_state = FileDeleteState.READY
     for index, row in enumerate(rows):
         # The canonical output goes last, because late results are compared with it.
         if row.instance == updated.canonical_instance and not are_all_over:
             continue
-        if row.file_delete_state == _KEPT and _may_delete_output(row):
-            rows[index] = row = row.copy()
-            row.file_delete_state = _RELEASED
+        if row.file_delete_state == FileDeleteState.INIT and _may_delete_output(row):
+            rows[index] = replace(row, file_delete_state=FileDeleteState.READY)
     return NEVER
 
 
 def _is_over_and_judged(row: Result, now: float) -> bool:
     """Whether nothing more is to come of an instance (a time-out counts as its end)."""
-    if row.server_state != _OVER:
+    if row.server_state != ServerState.OVER:
         return False
-    if row.outcome == _SUCCESS:
-        return row.validate_state != _UNCHECKED
-    return row.outcome != _NO_REPLY or row.report_deadline <= now
+    if row.outcome == Outcome.SUCCESS:
+        return row.validate_state != ValidateState.INIT
+    return row.outcome != Outcome.NO_REPLY or row.report_deadline <= now
 
 
 def _may_delete_output(row: Result) -> bool:
@@ -231,9 +199,9 @@ def _may_delete_output(row: Result) -> bool:
 
     The output of a VALIDATE_ERROR stays for ever, because BOINC's rule forgets this outcome.
     """
-    if row.outcome == _SUCCESS:
-        return row.validate_state != _UNCHECKED
-    return row.outcome == _CLIENT_ERROR
+    if row.outcome == Outcome.SUCCESS:
+        return row.validate_state != ValidateState.INIT
+    return row.outcome == Outcome.CLIENT_ERROR
 
 
 def _next_pass_time(updated: Workunit, rows: Sequence[Result], now: float) -> float:
@@ -243,7 +211,7 @@ def _next_pass_time(updated: Workunit, rows: Sequence[Result], now: float) -> fl
     else:
         next_pass = now + max_seconds_between_passes(updated)
     for row in rows:
-        if row.server_state == _IN_PROGRESS and row.report_deadline < next_pass:
+        if row.server_state == ServerState.IN_PROGRESS and row.report_deadline < next_pass:
             next_pass = row.report_deadline
     return next_pass
 
@@ -251,10 +219,3 @@ def _next_pass_time(updated: Workunit, rows: Sequence[Result], now: float) -> fl
 def max_seconds_between_passes(workunit: Workunit) -> float:
     """Return after how many seconds there is a pass over an undecided workunit in any case."""
     return max(float(int(1.5 * workunit.delay_bound)), TEN_DAYS)
-
-
-def _reuse_if_unchanged(before: Sequence[Result], rows: list[Result]) -> Results:
-    """Return *rows* as a tuple: that of *before*, if no row has changed."""
-    if isinstance(before, tuple) and len(before) == len(rows) and all(map(is_, before, rows)):
-        return before
-    return tuple(rows)

@@ -20,6 +20,7 @@ results, and the amount of credit (here a result is credited or it is not).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from operator import eq
 from typing import TypeAlias
 
@@ -43,12 +44,6 @@ Valid: TypeAlias = Callable[[Output], bool]
 
 #: Whether two usable outputs say the same.
 Same: TypeAlias = Callable[[Output, Output], bool]
-
-_OVER = ServerState.OVER
-_SUCCESS = Outcome.SUCCESS
-_UNCHECKED = ValidateState.INIT
-_VALID = ValidateState.VALID
-_INVALID = ValidateState.INVALID
 
 
 def present(output: Output) -> bool:
@@ -99,7 +94,11 @@ def _choose_canonical(
 
 
 def _is_unrefuted_success(row: Result) -> bool:
-    return row.server_state == _OVER and row.outcome == _SUCCESS and row.validate_state != _INVALID
+    return (
+        row.server_state == ServerState.OVER
+        and row.outcome == Outcome.SUCCESS
+        and row.validate_state != ValidateState.INVALID
+    )
 
 
 def _find_consensus(rows: list[Result], usable: list[int], needed: int, same: Same) -> list[int]:
@@ -111,7 +110,7 @@ def _find_consensus(rows: list[Result], usable: list[int], needed: int, same: Sa
     """
     for index in usable:
         output = rows[index].output
-        others = [each for each in usable if each != index and same(output, rows[each].output)]
+        others = [other for other in usable if other != index and same(output, rows[other].output)]
         if len(others) + 1 >= needed:
             return [index, *others]
     return []
@@ -129,9 +128,7 @@ def _accept_canonical(
         rows[index] = _with_verdict(rows[index], index in agreeing)
     for index, row in enumerate(rows):
         if row.server_state == ServerState.UNSENT:
-            rows[index] = row = row.copy()
-            row.server_state = _OVER
-            row.outcome = Outcome.DIDNT_NEED
+            rows[index] = row.as_not_needed()
     updated.canonical_instance = rows[agreeing[0]].instance
     updated.assimilate_state = AssimilateState.READY
     updated.transition_time = NEVER
@@ -142,9 +139,8 @@ def _request_another_instance(
 ) -> None:
     """Keep the good results for the next comparison, and ask for one more instance."""
     for index in usable:
-        if rows[index].validate_state == _UNCHECKED:
-            rows[index] = row = rows[index].copy()
-            row.validate_state = ValidateState.INCONCLUSIVE
+        if rows[index].validate_state == ValidateState.INIT:
+            rows[index] = replace(rows[index], validate_state=ValidateState.INCONCLUSIVE)
     if len(usable) > updated.max_success_results:
         updated.error_mask |= ErrorMask.TOO_MANY_SUCCESS_RESULTS
         updated.transition_time = now
@@ -162,7 +158,7 @@ def _check_late_results(
     makes them VALIDATE_ERRORs.
     """
     for index, row in enumerate(rows):
-        if row.server_state != _OVER or row.outcome != _SUCCESS:
+        if row.server_state != ServerState.OVER or row.outcome != Outcome.SUCCESS:
             continue
         if row.validate_state not in NOT_YET_JUDGED:
             continue
@@ -178,15 +174,11 @@ def _with_verdict(row: Result, agrees: bool) -> Result:
 
     Its outcome stays SUCCESS: to disagree is no error.
     """
-    row = row.copy()
-    row.validate_state = _VALID if agrees else _INVALID
-    row.credited = row.credited or agrees
-    return row
+    if agrees:
+        return replace(row, validate_state=ValidateState.VALID, credited=True)
+    return replace(row, validate_state=ValidateState.INVALID)
 
 
 def _as_validate_error(row: Result) -> Result:
     """Return *row* as one whose output can't be used."""
-    row = row.copy()
-    row.outcome = Outcome.VALIDATE_ERROR
-    row.validate_state = _INVALID
-    return row
+    return replace(row, outcome=Outcome.VALIDATE_ERROR, validate_state=ValidateState.INVALID)
