@@ -31,6 +31,7 @@ from types import ModuleType
 from typing import Any, NoReturn
 
 import forking
+from boinc_project.pauses import shorten_pauses
 
 HOOKS = Path(__file__).parent / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
@@ -57,6 +58,7 @@ def make_ready() -> None:
         getattr(pyboinc, name)
     for name in WARM.split():
         __import__(f"pyboinc.{name}")
+    shorten_pauses(setattr)
     with suppress(ImportError):
         import pymysql  # noqa: F401  # of masters on a BOINC project
     assert not functions._masters and not exits._earlier_hook

@@ -11,7 +11,10 @@ import socket
 import stat
 import subprocess
 from collections.abc import Iterator, Mapping
+from functools import cache
 from pathlib import Path
+
+from pyboinc.app import signing
 
 SCRIPTS = Path(__file__).parents[1] / "pyboinc" / "backends" / "boinc" / "bin"
 
@@ -121,6 +124,12 @@ _TASKS = """\
 """
 
 DAEMONS = ("feeder", "transitioner", "file_deleter")
+
+
+@cache
+def cached_key(name: str) -> str:
+    """Return a public key for each *name*, generated once: that takes up to a second."""
+    return signing.public_key(signing.generate())
 
 
 def _element(name: str, *lines: str) -> str:

@@ -10,7 +10,7 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.masters import BoincPlace
 from boinc_project.place import StandIn
-from boinc_project.recovery import FILES
+from boinc_project.recovery import FILES, compute
 from boinc_project.world import World
 from masters import Run
 
@@ -33,6 +33,7 @@ def place(tmp_path: Path) -> Iterator[Elsewhere]:
     mariadb.require()
     project = StandIn(tmp_path / "project")
     world = World(project)
+    world.compute = compute
     place = Elsewhere(tmp_path / "job", project, FILES)
     given = {"PYBOINC_DIR": "../project", "PYBOINC_SIGNING_KEY": str(project.key)}
     with world.at_work():

@@ -16,6 +16,7 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.connection import Connection
 from boinc_project.masters import BoincPlace
+from boinc_project.pauses import shorten_pauses
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.world import World
 from cli_apps import verb
@@ -23,8 +24,7 @@ from contract import BoincSide
 
 from pyboinc import config, disk
 from pyboinc.backends import Counts, Failure
-from pyboinc.backends.boinc import backend as backend_module
-from pyboinc.backends.boinc import database, standstill, watch
+from pyboinc.backends.boinc import database, queries, standstill, watch
 from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.database import Database
@@ -45,7 +45,7 @@ Make = Callable[..., BoincSide]
 def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
     """Makes job directories with some calls, all for one project, and closes them."""
     mariadb.require()
-    monkeypatch.setattr(watch, "POLL_SECONDS", 0.05)
+    shorten_pauses(monkeypatch.setattr)
     made: list[BoincSide] = []
 
     def make(*numbers: int, name: str = "", **how: Any) -> BoincSide:
@@ -286,7 +286,6 @@ def test_a_database_that_stays_away_is_given_up(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Database: if it is told to, the master ends after a while, with what to do."""
-    monkeypatch.setattr(database, "_RETRY_SECONDS", 0.01)
     side = make(2, project_timeout=0.05)
     way = Connection(mariadb.socket())
     side.project.say_where_the_database_is(way.path)
@@ -314,7 +313,9 @@ def test_a_database_that_is_away_is_told_of(
     way.cut()
     for _ in range(3):
         side.backend.wait(0.1)
-    assert capsys.readouterr().err.count("database does not answer (") == 1
+    said = capsys.readouterr().err
+    assert said.count("database does not answer (") == 1
+    assert "mend db_host in the project's config.xml" in said
     way.mend()
     side.backend.wait(0.1)
     assert "answers again" in capsys.readouterr().err
@@ -324,7 +325,6 @@ def test_a_database_that_is_away_is_told_of(
     backend._database._unavailable_since -= 7 * 86400.0
     side.backend.wait(0.1)
     side.backend.close()
-    monkeypatch.setattr(backend_module, "READER_TIMEOUT_SECONDS", 0.05)
     (side.path / "pyboinc.toml").write_text(f'project_dir = "{side.project.root}"')
     told = verb("status", side.path)
     assert "0 of 1 handled: 0 done, 0 failed, 0 running, 1 queued" in told.stdout
@@ -384,18 +384,6 @@ def test_a_project_that_stands_still(
     assert capsys.readouterr().err == ""
     side.world.settle()
     side.until(1)
-
-
-def test_a_database_that_is_elsewhere(
-    make: Make, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Database: one that never answered may not be where config.xml says."""
-    monkeypatch.setattr(database, "_WARN_AFTER_SECONDS", 0.0)
-    side = make(2, project_timeout=4)
-    side.project.say_where_the_database_is("/nowhere/at/all.sock")
-    with pytest.raises(BackendError, match="does not answer"):
-        side.open()
-    assert "mend db_host in the project's config.xml" in capsys.readouterr().err
 
 
 def test_a_job_directory_with_a_name_of_older_times(make: Make, tmp_path: Path) -> None:
@@ -502,10 +490,11 @@ def test_how_often_a_waiting_master_asks(make: Make, monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(Database, "_execute", count)
     monkeypatch.setattr(watch, "POLL_SECONDS", 1.0)
+    monkeypatch.setattr(watch, "MAX_PAUSE_SECONDS", 30.0)
     monkeypatch.setattr(watch.time, "monotonic", lambda: clock[0])
     backend: Any = side.backend
     while clock[0] < 1100.0:
-        backend._open_batch().watch.poll()
+        backend._open_batch().watcher.poll()
         clock[0] += 0.25
     glances = [when for when, what in asked if what == "state"]
     counts = [when for when, what in asked if what != "state"]
@@ -604,6 +593,16 @@ def test_an_insert_that_fails_costs_nothing_but_time(make: Make) -> None:
     backend: Any = side.backend
     backend._open_batch().maker.make_jobs([0, 1, 2, 3])
     assert side.jobs() == [0, 1, 2, 3]
+
+
+def test_jobs_are_made_page_by_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Creation: each page is staged and made by itself, and the next master reads all of them."""
+    monkeypatch.setattr(queries, "PAGE_SIZE", 2)
+    side = make(2, 3, 4, 5, 6)
+    for _ in range(2):
+        side.open()
+        side.submit()
+        assert side.jobs() == [0, 1, 2, 3, 4]
 
 
 def test_the_sql_of_an_error_is_not_shown(make: Make) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
+from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
 from click.testing import CliRunner
 from contract import BoincSide
@@ -15,7 +16,6 @@ from masters import PATIENCE
 
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.boinc import queries as rows
-from pyboinc.backends.boinc import watch
 from pyboinc.cli import main
 from pyboinc.jobdir import ERROR, OUTPUT
 
@@ -78,7 +78,7 @@ class Late(BoincSide):
 @pytest.fixture
 def side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Late]:
     mariadb.require()
-    monkeypatch.setattr(watch, "POLL_SECONDS", 0.05)
+    shorten_pauses(monkeypatch.setattr)
     side = Late(tmp_path)
     yield side
     side.close()

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
+from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
 from contract import BoincSide
 
@@ -25,8 +26,9 @@ TYPES = "from pyboinc import close_to\ncompare = close_to(relative=1e-12)\n"
 
 
 @pytest.fixture
-def side(tmp_path: Path) -> Iterator[BoincSide]:
+def side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BoincSide]:
     mariadb.require()
+    shorten_pauses(monkeypatch.setattr)
     made = BoincSide(tmp_path / "job", quorum=2)
     yield made
     made.close()
@@ -83,18 +85,14 @@ def test_a_validator_with_an_older_pyboinc(
     side.call(2)
     side.open()
     side.submit()
-    side.until(1)
     script = side.project.root / "bin/pyboinc_validate"
-    text = script.read_text()
-    script.write_text(text.replace(sys.executable, str(_older(tmp_path))))
+    script.write_text(script.read_text().replace(sys.executable, str(_older(tmp_path))))
     side.call(3)
     side.open()
     side.submit()
-    script.write_text(text)
-    side.until(2)
+    assert len(side.project.workunits()) == 2
     assert "has an older PyBOINC; its owner installs this one, and" in capfd.readouterr().err
     side.project.execute("delete from workunit")
-    script.write_text(text.replace(sys.executable, str(_older(tmp_path))))
     side.call(4)
     side.open()
     with pytest.raises(ConfigurationError, match=r"byte for byte.* types: pyboinc setup "):

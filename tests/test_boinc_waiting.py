@@ -11,11 +11,13 @@ from typing import Any
 
 import pytest
 from boinc_project import mariadb
+from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
+from boinc_project.world import Feeder
 from cli_apps import verb
 from contract import BoincSide
+from project_directory import cached_key
 
-from pyboinc.app import signing
 from pyboinc.app.versions import app_version, place, version_xml
 from pyboinc.backends.boinc import queries, standstill, watch
 from pyboinc.backends.boinc.database import Database
@@ -28,7 +30,7 @@ Make = Callable[..., BoincSide]
 def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
     """Makes batches whose masters lose patience at once; all are for one project."""
     mariadb.require()
-    monkeypatch.setattr(watch, "POLL_SECONDS", 0.05)
+    shorten_pauses(monkeypatch.setattr)
     monkeypatch.setattr(standstill, "REPORT_AFTER_SECONDS", 0.0)
     monkeypatch.setattr(standstill, "_POLL_SECONDS", 0.0)
     made: list[BoincSide] = []
@@ -133,7 +135,7 @@ def test_a_package_that_no_volunteer_has(make: Make, capsys: pytest.CaptureFixtu
     (side.path / "app_slave.py").write_text("import polars\n")
     linux = "x86_64-pc-linux-gnu"
     folder = side.project.root / f"apps/pyboinc/1.0/{linux}"
-    made = app_version("pyboinc", "1.0", linux, signing.public_key(signing.generate()))
+    made = app_version("pyboinc", "1.0", linux, cached_key("first"))
     place(made, side.project.root, {"version.xml": version_xml(made, "main")})
     assert folder.is_dir()
     side.project.execute(
@@ -150,12 +152,16 @@ def test_a_package_that_no_volunteer_has(make: Make, capsys: pytest.CaptureFixtu
 
 
 @pytest.mark.parametrize("flags", ["", " --purge_stale 1 --random_order"])
-def test_jobs_of_one_user_that_fail_everywhere(make: Make, flags: str) -> None:
-    """Waiting: 110 jobs that failed on all three hosts, and a master that has ended.
+def test_jobs_of_one_user_that_fail_everywhere(
+    make: Make, flags: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Waiting: more jobs than the feeder offers failed on all hosts, and their master has ended.
 
-    Another user's 20 jobs are done, but not by a feeder without the flags that `setup` gives it.
+    Another user's jobs are done, but not by a feeder without the flags that `setup` gives it.
     """
-    bad = make(*range(110), max_errors=8)
+    monkeypatch.setattr(Feeder, "SLOTS", 5)
+    monkeypatch.setattr(queries, "FEEDER_SLOTS", 5)
+    bad = make(*range(6), max_errors=8)
     config = bad.project.root / "config.xml"
     given = " --purge_stale 1 --random_order"
     assert given in config.read_text()
@@ -165,16 +171,16 @@ def test_jobs_of_one_user_that_fail_everywhere(make: Make, flags: str) -> None:
     world.fate = lambda name: "error" if name.startswith("pyb_1_") else "garbage"
     world.settle()
     bad.backend.close()
-    good = make(*range(20))
+    good = make(2, 3)
     for _ in range(10):
         good.backend.wait(0.05)
         world.step()
     done = good.project.select("select count(*) from workunit where canonical_resultid<>0")
-    assert done == [(20 if flags else 0,)]
+    assert done == [(2 if flags else 0,)]
 
 
 def test_a_slow_answer_does_not_leave_a_master_blind() -> None:
     """Counting: a fiftieth of the time, but not minutes later because one look took 8 s."""
     now = time.monotonic()
-    assert watch._next_time(now - 0.1) - now > 4
-    assert watch._next_time(now - 8) - now < 31
+    assert watch._next_check_time(now - 0.1) - now > 4
+    assert watch._next_check_time(now - 8) - now < 31

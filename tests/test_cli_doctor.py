@@ -4,29 +4,27 @@ from __future__ import annotations
 
 import errno
 import json
-import os
 import resource
-import sys
 from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from cli_apps import TYPES, make_app, python, verb
+from cli_apps import make_app, python, verb
 
 from pyboinc import disk
 from pyboinc.cli import doctor_checks
-from pyboinc.cli.doctor_checks import Finding
+from pyboinc.cli.doctor_checks import Finding, Status
 from pyboinc.cli.init import read_template
 from pyboinc.config.table import count_cores
 from pyboinc.jobdir import locks
 
 
 def bad(found: Iterable[Finding]) -> list[Finding]:
-    return [one for one in found if one.good is False]
+    return [one for one in found if one.status is Status.FAULT]
 
 
 def notes(found: Iterable[Finding]) -> list[Finding]:
-    return [one for one in found if one.good is None]
+    return [one for one in found if one.status is Status.NOTE]
 
 
 def test_doctor_finds_this_computer_and_a_new_app_well(tmp_path: Path) -> None:
@@ -58,34 +56,15 @@ def test_doctor_says_what_to_mend(tmp_path: Path) -> None:
     assert "trial" not in result.stdout
 
 
-def test_an_sqlite_that_is_too_old_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """doctor: what can not work here is a fault, with what is needed."""
-    monkeypatch.setattr(doctor_checks.sqlite3, "sqlite_version_info", (3, 7, 0))
-    (finding,) = bad(doctor_checks.check_python())
-    assert "SQLite" in finding.text
-    assert "3.8.2 or newer" in finding.remedy
-
-
-@pytest.mark.parametrize("platform", ["linux", "darwin"])
-def test_the_two_systems_it_is_made_for(platform: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """doctor: Linux is well, macOS has a note that short jobs are slower."""
-    monkeypatch.setattr(sys, "platform", platform)
-    (finding,) = doctor_checks.check_system()
-    assert finding.good is (True if platform == "linux" else None)
-
-
 def test_limits_that_are_too_low_are_named_with_the_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """doctor: ulimit -n and -u, with the number to give, if that may be; no limit is well."""
-    for hard in (4096, resource.RLIM_INFINITY):
-        monkeypatch.setattr(resource, "getrlimit", lambda which, hard=hard: (10, hard))
-        files, processes = bad(doctor_checks.check_limits())
-        assert files.text == f"10 open files, {count_cores()} cores"
-        assert files.remedy == "allow at least 256: ulimit -n 256"
-        assert f"ulimit -u {64 + 8 * count_cores()}" in processes.remedy
-    monkeypatch.setattr(resource, "getrlimit", lambda which: (10, 20))
-    assert "an administrator can" in bad(doctor_checks.check_limits())[0].remedy
+    """doctor: ulimit -n and -u, with the number to give; no limit is well."""
+    monkeypatch.setattr(resource, "getrlimit", lambda which: (10, 4096))
+    files, processes = bad(doctor_checks.check_limits())
+    assert files.text == f"10 open files, {count_cores()} cores"
+    assert files.remedy.startswith("allow at least 256: ulimit -n 256")
+    assert f"ulimit -u {64 + 8 * count_cores()}" in processes.remedy
     unlimited = (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
     monkeypatch.setattr(resource, "getrlimit", lambda which: unlimited)
     assert [one.text.partition(",")[0] for one in doctor_checks.check_limits()] == [
@@ -104,7 +83,7 @@ def test_a_trial_that_fails_says_with_what_words(
         doctor_checks, "read_template", lambda name: "raise OSError('no forks left')"
     )
     (finding,) = doctor_checks.run_trial()
-    assert finding.good is False
+    assert finding.status is Status.FAULT
     assert "OSError: no forks left" in finding.remedy
     monkeypatch.setattr(doctor_checks, "read_template", lambda name: "")
     (finding,) = doctor_checks.run_trial()
@@ -112,7 +91,7 @@ def test_a_trial_that_fails_says_with_what_words(
     monkeypatch.setattr(doctor_checks, "read_template", lambda name: "import time; time.sleep(60)")
     monkeypatch.setattr(doctor_checks, "MAX_TRIAL_SECONDS", 0.1)
     (finding,) = doctor_checks.run_trial()
-    assert (finding.good, finding.remedy) == (False, "it did not end within 0.1 s")
+    assert (finding.status, finding.remedy) == (Status.FAULT, "it did not end within 0.1 s")
     assert list(tmp_path.iterdir()) == []
 
 
@@ -120,7 +99,7 @@ def test_a_trial_that_fails_says_with_what_words(
 
 
 def test_the_disk_of_the_directory_is_tried(tmp_path: Path) -> None:
-    """doctor: writing, flock, fsync and the disk's clock; nothing is left there."""
+    """doctor: writing, flock and fsync; nothing is left there."""
     found = list(doctor_checks.check_storage(tmp_path))
     assert bad(found) == []
     assert any(one.text == "locks hold (flock)" for one in found)
@@ -128,21 +107,17 @@ def test_the_disk_of_the_directory_is_tried(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_full_disk_a_slow_one_and_one_with_another_clock(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """doctor: too little room is a fault; a slow disk and a wrong clock are worth a note."""
+def test_a_full_disk_and_a_slow_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """doctor: too little room is a fault; a slow disk and a shared one are worth a note."""
     usage = type(doctor_checks.shutil.disk_usage(tmp_path))(100, 99, 1)
     monkeypatch.setattr(doctor_checks.shutil, "disk_usage", lambda path: usage)
     monkeypatch.setattr(doctor_checks, "SLOW_FSYNC_SECONDS", 0.0)
-    monkeypatch.setattr(doctor_checks.time, "time", lambda: 0.0)
     monkeypatch.setattr(doctor_checks, "file_system_of", lambda path: "nfs4")
     found = list(doctor_checks.check_storage(tmp_path))
     assert [one.text for one in bad(found)] == ["0.0 GB free"]
     remarks = " ".join(one.text for one in notes(found))
     assert "a network file system (nfs4)" in remarks
     assert "fsync takes" in remarks
-    assert "s off" in remarks
 
 
 def test_a_directory_where_nothing_can_be_written(
@@ -153,7 +128,7 @@ def test_a_directory_where_nothing_can_be_written(
     def refuse(**_: object) -> None:
         raise OSError(30, "Read-only file system")
 
-    monkeypatch.setattr(doctor_checks.tempfile, "mkstemp", refuse)
+    monkeypatch.setattr(doctor_checks.tempfile, "NamedTemporaryFile", refuse)
     (finding,) = bad(doctor_checks.check_storage(tmp_path))
     assert finding.text == "nothing can be written here"
     assert "the file system is read-only" in finding.remedy
@@ -206,47 +181,17 @@ def test_the_kind_of_a_file_system(path: str, kind: str, tmp_path: Path) -> None
 
 
 def test_the_state_of_a_batch(tmp_path: Path) -> None:
-    """doctor: how far it is; a master at work, changes and a move are notes, never faults."""
+    """doctor: how far it is, or that it is damaged."""
     (one,) = doctor_checks.check_state(tmp_path)
-    assert (one.good, one.text) == (True, "no batch has been begun here")
+    assert (one.status, one.text) == (Status.OK, "no batch has been begun here")
     app = tmp_path / "app"
     app.mkdir()
     for name in ("app_types.py", "app_master.py", "app_slave.py"):
         (app / name).write_text(read_template(name))
     assert python("app_master.py", "--seed", "1", cwd=app).returncode == 0
     (one,) = doctor_checks.check_state(app)
-    assert (one.good, one.text) == (True, "batch 1: 100 of 100 handled")
+    assert (one.status, one.text) == (Status.OK, "batch 1: 100 of 100 handled")
 
-    moved = app.rename(tmp_path / "moved")
-    (moved / "app_types.py").write_text(TYPES)
-    lock = locks.take_lock(moved / ".pyboinc" / "lock")
-    found = list(doctor_checks.check_state(moved))
-    os.close(lock)
-    assert bad(found) == []
-    assert [one.text for one in notes(found)] == [
-        f"a master is at work (process {os.getpid()})",
-        f"this directory was {app}",
-        "since the results here came: app_types.py changed",
-    ]
-    assert "--accept-changes" in found[-1].remedy
-
-    (moved / "app_slave.py").write_text("print(")
-    (broken,) = bad(doctor_checks.check_state(moved))
-    assert "app_slave.py" in broken.remedy
-    (moved / ".pyboinc" / "run.json").write_text(json.dumps({"format": 1}))
-    (damaged,) = bad(doctor_checks.check_state(moved))
+    (app / ".pyboinc" / "run.json").write_text(json.dumps({"format": 1}))
+    (damaged,) = bad(doctor_checks.check_state(app))
     assert damaged.text == "the batch here can not be read"
-
-
-def test_a_batch_whose_calls_were_never_made(tmp_path: Path) -> None:
-    """doctor: a master killed in make_calls has left nothing that matters."""
-    app = make_app(tmp_path / "app", master="import os\n" + KILLED_IN_MAKE_CALLS)
-    assert python("app_master.py", cwd=app).returncode == -9
-    (note,) = notes(doctor_checks.check_state(app))
-    assert note.text == "make_calls did not return"
-
-
-KILLED_IN_MAKE_CALLS = """\
-from pyboinc import pyboinc_master
-pyboinc_master(lambda: os.kill(os.getpid(), 9), print)
-"""

@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 from boinc_project import mariadb
+from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
 from contract import SIDES, BoincSide, Side
 from starter import fork_servers
 
 from pyboinc import disk
 from pyboinc.backends import Counts, Failure
-from pyboinc.backends.boinc import watch
 from pyboinc.errors import CheckpointMismatch
 
 pytestmark = pytest.mark.unmeasured
@@ -34,7 +34,7 @@ def make(
     fork_servers(monkeypatch)
     if request.param == "boinc":
         mariadb.require()
-        monkeypatch.setattr(watch, "POLL_SECONDS", 0.05)
+        shorten_pauses(monkeypatch.setattr)
     made: list[Side] = []
 
     def make(*numbers: int, **how: Any) -> Side:

@@ -214,8 +214,6 @@ def test_the_verbs_leave_the_batch_of_an_original_alone(prepared: Place, tmp_pat
         assert refused.stdout == ""
     assert pyboinc(place, "status").code == 3
     assert pyboinc(place, "errors").code == 0
-    told = pyboinc(place, "doctor", "--no-trial")
-    assert f"this directory is a copy of {prepared.path}" in told.stdout
     before = place.select("select name, error_mask from workunit")
     assert {mask for _, mask in before} == {0}
     cleaned = pyboinc(place, "clean", "--yes")

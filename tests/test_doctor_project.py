@@ -16,6 +16,7 @@ import pytest
 from cli_apps import verb
 from project_directory import (
     DAEMONS,
+    cached_key,
     contents,
     copy_contents,
     host,
@@ -24,17 +25,15 @@ from project_directory import (
     start_project,
 )
 
-from pyboinc.app import signing
-from pyboinc.backends.boinc.permissions import User
+from pyboinc.backends.boinc.permissions import Barrier, User
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.registration import AppRegistration
 from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.cli import doctor_permissions, doctor_project, doctor_web, doctor_work
-from pyboinc.cli.doctor_checks import Finding
+from pyboinc.cli.doctor_checks import Finding, Status
 from pyboinc.cli.doctor_project import ProjectFacts
 
 WELL = AppRegistration(True, frozenset({"linux"}), frozenset({(100, "linux")}), 0)
-KEY = signing.public_key(signing.generate())
 
 
 OURS = ("pyboinc_validator", "pyboinc_assimilator")
@@ -61,7 +60,7 @@ def example(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A project that was set up, from which the others are copied."""
     place = tmp_path_factory.mktemp("example")
     root = start_project(make_project(place / "project"))
-    (place / "key.pub").write_text(KEY)
+    (place / "key.pub").write_text(cached_key("first"))
     put_program(root / "bin/start", "#!/usr/bin/env sh\n")
     assert verb("setup", root, "--yes", "--public-key", place / "key.pub").exit_code == 0
     return root
@@ -103,7 +102,7 @@ def everything(root: Path) -> list[Finding]:
 
 
 def bad(found: list[Finding]) -> list[Finding]:
-    return [one for one in found if one.good is False]
+    return [one for one in found if one.status is Status.FAULT]
 
 
 def test_a_project_in_which_all_is_well(project: Path, tmp_path: Path) -> None:
@@ -301,7 +300,11 @@ def test_a_daemon_that_is_disabled_is_a_note(project: Path) -> None:
     pid_file(project, "pyboinc_validator").unlink()
     found = everything(project)
     assert bad(found) == []
-    assert [one for one in found if one.good is None and "is disabled in config.xml" in one.text]
+    assert [
+        one
+        for one in found
+        if one.status is Status.NOTE and "is disabled in config.xml" in one.text
+    ]
     assert [one for one in found if one.text == "daemons running: 4 of 4"]
 
 
@@ -361,7 +364,7 @@ def test_a_database_that_does_not_answer(
     """doctor --project: the database's own words, and no password."""
     monkeypatch.undo()
     (finding,) = doctor_project.check_database(ProjectFacts(project, "pyboinc"))
-    assert (finding.good, finding.text) == (False, "the database none can not be asked")
+    assert (finding.status, finding.text) == (Status.FAULT, "the database none can not be asked")
     assert "open sesame" not in finding.remedy
 
 
@@ -404,11 +407,11 @@ def test_a_web_server_that_does_not_belong(project: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(doctor_permissions, "find_user", lambda number: User(number, frozenset()))
     monkeypatch.setattr(doctor_permissions, "_WEB_SERVERS", (other.pw_name,))
     (found,) = doctor_permissions.check_web_server(ProjectFacts(project, "pyboinc"))
-    assert found.good is False
+    assert found.status is Status.FAULT
     assert "usermod -a -G" in found.remedy
     monkeypatch.setattr(doctor_permissions, "_WEB_SERVERS", ())
     (found,) = doctor_permissions.check_web_server(ProjectFacts(project, "pyboinc"))
-    assert found.good is None
+    assert found.status is Status.NOTE
 
 
 def test_the_job_directory(project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -424,14 +427,16 @@ def test_the_job_directory(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
     (job / "new").chmod(0o755)
     (job / "app_types.py").chmod(0o600)
     first, second = doctor_permissions.check_job_directory(one, job)
-    assert (first.good, second.good) == (False, False)
+    assert first.status is second.status is Status.FAULT
     assert "chmod 2775" in first.remedy
     assert re.search(r"chmod [go]\+r ", second.remedy)
     os.chown(job / "new", -1, group)
     (job / "new").chmod(0o2775)
     (job / "app_types.py").chmod(0o644)
-    assert [one.good for one in doctor_permissions.check_job_directory(one, job)] == [True, True]
-    monkeypatch.setattr(User, "find_barrier", lambda self, path: (tmp_path, "chmod it"))
+    assert [one.status for one in doctor_permissions.check_job_directory(one, job)] == [
+        Status.OK
+    ] * 2
+    monkeypatch.setattr(User, "find_barrier", lambda self, path: Barrier(tmp_path, "chmod it"))
     (barred,) = doctor_permissions.check_job_directory(one, job)
     assert barred.remedy == "chmod it"
     result = verb("doctor", job, "--project", project)
@@ -446,7 +451,7 @@ def test_types_that_the_validator_can_not_import(project: Path, tmp_path: Path) 
     for text, good in (("class A: x = 1\n", True), ("import no_such\nclass A: x = 1\n", False)):
         (tmp_path / "app_types.py").write_text(text)
         *_, last = doctor_permissions.check_job_directory(facts, tmp_path)
-        assert last.good is good
+        assert (last.status is Status.OK) is good
         assert ("no_such" in last.remedy) is not good
 
 

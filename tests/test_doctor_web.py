@@ -11,7 +11,7 @@ import pytest
 from project_directory import make_project
 
 from pyboinc.cli import doctor_web
-from pyboinc.cli.doctor_checks import Finding
+from pyboinc.cli.doctor_checks import Finding, Status
 from pyboinc.cli.doctor_project import ProjectFacts
 
 DOWN = '<scheduler_reply>\n<message priority="low">{}</message>\n<project_is_down/>\n'
@@ -46,7 +46,7 @@ class WebServer:
         path = make_project(root) / "config.xml"
         path.write_text(path.read_text().replace("http://127.0.0.1", address))
         self.root = root
-        self.thread = threading.Thread(target=self.server.serve_forever, daemon=True)
+        self.thread = threading.Thread(target=self.server.serve_forever, args=[0.01], daemon=True)
         self.thread.start()
 
     def findings(self) -> list[Finding]:
@@ -70,7 +70,7 @@ def server(tmp_path: Path) -> Iterator[WebServer]:
 
 def test_a_project_that_answers(server: WebServer) -> None:
     """doctor --project: the scheduler is found on the project's page, as clients find it."""
-    assert [finding.good for finding in server.findings()] == [True, True]
+    assert [finding.status for finding in server.findings()] == [Status.OK] * 2
 
 
 @pytest.mark.parametrize(
@@ -98,12 +98,12 @@ def test_what_does_not_answer(
         del server.answers[path]
     else:
         server.answers[path] = answer
-    (bad,) = [finding for finding in server.findings() if finding.good is False]
+    (bad,) = [finding for finding in server.findings() if finding.status is Status.FAULT]
     assert text in bad.text and remedy in bad.remedy, bad
 
 
 def test_no_web_server_at_all(server: WebServer) -> None:
     """doctor --project: no volunteer gets work then, whatever the daemons do."""
     server.close()
-    bad = [finding for finding in server.findings() if finding.good is False]
+    bad = [finding for finding in server.findings() if finding.status is Status.FAULT]
     assert len(bad) == 2 and "Connection refused" in bad[0].text

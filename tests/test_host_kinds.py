@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from boinc_project.place import private_key
 from contract import BoincSide
 from masters import Place
 from served_masters import serve, stop
@@ -31,7 +32,7 @@ def test_names_that_windows_lacks_are_found() -> None:
 
 def built(place: Place, *platforms: str) -> None:
     """Put app versions into a job directory, which trust the key in key.pem."""
-    key = signing.generate()
+    key = private_key()
     signing.save(key, place / "key.pem")
     for platform in platforms:
         version = versions.app_version("pyboinc", "1.0", platform, signing.public_key(key))

@@ -8,13 +8,14 @@ from dataclasses import asdict
 from pathlib import Path
 
 import pytest
-from boinc_project import mariadb, schema
+from boinc_project import mariadb
 from boinc_project.place import StandIn
 
 from pyboinc.app.versions import Version
 from pyboinc.backends.boinc.project_config import Project
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.cli import doctor_project
+from pyboinc.cli.doctor_checks import Status
 from pyboinc.cli.doctor_project import ProjectFacts
 from pyboinc.jobdir.run_record import RunRecord
 
@@ -48,14 +49,7 @@ def test_the_database_is_asked_what_it_knows(stand_in: StandIn) -> None:
 
 
 def test_batches_without_a_master(stand_in: StandIn, tmp_path: Path) -> None:
-    """doctor --project: batches that no master has registered, and directories that are gone."""
-    for number, state in ((3, 1), (4, 0), (5, 4)):
-        values = dict.fromkeys(schema.BATCH, "0")
-        text = {name: "''" for name, kind in schema.BATCH.items() if "char" in kind}
-        values |= text | {"id": str(number), "state": str(state), "name": f"'pyboinc-{number}'"}
-        stand_in.execute(
-            f"insert into batch ({', '.join(values)}) values ({', '.join(values.values())})"
-        )
+    """doctor --project: job directories that are gone, or have begun another batch."""
     for number, name in ((3, "job"), (7, "begun anew"), (8, "damaged"), (9, "gone")):
         job = tmp_path / name
         (stand_in.ours / f"batches/{number}").write_text(f"{job}/new\n{job}\n")
@@ -64,9 +58,6 @@ def test_batches_without_a_master(stand_in: StandIn, tmp_path: Path) -> None:
             record = RunRecord("token", "boinc", 1, "m.py", batch="3")
             text = "" if name == "damaged" else json.dumps(asdict(record))
             (job / ".pyboinc/run.json").write_text(text)
-    one = ProjectFacts(stand_in.root, "pyboinc")
-    one.registered = registration.read_registration(one.login, "pyboinc")
-    account, first, second = doctor_project.check_batches(one)
-    assert account.good is None and "has no account at the project" in account.text
-    assert (first.good, first.text) == (None, "batches at work: 2, 4 without a master")
-    assert (second.good, second.text) == (None, "no master waits for the batches 7, 9")
+    account, lost = doctor_project.check_batches(ProjectFacts(stand_in.root, "pyboinc"))
+    assert account.status is Status.NOTE and "has no account at the project" in account.text
+    assert (lost.status, lost.text) == (Status.NOTE, "no master waits for the batches 7, 9")

@@ -20,6 +20,7 @@ from project_directory import (
     CONFIG,
     DAEMONS,
     OLD_UPDATE_VERSIONS,
+    cached_key,
     config_of,
     contents,
     host,
@@ -31,7 +32,6 @@ from project_directory import (
 from source import ROOT
 
 from pyboinc import disk
-from pyboinc.app import signing
 from pyboinc.app.versions import app_version, place, version_xml
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.project_config import DatabaseLogin
@@ -62,7 +62,7 @@ def built(tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def key() -> str:
-    return signing.public_key(signing.generate())
+    return cached_key("first")
 
 
 def setup(project: Path, *flags: object) -> Result:
@@ -506,7 +506,7 @@ def test_downloads_on_another_disk(tmp_path: Path, no_jobs: None) -> None:
     project = make_project(tmp_path / "project", CONFIG.replace("{root}/download", str(download)))
     assert f"chmod  2775 {download}\n" in setup(project).output
     archive = f"pyb_slave_{'0' * 32}.zip"
-    place = Path(OwnedProject(project, "pyboinc").hierarchy_path(download, archive))
+    place = OwnedProject(project, "pyboinc").download_path(archive)
     place.parent.mkdir()
     place.touch()
     (project / "pyboinc/archives/7").write_text(f"{archive}\n")
@@ -626,7 +626,7 @@ def test_a_key_is_looked_at(project: Path, tmp_path: Path, key: str) -> None:
     assert "no public key yet" in setup(project).output
     right.write_text(key)
     assert setup(project, "--public-key", right).exit_code == 0
-    right.write_text(signing.public_key(signing.generate()))
+    right.write_text(cached_key("second"))
     result = setup(project, "--public-key", right)
     assert result.exit_code == 2
     assert "is another key" in result.stderr
@@ -636,7 +636,7 @@ def test_a_key_is_looked_at(project: Path, tmp_path: Path, key: str) -> None:
 
 def test_app_versions_with_another_key(project: Path, built: Path, tmp_path: Path) -> None:
     """setup --apps: none that would run nothing of what is signed for this project."""
-    keys = [signing.public_key(signing.generate()) for _ in range(2)]
+    keys = [cached_key("first"), cached_key("second")]
     for name, key in zip(("ours", "other"), keys, strict=True):
         (tmp_path / name).write_text(key)
         made = app_version("pyboinc", "1.1", "x86_64-pc-linux-gnu", key)
@@ -757,7 +757,7 @@ def test_nothing_is_removed_while_somebody_waits(
     assert "no master has taken" in setup(project, "--remove").stderr
     archive = f"pyb_slave_{'0' * 32}.zip"
     (project / "pyboinc/archives/7").write_text(f"{archive}\n")
-    place = Path(OwnedProject(project, "pyboinc").hierarchy_path(project / "download", archive))
+    place = OwnedProject(project, "pyboinc").download_path(archive)
     place.parent.mkdir()
     ours = [place, place.with_name(f"{archive}.md5"), project / f"templates/pyboinc_{'0' * 16}_in"]
     for path in ours:
@@ -863,7 +863,7 @@ def test_a_key_is_replaced(project: Path, tmp_path: Path) -> None:
     """setup: by the commands of docs/safety.md, of which the last says that it is meant."""
     page = (ROOT / "docs/safety.md").read_text()
     commands = re.findall(r"^    pyboinc (\w+ .*)$", page, flags=re.MULTILINE)
-    (tmp_path / "old").write_text(signing.public_key(signing.generate()))
+    (tmp_path / "old").write_text(cached_key("first"))
     assert setup(project, "--public-key", tmp_path / "old").exit_code == 0
     (tmp_path / "new_keys").mkdir()
 

@@ -11,8 +11,8 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from cli_apps import verb
 from click.testing import Result
+from project_directory import cached_key
 
-from pyboinc.app import signing
 from pyboinc.app.versions import app_version, place, version_xml
 from pyboinc.backends.served import keys
 from pyboinc.slave.archive import key_id
@@ -36,7 +36,7 @@ class Site:
         """A public key of PyBOINC's."""
         path = self.path / name
         if not path.exists():
-            path.write_text(signing.public_key(signing.generate()))
+            path.write_text(cached_key(path.name))
         return path
 
     def build(self, key: str, version: str, *platforms: str, brings: tuple[str, ...] = ()) -> Path:

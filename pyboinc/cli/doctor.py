@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 
 import click
 
 from pyboinc.cli import doctor_checks
-from pyboinc.cli.doctor_checks import Finding
+from pyboinc.cli.doctor_checks import Finding, Status
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.errors import PyboincError
-
-_MARKS = {True: "OK  ", None: "note", False: "MEND"}
 
 
 @click.command(short_help="Check this computer and a directory.")
@@ -34,31 +33,23 @@ def command(directory: Path, no_trial: bool, project: Path | None, app: str) -> 
     """
     path = directory.absolute()
     if project is None:
-        findings = _examine_computer(path, with_trial=not no_trial)
+        findings = doctor_checks.check_computer(path)
+        if not no_trial:
+            findings = chain(findings, doctor_checks.run_trial())
     else:
-        findings = _examine_project(project, app, path)
+        findings = _check_project(project, app, path)
     faults = 0
     for finding in findings:
-        if finding.good is False:
+        if finding.status is Status.FAULT:
             faults += 1
-        echo(f"{_MARKS[finding.good]}  {finding.text}")
-        if finding.remedy and not finding.good:
+        echo(f"{finding.status:4}  {finding.text}")
+        if finding.remedy:
             echo("\n".join(f"        {line}" for line in finding.remedy.splitlines()))
     echo(f"{faults} to mend." if faults else "All is well.")
     sys.exit(2 if faults else 0)
 
 
-def _examine_computer(job_directory: Path, with_trial: bool) -> Iterator[Finding]:
-    """Yield what the checks of this computer and of *job_directory* find."""
-    for check in doctor_checks.COMPUTER_CHECKS:
-        yield from check()
-    for check_directory in doctor_checks.DIRECTORY_CHECKS:
-        yield from check_directory(job_directory)
-    if with_trial:
-        yield from doctor_checks.run_trial()
-
-
-def _examine_project(root: Path, app: str, job_directory: Path) -> Iterator[Finding]:
+def _check_project(root: Path, app: str, job_directory: Path) -> Iterator[Finding]:
     """Yield what the checks of the BOINC project in *root* find.
 
     If *job_directory* is one, they also tell whether the project can use it.
@@ -71,8 +62,9 @@ def _examine_project(root: Path, app: str, job_directory: Path) -> Iterator[Find
         yield Finding.fault(f"{root} can not be read as a BOINC project", str(error))
         return
     yield Finding.ok(f"the project {facts.root}, for the app {app}")
-    yield (user := doctor_permissions.check_this_user(facts))
-    if not user.good:
+    membership = doctor_permissions.check_this_user(facts)
+    yield membership
+    if membership.status is Status.FAULT:
         return
     for module in doctor_project, doctor_web, doctor_work, doctor_permissions:
         for check in module.CHECKS:

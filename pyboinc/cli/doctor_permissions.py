@@ -15,7 +15,7 @@ from pyboinc.backends.boinc.project_config import cron_line
 from pyboinc.backends.boinc.quorum_check import (
     FILES_READ_BY_VALIDATOR,
     RefusedForNewBatches,
-    command_to_let_read,
+    command_to_grant_read,
     why_rules_do_not_load,
 )
 from pyboinc.cli.doctor_checks import MIN_FREE_BYTES, Finding
@@ -39,7 +39,7 @@ def check_this_user(facts: ProjectFacts) -> Finding:
 
 
 def check_web_server(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the web server's user belongs to the project's group."""
+    """Check whether the web server's user belongs to the project's group."""
     status = facts.root.stat()
     group = group_name(status.st_gid)
     servers = [entry for entry in pwd.getpwall() if entry.pw_name in _WEB_SERVERS]
@@ -56,7 +56,7 @@ def check_web_server(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_password(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether others can read the database's password."""
+    """Check whether others can read the database's password."""
     config = facts.root / "config.xml"
     if config.stat().st_mode & stat.S_IROTH:
         yield Finding.note(
@@ -66,7 +66,7 @@ def check_password(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_disks(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the disks have room for inputs, outputs and what the project writes."""
+    """Check whether the disks have room for inputs, outputs and what the project writable."""
     checked_devices: set[int] = set()
     for path in (facts.root, facts.download_folder, facts.upload_folder):
         if path.is_dir() and path.stat().st_dev not in checked_devices:
@@ -78,7 +78,7 @@ def check_disks(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_cron(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether cron starts daemons again that have ended."""
+    """Check whether cron starts daemons again that have ended."""
     if os.geteuid() != facts.root.stat().st_uid:
         return
     try:
@@ -98,43 +98,38 @@ def check_cron(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_kept_outputs(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether outputs are kept here because they could not be put into their job directory."""
-    place = facts.pyboinc_folder / "kept"
-    try:
-        number = sum(1 for path in place.rglob("*") if path.is_file())
-    except OSError:
-        number = 0
-    if number:
+    """Report outputs that the assimilator could not put into their job directory."""
+    folder = facts.pyboinc_folder / "kept"
+    if outputs := list(folder.glob("*/*")):
         yield Finding.note(
-            f"{number} outputs are kept in {place}",
+            f"{len(outputs)} outputs are kept in {folder}",
             "they could not be put into new/, and are taken from here when their master runs",
         )
 
 
 def check_job_directory(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
     """Check that the assimilator can write into new/, and the validator can read the types."""
-    daemon = find_user(facts.root.stat().st_uid)
+    owner = find_user(facts.root.stat().st_uid)
     new, group = path / "new", group_name(facts.root.stat().st_gid)
-    barrier = daemon.find_barrier(new)
-    if barrier is not None:
-        closed, command = barrier
-        yield Finding.fault(f"the daemons' user {daemon.name} can not pass {closed}", command)
+    if barrier := owner.find_barrier(new):
+        text = f"the daemons' user {owner.name} can not pass {barrier.directory}"
+        yield Finding.fault(text, barrier.command)
         return
     parent = new if new.is_dir() else path
-    writes = not daemon.command_to_grant(parent, "wx")
-    typed = shell_quote(new)
+    writable = not owner.command_to_grant(parent, "wx")
+    quoted = shell_quote(new)
     yield Finding.fault_unless(
-        writes,
-        f"{parent} can {'' if writes else 'not '}be written to by the daemons' user {daemon.name}",
-        f"mkdir -p {typed} && chgrp {group} {typed} && chmod 2775 {typed}",
+        writable,
+        f"{parent} can {'' if writable else 'not '}be written to by the daemons' user {owner.name}",
+        f"mkdir -p {quoted} && chgrp {group} {quoted} && chmod 2775 {quoted}",
     )
     for name in FILES_READ_BY_VALIDATOR:
         if (path / name).is_file():
-            needed = command_to_let_read(daemon, path / name)
+            command = command_to_grant_read(owner, path / name)
             yield Finding.fault_unless(
-                not needed,
-                f"{name} can {'not ' if needed else ''}be read by {daemon.name}",
-                f"a script validator asks it: {needed}",
+                not command,
+                f"{name} can {'not ' if command else ''}be read by {owner.name}",
+                f"a script validator asks it: {command}",
             )
     if facts.validator_name == "script":
         yield from _check_output_rules(facts, path)
@@ -147,13 +142,11 @@ def _check_output_rules(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
     except RefusedForNewBatches as refusal:
         yield Finding.fault("the validator has an older PyBOINC than this one", str(refusal))
         return
-    if problem is not None:  # None: the interpreter can't be run, which another check reports
-        yield Finding.fault_unless(
-            not problem,
-            f"the validator can {'not ' if problem else ''}load the classes of outputs",
+    if problem:
+        yield Finding.fault(
+            "the validator can not load the classes of outputs",
             f"it judges nothing meanwhile: {problem}",
         )
 
 
 CHECKS = (check_web_server, check_password, check_disks, check_cron, check_kept_outputs)
-"""All checks, in their order."""

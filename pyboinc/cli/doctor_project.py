@@ -12,16 +12,13 @@ import re
 import shutil
 from collections.abc import Iterator
 from contextlib import closing
+from functools import cached_property
 from pathlib import Path
 
 from pyboinc.app import signing
-from pyboinc.backends.boinc import daemon_config
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import user_name, why_no_access
-from pyboinc.backends.boinc.project_config import (
-    CONFIG_XML,
-    Project,
-)
+from pyboinc.backends.boinc.project_config import CONFIG_XML, Project
 from pyboinc.backends.boinc.queries import Batches
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.daemon_processes import find_process, host_name
@@ -45,8 +42,7 @@ _STOP_FILES = {"stop_daemons": "its daemons end", "stop_sched": "volunteers get 
 _MIN_PURGE_AGE_DAYS = 60
 """After so many days the rows of a batch may be removed, because nobody runs its master again."""
 
-_MAX_PLACES_SHOWN = 5
-_MAX_BATCHES_SHOWN = 5
+_MAX_NAMES_SHOWN = 5
 
 
 class ProjectFacts(Project):
@@ -54,36 +50,32 @@ class ProjectFacts(Project):
 
     def __init__(self, root: Path, app: str) -> None:
         super().__init__(root, app)
-        self.tree = self.read_xml(CONFIG_XML)[1]
-        """All of config.xml; ``options`` is the element ``<config>`` in it."""
         self.options = self.read_config()
-        self.daemons = daemon_config.read_daemons(self.tree)
-        self.configured_host = self.options.value("host")
-        self.this_host = host_name()
-        self.registered: AppRegistration | None = None
+        self.daemons = self.read_daemons()
+
+    @cached_property
+    def registered(self) -> AppRegistration | None:
+        """What the database knows about the app, or None if it does not answer."""
+        return registration.read_registration_if_possible(self.login, self.app)
 
 
-def check_place(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the project lies where config.xml says."""
+def check_location(facts: ProjectFacts) -> Iterator[Finding]:
+    """Check whether the project lies where config.xml says."""
     fault = facts.find_misplacement()
     if fault is not None:
         yield Finding.fault(*fault)
 
 
 def check_database(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the login of config.xml works, and the database knows the app and its versions."""
+    """Check that the login in config.xml works, and that the app has versions."""
     login = facts.login
     try:
-        known = registration.read_registration(login, facts.app)
+        registered = registration.read_registration(login, facts.app)
     except (BackendError, ConfigurationError) as error:
         yield Finding.fault(f"the database {login.database} can not be asked", str(error))
         return
-    facts.registered = known
     yield Finding.ok(f"the database {login.database} lets {login.user} in")
-    names = [
-        f"{number / 100:.2f} {platform}"
-        for number, platform in sorted(known.versions - known.retired)
-    ]
+    names = [f"{number / 100:.2f} {platform}" for number, platform in sorted(registered.active)]
     yield Finding.fault_unless(
         bool(names),
         f"app versions: {', '.join(names) or 'none, so no volunteer can do its jobs'}",
@@ -98,17 +90,14 @@ def check_database(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether batches have lost their master, and whether this user has an account for new ones."""
+    """Report batches without a master, and whether this user has an account for new ones."""
     if facts.registered is None:
         return
     try:
-        with closing(Database(facts.login, timeout=0)) as base:
-            account = Batches(base).account_id(user_name(os.geteuid()))
-            rows = base.select(
-                "select id from batch where name like 'pyboinc-%%' and state in (0, 1) order by id"
-            )
+        with closing(Database(facts.login, timeout=0)) as database:
+            account = Batches(database).account_id(user_name(os.geteuid()))
     except BackendError as error:
-        yield Finding.fault("the batches can not be counted", str(error))
+        yield Finding.fault("the accounts can not be read", str(error))
         return
     yield Finding.note_unless(
         account != 0,
@@ -118,18 +107,10 @@ def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
         "account with --batch-user",
     )
     folder = facts.pyboinc_folder / "batches"
-    registered = {path.name for path in folder.iterdir()} if folder.is_dir() else set()
-    orphans = [str(number) for (number,) in rows if str(number) not in registered]
-    yield Finding.note_unless(
-        not orphans,
-        f"batches at work: {len(rows)}"
-        + (f", {shorten_list(orphans, _MAX_BATCHES_SHOWN)} without a master" if orphans else ""),
-        "begun and never registered here: harmless if they have no jobs (bin/cancel_jobs)",
-    )
-    lost = [name for name in sorted(registered) if _has_no_master(folder / name)]
+    lost = [path.name for path in sorted(folder.glob("*")) if _has_no_master(path)]
     if lost:
         yield Finding.note(
-            f"no master waits for the batches {shorten_list(lost, _MAX_BATCHES_SHOWN)}",
+            f"no master waits for the batches {shorten_list(lost, _MAX_NAMES_SHOWN)}",
             "their job directories are gone, or have begun others; what comes yet is kept in "
             f"{facts.pyboinc_folder / 'kept'}; when nobody wants that, "
             f"remove the files in {folder}",
@@ -149,7 +130,7 @@ def _has_no_master(registration: Path) -> bool:
 
 
 def check_setup(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the project has all that `pyboinc setup` gives it: then that has nothing to do.
+    """Check whether the project has all that `pyboinc setup` gives it: then that has nothing to do.
 
     Only the owner can tell.  What others need is checked when their master begins a batch.
     """
@@ -164,7 +145,7 @@ def check_setup(facts: ProjectFacts) -> Iterator[Finding]:
     missing = [name for name in names if not name.endswith(RECORD_FILE)]
     yield Finding.fault_unless(
         not missing,
-        f"not as PyBOINC needs it: {shorten_list(missing, _MAX_PLACES_SHOWN)}"
+        f"not as PyBOINC needs it: {shorten_list(missing, _MAX_NAMES_SHOWN)}"
         if missing
         else "all is there that pyboinc setup gives to a project",
         f"to see what is wrong and mend it: {facts.setup_command}",
@@ -173,11 +154,12 @@ def check_setup(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_daemons(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether config.xml has BOINC's own daemons, and none that removes rows too early."""
+    """Check whether config.xml has BOINC's own daemons, and none that removes rows too early."""
     for program in _REQUIRED_DAEMONS:
         if not any(daemon.program == program for daemon in facts.daemons):
             yield Finding.fault(f"no {program} in config.xml", "make_project puts one there")
-    tasks = [task for tasks in facts.tree.find_all("tasks") for task in tasks.find_all("task")]
+    _, xml_root = facts.read_xml(CONFIG_XML)
+    tasks = [task for parent in xml_root.find_all("tasks") for task in parent.find_all("task")]
     commands = [task.value("cmd") for task in tasks if task.value("disabled") in ("", "0")]
     commands += [daemon.command for daemon in facts.daemons if not daemon.disabled]
     for command in commands:
@@ -194,8 +176,8 @@ def check_daemons(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_running(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the daemons that belong on this computer are running."""
-    pids = facts.root / f"pid_{facts.this_host}"
+    """Check whether the daemons that belong on this computer are running."""
+    pids = facts.root / f"pid_{host_name()}"
     if pids.is_dir() and not os.access(pids, os.X_OK):
         yield Finding.note(
             "whether the daemons run can not be told", why_no_access(pids, facts.root)
@@ -204,22 +186,22 @@ def check_running(facts: ProjectFacts) -> Iterator[Finding]:
     expected = [
         daemon
         for daemon in facts.daemons
-        if not daemon.disabled and (daemon.host or facts.configured_host) == facts.this_host
+        if not daemon.disabled and (daemon.host or facts.options.value("host")) == host_name()
     ]
     down = [daemon for daemon in expected if not find_process(facts.root, daemon)]
-    up = len(expected) - len(down)
+    running = len(expected) - len(down)
     yield Finding.fault_unless(
-        not down, f"daemons running: {up} of {len(expected)}", "in the project: bin/start"
+        not down, f"daemons running: {running} of {len(expected)}", "in the project: bin/start"
     )
     for daemon in down:
-        words = _last_line_of(facts.root / f"log_{facts.this_host}" / daemon.output)
+        message = _read_last_line(facts.root / f"log_{host_name()}" / daemon.output)
         yield Finding.fault(
             f"not running: {daemon.program}" + (f" --app {daemon.app}" if daemon.app else ""),
-            f"its log {daemon.output} ends with: {words}" if words else "it has no log yet",
+            f"its log {daemon.output} ends with: {message}" if message else "it has no log yet",
         )
 
 
-def _last_line_of(log: Path) -> str:
+def _read_last_line(log: Path) -> str:
     """Return the last line of a daemon's log."""
     try:
         with open(log, "rb") as file:
@@ -230,19 +212,21 @@ def _last_line_of(log: Path) -> str:
 
 
 def check_stop_files(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether an earlier `bin/stop` has left files that stop the project."""
+    """Check whether an earlier `bin/stop` has left files that stop the project."""
     for name, effect in _STOP_FILES.items():
         if (facts.root / name).exists():
             yield Finding.fault(f"{name} is there: {effect}", "if that is not meant: bin/start")
 
 
 def check_keys(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the keys are there and safe: BOINC's for app versions, and PyBOINC's for slaves."""
-    place = Path(facts.options.value("key_dir") or facts.root / "keys")
+    """Check the signing keys: BOINC's for app versions, and PyBOINC's for slaves."""
+    key_folder = Path(facts.options.value("key_dir") or facts.root / "keys")
     yield Finding.fault_unless(
-        (place / "code_sign_public").is_file(), "keys/code_sign_public", "make_project makes it"
+        (key_folder / "code_sign_public").is_file(),
+        "keys/code_sign_public",
+        "make_project makes it",
     )
-    private = place / "code_sign_private"
+    private = key_folder / "code_sign_private"
     if private.exists():
         yield Finding.note(
             "BOINC's private key code_sign_private lies on this server",
@@ -264,7 +248,7 @@ def check_keys(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_interpreters(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether PATH has the interpreters of BOINC's own scripts, `bin/start` and `bin/xadd`."""
+    """Check that PATH has the interpreters of BOINC's scripts `bin/start` and `bin/xadd`."""
     for name in ("start", "xadd"):
         try:
             with open(facts.root / "bin" / name, "rb") as file:
@@ -283,7 +267,7 @@ def check_interpreters(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 CHECKS = (
-    check_place,
+    check_location,
     check_setup,
     check_interpreters,
     check_daemons,
@@ -293,4 +277,3 @@ CHECKS = (
     check_database,
     check_batches,
 )
-"""All checks, in their order."""

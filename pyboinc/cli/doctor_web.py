@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from html import unescape
 from http.client import HTTPException
-from urllib.request import ProxyHandler, Request, build_opener
+from urllib.request import ProxyHandler, build_opener
 
 from pyboinc.cli.doctor_checks import Finding
 from pyboinc.cli.doctor_project import ProjectFacts
@@ -41,16 +41,21 @@ _UPLOAD_REQUEST = b"""\
 </data_server_request>
 """
 
-_ADVICE_TO_READ_LOGS = "the end of log_*/scheduler.log, or of the web server's error log, says why"
+_ADVICE_TO_READ_LOGS = "the end of log_*/{}.log, or of the web server's error log, says why"
+
+
+class _RequestFailed(Exception):
+    """The web server did not answer, or refused the request."""
 
 
 def check_scheduler(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether clients find the scheduler, and the scheduler works."""
+    """Check whether clients find the scheduler, and the scheduler works."""
     address = facts.options.value("master_url")
-    page, problem = _send_request(address)
-    if problem:
+    try:
+        page = _send_request(address)
+    except _RequestFailed as error:
         yield Finding.fault(
-            f"the project's page {address} does not answer: {problem}",
+            f"the project's page {address} does not answer: {error}",
             "volunteers find no work; start the web server, with the project's *.httpd.conf in it "
             "(as root, on Debian: service apache2 start)",
         )
@@ -61,18 +66,16 @@ def check_scheduler(facts: ProjectFacts) -> Iterator[Finding]:
             f"{address} names no scheduler", "html/user/schedulers.txt has its address"
         )
         return
-    scheduler_url = unescape((link[1] or link[2]).strip())
-    answer, problem = _send_request(scheduler_url, _WORK_REQUEST)
-    message = re.search(r"<message[^>]*>(.*?)</message>", answer, re.DOTALL)
-    if "<project_is_down/>" in answer:
-        problem = message[1].strip() if message else "the project is down"
-    elif not problem and "<scheduler_reply>" not in answer:
-        problem = "it is none of BOINC's"
-    yield Finding.fault_unless(
-        not problem,
-        f"the scheduler {scheduler_url} {f'gives no work: {problem}' if problem else 'answers'}",
-        _remedy_for_scheduler(facts, problem),
-    )
+    url = unescape((link[1] or link[2]).strip())
+    try:
+        reply = _send_request(url, _WORK_REQUEST)
+        if "<project_is_down/>" in reply or "<scheduler_reply>" not in reply:
+            raise _RequestFailed(_message_in(reply))
+    except _RequestFailed as error:
+        remedy = _remedy_for_scheduler(facts, str(error))
+        yield Finding.fault(f"the scheduler {url} gives no work: {error}", remedy)
+    else:
+        yield Finding.ok(f"the scheduler {url} answers")
 
 
 def _remedy_for_scheduler(facts: ProjectFacts, problem: str) -> str:
@@ -83,39 +86,40 @@ def _remedy_for_scheduler(facts: ProjectFacts, problem: str) -> str:
         return f"the web server's user must be able to write it; type: rm -f {path}"
     if "feeder" in problem or "shared memory" in problem or "shut down" in problem:
         return f"type: {shell_quote('cd', facts.root)} && bin/start"
-    return _ADVICE_TO_READ_LOGS
+    return _ADVICE_TO_READ_LOGS.format("scheduler")
 
 
 def check_uploads(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether clients can bring their results."""
+    """Check whether clients can bring their results."""
     address = facts.options.value("upload_url")
-    answer, problem = _send_request(address, _UPLOAD_REQUEST)
-    status = re.search(r"<status>(-?[0-9]+)</status>", answer)
-    if not problem and (status is None or status[1] != "0"):
-        message = re.search(r"<message>(.*?)</message>", answer, re.DOTALL)
-        problem = message[1].strip() if message else "it is none of BOINC's"
-    result = f"can not be uploaded to {address}: {problem}" if problem else "can be uploaded"
-    yield Finding.fault_unless(
-        not problem,
-        f"results {result}",
-        _ADVICE_TO_READ_LOGS.replace("scheduler", "file_upload_handler"),
-    )
-
-
-def _send_request(address: str, data: bytes | None = None) -> tuple[str, str]:
-    """Return the answer of the server at *address*, and why there is none, or an empty text."""
-    if not address.startswith(("http://", "https://")):
-        return "", "that is no address of a web server"
-    headers = {"Content-Type": "application/x-www-form-urlencoded"}
     try:
-        # No proxy: it might not reach this computer, where the project is.
-        opener = build_opener(ProxyHandler({}))
-        request = Request(address, data, headers)  # its scheme was checked above
-        with opener.open(request, timeout=_TIMEOUT_SECONDS) as answer:
-            return answer.read(_MAX_ANSWER_BYTES).decode("utf-8", "replace"), ""
+        reply = _send_request(address, _UPLOAD_REQUEST)
+        if "<status>0</status>" not in reply:
+            raise _RequestFailed(_message_in(reply))
+    except _RequestFailed as error:
+        remedy = _ADVICE_TO_READ_LOGS.format("file_upload_handler")
+        yield Finding.fault(f"results can not be uploaded to {address}: {error}", remedy)
+    else:
+        yield Finding.ok("results can be uploaded")
+
+
+def _message_in(reply: str) -> str:
+    """Return the error message in a server's *reply*."""
+    message = re.search(r"<message[^>]*>(.*?)</message>", reply, re.DOTALL)
+    return message[1].strip() if message else "it is none of BOINC's"
+
+
+def _send_request(address: str, data: bytes | None = None) -> str:
+    """Return the reply of the server at *address*, or raise :class:`_RequestFailed`."""
+    if not address.startswith(("http://", "https://")):
+        raise _RequestFailed("that is no address of a web server")
+    # No proxy: it might not reach this computer, where the project is.
+    opener = build_opener(ProxyHandler({}))
+    try:
+        with opener.open(address, data, _TIMEOUT_SECONDS) as response:
+            return str(response.read(_MAX_ANSWER_BYTES), "utf-8", "replace")
     except (OSError, HTTPException, ValueError) as error:
-        return "", str(getattr(error, "reason", "") or error)
+        raise _RequestFailed(getattr(error, "reason", None) or error) from None
 
 
 CHECKS = (check_scheduler, check_uploads)
-"""All checks, in their order."""

@@ -11,7 +11,7 @@ from pyboinc.app.versions import versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.setup.registration import AppRegistration
-from pyboinc.backends.boinc.standstill import oldest_unsent_time, why_no_job_is_sent
+from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, oldest_unsent_time
 from pyboinc.backends.boinc.workunit_names import registered_imports
 from pyboinc.cli.doctor_checks import Finding
 from pyboinc.cli.doctor_project import ProjectFacts
@@ -24,17 +24,17 @@ _LONG_WAIT_SECONDS = 600
 
 
 def check_waiting_batches(facts: ProjectFacts) -> Iterator[Finding]:
-    """Why batches wait of which no job is sent."""
+    """Report batches of which no job is sent, and why."""
     if facts.registered is None:
         return
     try:
         with closing(Database(facts.login, timeout=0)) as database:
-            yield from _waiting_batches(facts, database)
+            yield from _diagnose_batches(facts, database)
     except BackendError as error:
         yield Finding.fault("whether jobs wait can not be told", str(error))
 
 
-def _waiting_batches(facts: ProjectFacts, database: Database) -> Iterator[Finding]:
+def _diagnose_batches(facts: ProjectFacts, database: Database) -> Iterator[Finding]:
     rows = database.select(
         "select b.id from batch b where b.name like 'pyboinc-%%' and b.state in (0, 1) "
         "and b.app_id=(select id from app where name=%s) and not exists (select * from workunit w "
@@ -45,21 +45,21 @@ def _waiting_batches(facts: ProjectFacts, database: Database) -> Iterator[Findin
         created = oldest_unsent_time(database, int(batch))
         if created is None or time.time() - created < _LONG_WAIT_SECONDS:
             continue
-        reason = why_no_job_is_sent(database, facts, created)
-        if reason is not None:
+        diagnosis = diagnose_unsent_jobs(database, facts, created)
+        if diagnosis is not None:
             minutes = pluralize(int(time.time() - created) // 60, "minute")
             text = f"batch {batch} has waited for {minutes}, and none of its jobs is sent"
-            finding = Finding.fault if reason.is_fault else Finding.note
-            yield finding(f"{text}: {reason.text}", reason.remedy)
+            finding = Finding.fault if diagnosis.is_fault else Finding.note
+            yield finding(f"{text}: {diagnosis.text}", diagnosis.remedy)
 
 
 def check_versions(facts: ProjectFacts) -> Iterator[Finding]:
-    """Whether the app versions accept this project's slaves, and have what slaves import."""
+    """Check whether the app versions accept this project's slaves, and have what slaves import."""
     registered = facts.registered
     if registered is None or not registered.versions:
         return
     apps = facts.root / "apps" / facts.app
-    current = app_versions.current_versions(registered.versions - registered.retired, apps)
+    current = app_versions.current_versions(registered.active, apps)
     yield from _check_keys(facts, registered, current)
     for path in sorted((facts.pyboinc_folder / "batches").glob("*")):
         imports = registered_imports(path.read_text("utf-8", "surrogateescape"))
@@ -103,4 +103,3 @@ def _check_keys(
 
 
 CHECKS = (check_versions, check_waiting_batches)
-"""All checks, in their order."""

@@ -13,11 +13,10 @@ from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.removal_planner import RemovalPlanner
 from pyboinc.backends.boinc.setup.setup_planner import (
     DEFAULT_MAX_OUTPUT_BYTES,
-    Plan,
     SetupPlanner,
     SetupRequest,
 )
-from pyboinc.backends.boinc.setup.steps import RunProgram
+from pyboinc.backends.boinc.setup.steps import Plan, RunProgram
 from pyboinc.cli.options import WholeNumber, confirm, echo
 from pyboinc.printed import shell_quote
 from pyboinc.typed.quantities import BYTES

@@ -100,7 +100,7 @@ class StandIn:
             step.do(self.root)
 
     @property
-    def validator(self) -> str:
+    def validator(self) -> str | None:
         """Which validator config.xml has: "trivial", "bitwise" or "script"."""
         return Project(self.root, "pyboinc").validator_name
 

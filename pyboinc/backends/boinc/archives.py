@@ -17,7 +17,7 @@ from pathlib import Path
 from pyboinc import disk
 from pyboinc.app import signing
 from pyboinc.backends.boinc.project_config import Project
-from pyboinc.backends.boinc.staging import Staging, write_shared_file
+from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, write_shared_file
 from pyboinc.backends.boinc.workunit_names import archive_name
 from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult
 from pyboinc.jobdir import JobDirectory, check_archive
@@ -38,7 +38,6 @@ class Archives:
     def __init__(self, directory: JobDirectory, project: Project, key_file: Path | None) -> None:
         self._directory = directory
         self._project = project
-        self._staging = Staging(project)
         self._key_file = key_file
         self._staged_names: dict[tuple[str, str], str] = {}
         #: for each module of a package that a staged slave imports, the name of one such slave
@@ -52,39 +51,39 @@ class Archives:
         digest = self.replacements.get(digest, digest)
         name = self._staged_names.get((slave, digest))
         if name is None:
-            signed = self._signed_archive(slave, digest)
+            signed = self._read_or_sign(slave, digest)
             name = archive_name(signed)
             with self._lock():
-                self._note_use(batch, name)
-                if not self._staging.has_file(name, len(signed)):
-                    self._staging.stage(name, signed)
+                self._record_use(batch, name)
+                if not is_staged(self._project, name, len(signed)):
+                    stage_file(self._project, name, signed)
             self._staged_names[slave, digest] = name
             for module in self._directory.imports_of(digest):
                 self.imports.setdefault(module, slave)
         return name
 
     def release(self, batch: int) -> None:
-        """Note that *batch* has ended, and remove the archives that no other batch needs."""
+        """Remove the archives of *batch*, which has ended, unless another batch needs them."""
         with self._lock():
             batches = {name for name in disk.listing(self._usage_folder) if name.isdecimal()}
-            needed = {
-                name for other in batches - {str(batch)} for name in self._archives_used_by(other)
-            }
-            for name in sorted(self._archives_used_by(str(batch)) - needed):
-                self._staging.remove(name)
+            needed = {name for other in batches - {str(batch)} for name in self._read_usage(other)}
+            for name in sorted(self._read_usage(str(batch)) - needed):
+                unstage_file(self._project, name)
             disk.remove(self._usage_folder / str(batch))
         self._staged_names.clear()
 
-    def _note_use(self, batch: int, name: str) -> None:
+    def _record_use(self, batch: int, name: str) -> None:
         """Write into the project that *batch* needs the archive *name*."""
-        names, path = self._archives_used_by(str(batch)), self._usage_folder / str(batch)
+        path = self._usage_folder / str(batch)
+        names = self._read_usage(str(batch))
         if name not in names:
             text = "".join(f"{archive}\n" for archive in sorted({*names, name}))
             disk.crash_point("note archive", name)
             with disk.wrap_os_errors("write", path):
                 write_shared_file(path, text.encode())
 
-    def _archives_used_by(self, batch: str) -> set[str]:
+    def _read_usage(self, batch: str) -> set[str]:
+        """Return the names of the archives that *batch* needs."""
         path = self._usage_folder / batch
         try:
             return {*disk.read_bounded(path, _MAX_LIST_BYTES).decode().split()}
@@ -105,7 +104,7 @@ class Archives:
 
     # Signing.
 
-    def _signed_archive(self, slave: str, digest: str) -> bytes:
+    def _read_or_sign(self, slave: str, digest: str) -> bytes:
         """Return the signed archive of *slave*.  Sign it if it has no valid signature yet."""
         public_key = self._read_public_key()
         path = self._directory.bundle_path(digest)

@@ -21,7 +21,7 @@ from pyboinc.backends.boinc.queries import Batch, Batches
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.backends.boinc.standstill import StandstillReporter
-from pyboinc.backends.boinc.watch import BatchWatch, has_outcome
+from pyboinc.backends.boinc.watch import BatchWatcher, has_outcome
 from pyboinc.backends.causes import FirstErrors
 from pyboinc.config import Settings
 from pyboinc.errors import BackendError, CheckpointMismatch, JobDirectoryError
@@ -36,7 +36,7 @@ class _OpenBatch(NamedTuple):
     """A batch at the project, and the objects that watch its jobs and make new ones."""
 
     batch: Batch
-    watch: BatchWatch
+    watcher: BatchWatcher
     maker: JobMaker
 
 
@@ -77,7 +77,7 @@ class BoincBackend(Backend):
         if not self._is_master:
             self._database.timeout = self._settings.project_timeout or math.inf
             self._project.check_ready()
-            self._project.let_assimilator_write(self._directory.new)
+            self._project.grant_write_access(self._directory.new)
             number = self._find_or_create_batch(f"pyboinc-{token}")
             if number != self._batch_number:
                 self._batch_number, self._cached_batch = number, None
@@ -122,8 +122,9 @@ class BoincBackend(Backend):
                 disk.sync_directory(path.parent)
 
     def submit(self, first: int, last: int) -> None:
-        batch, watch, maker = self._open_batch()
-        state, jobs_made = batch.state(), max(self._jobs_made, self._directory.jobs_made)
+        batch, watcher, maker = self._open_batch()
+        state = batch.state()
+        jobs_made = max(self._jobs_made, self._directory.jobs_made)
         missing, outdated = maker.check_existing_jobs(first, last, jobs_made)
         maker.refuse_outputs(outdated)
         if not first:  # limits don't change while a master runs
@@ -142,7 +143,7 @@ class BoincBackend(Backend):
         if missing or outdated or state in (queries.INIT, queries.COMPLETE, queries.RETIRED):
             disk.crash_point("batch row", self._batch_number)
             batch.update(state=queries.IN_PROGRESS, njobs=self._jobs_made)
-        watch.count_and_deliver()
+        watcher.count_and_deliver()
 
     def _report_missing_packages(self) -> None:
         """Tell the user which packages the slaves import and no volunteer has."""
@@ -175,39 +176,39 @@ class BoincBackend(Backend):
         """Do nothing: the project's daemons and volunteers are at work already."""
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
-        batch, watch, maker = self._open_batch()
+        batch, watcher, maker = self._open_batch()
         if unless_there:
             sequences = [job for job in sequences if not has_outcome(self._directory, job)]
         workunits = maker.find_finished(sorted(sequences))
         if unless_there:
             lost = [workunit for workunit in workunits if not maker.deliver_output_again(workunit)]
-            watch.deliver_failures([workunit for workunit in lost if workunit.error_mask])
+            watcher.deliver_failures([workunit for workunit in lost if workunit.error_mask])
             workunits = [workunit for workunit in lost if not workunit.error_mask]
         if workunits:
             maker.make_jobs_again(workunits)
             batch.update(state=queries.IN_PROGRESS)
-        watch.count_and_deliver()
+        watcher.count_and_deliver()
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
         self._archives.replacements = archives
 
     def withdraw(self, sequences: Sequence[int]) -> None:
-        batch, watch, _ = self._open_batch()
+        batch, watcher, _ = self._open_batch()
         workunits = batch.find_by_name(batch.latest_names(sequences))
         self._cancel_workunits([workunit.id for workunit in workunits if not workunit.finished])
-        watch.count_and_deliver()
+        watcher.count_and_deliver()
 
     def cancel(self) -> int:
         wait_for_create_work(self._directory.state)
-        batch, watch, _ = self._open_batch()
+        batch, watcher, _ = self._open_batch()
         workunit_ids = batch.unfinished_ids()
         batch.update(state=queries.ABORTED)
         self._cancel_workunits(workunit_ids)
         record = self._directory.record
         if record is not None and record.abandoned:
-            watch.count_without_delivering()  # nobody needs the outcomes
+            watcher.count_without_delivering()  # nobody needs the outcomes
         else:
-            watch.count_and_deliver()
+            watcher.count_and_deliver()
         return len(workunit_ids)
 
     def _cancel_workunits(self, workunit_ids: Sequence[int]) -> None:
@@ -219,17 +220,18 @@ class BoincBackend(Backend):
 
     def wait(self, timeout: float) -> None:
         """Return when something may have come into new/, or after *timeout* seconds."""
-        watch, last_change = self._open_batch().watch, self._new_folder_mtime()
+        watcher = self._open_batch().watcher
+        last_change = self._new_folder_mtime()
         deadline = time.monotonic() + timeout
         while True:
-            if watch.poll():
-                has_news = watch.outcome_counts != self._written_counts
-                self._standstill.check(self._batch_number, has_news or watch.running > 0)
+            if watcher.poll():
+                has_news = watcher.outcome_counts != self._written_counts
+                self._standstill.check(self._batch_number, has_news or watcher.running > 0)
                 if has_news:
-                    self._written_counts = watch.outcome_counts
+                    self._written_counts = watcher.outcome_counts
                     self._write_progress(self.counts())
-            if watch.lost_outputs:
-                workunits, watch.lost_outputs = watch.lost_outputs, []
+            if watcher.lost_outputs:
+                workunits, watcher.lost_outputs = watcher.lost_outputs, []
                 self.reissue([workunit.sequence for workunit in workunits], unless_there=True)
             remaining = deadline - time.monotonic()
             if remaining <= 0 or self._new_folder_mtime() != last_change:
@@ -247,28 +249,28 @@ class BoincBackend(Backend):
         if not self._batch_number and not self._directory.batch_number:
             return Counts()
         try:
-            watch = self._open_batch().watch
+            watcher = self._open_batch().watcher
             if not self._is_master:
-                watch.count_without_delivering()
+                watcher.count_without_delivering()
         except BackendError as error:
             if self._is_master:
                 raise
             say(f"pyboinc: {error}; shown is what has come into the job directory")
             return Counts.of_outcomes(self._directory)
-        outcomes, handled = watch.outcome_counts, self._directory.journal.handled
+        outcomes, handled = watcher.outcome_counts, self._directory.journal.handled
         total = max(self._jobs_made, self._directory.jobs_made, outcomes.total)
         # The project purges rows some days after their outcomes were delivered.
-        purged = max(0, total - outcomes.total) if watch.has_counted else 0
+        purged = max(0, total - outcomes.total) if watcher.has_counted else 0
         # A job that failed and then succeeded was handled twice, but is a single job.
         finished = min(total, max(len(handled), outcomes.done + outcomes.failed + purged))
         failed = handled.failures
         if len(handled) < total:  # otherwise the number of handled failures is exact
             failed = min(finished, max(failed, outcomes.failed))
         arriving = min(outcomes.arriving, total - finished)
-        running = min(watch.running, total - finished - arriving)
+        running = min(watcher.running, total - finished - arriving)
         queued = total - finished - running
         done = finished - failed
-        return Counts(total, queued, running, done, failed, watch.retries, arriving=arriving)
+        return Counts(total, queued, running, done, failed, watcher.retries, arriving=arriving)
 
     def describe(self, name: str) -> tuple[Attempt, ...]:
         batch, _, sequence = name.partition("_")
@@ -277,10 +279,10 @@ class BoincBackend(Backend):
         return self._read_attempts(int(sequence))
 
     def _read_attempts(self, sequence: int) -> tuple[Attempt, ...]:
-        batch, watch, _ = self._open_batch()
+        batch, watcher, _ = self._open_batch()
         workunits = batch.find_by_name(batch.workunit_names(sequence))
         instances = batch.sent_instances([workunit.id for workunit in workunits])
-        return watch.make_attempts(sequence, instances)
+        return watcher.make_attempts(sequence, instances)
 
     def last_trickle(self) -> tuple[str, float, str] | None:
         """Return the last trickle of the batch: the result's name, the time (s), and the text."""
@@ -299,9 +301,9 @@ class BoincBackend(Backend):
         if self._cached_batch is None:
             batch = Batch(self._database, self._batch_number or self._directory.batch_number)
             self.first_errors = errors = FirstErrors()
-            watch = BatchWatch(self._directory, self._project, batch, errors)
+            watcher = BatchWatcher(self._directory, self._project, batch, errors)
             maker = JobMaker(self._directory, self._project, batch, self._archives)
-            self._cached_batch = _OpenBatch(batch, watch, maker)
+            self._cached_batch = _OpenBatch(batch, watcher, maker)
         return self._cached_batch
 
     # Ending.
@@ -322,16 +324,16 @@ class BoincBackend(Backend):
 
     def _write_final_state(self) -> None:
         """Retire the batch if all jobs were handled or it was given up; else write its progress."""
-        record, watch = self._directory.record, self._open_batch().watch
-        if not watch.has_counted:
-            watch.count_without_delivering()
+        record, watcher = self._directory.record, self._open_batch().watcher
+        if not watcher.has_counted:
+            watcher.count_without_delivering()
         handled, total = len(self._directory.journal.handled), len(self._directory.spool)
         counts = self.counts()
         if total and handled >= total:
             self._retire(queries.RETIRED, counts)
         elif record is not None and record.abandoned:
             self._retire(queries.ABORTED, counts)
-        elif total and watch.outcome_counts.total:
+        elif total and watcher.outcome_counts.total:
             self._write_progress(counts)
 
     def _write_progress(self, counts: Counts) -> None:

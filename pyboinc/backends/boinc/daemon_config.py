@@ -1,4 +1,4 @@
-"""The daemons of an app in config.xml: a validator judges results, an assimilator delivers them."""
+"""The daemons in config.xml, and the commands that PyBOINC needs them to have."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from pyboinc.backends.boinc.xml_elements import Element
 VALIDATOR, ASSIMILATOR = "validator", "assimilator"
 
 KINDS = (VALIDATOR, ASSIMILATOR)
+"""The daemons of an app: a validator judges results, and an assimilator delivers them."""
 
 MAX_CREDIT = 100_000
 """The highest credit for a result: that of 25 days on a core of 20 GFLOPS.
@@ -48,6 +49,15 @@ An earlier version set up the compiled program ``pyboinc_deliver``, which calls 
 everything unusual.
 """
 
+_FEEDER_ORDER_FLAGS = (
+    "random_order",
+    "random_order_db",
+    "priority_asc",
+    "priority_order",
+    "priority_order_create_time",
+    "batch_accel",
+)
+
 _DAEMON_XML = """\
 <daemon>
     <cmd>{command}</cmd>
@@ -80,12 +90,46 @@ class Daemon(NamedTuple):
         return self.words[0].rpartition("/")[2] if self.words else ""
 
     @property
-    def app(self) -> str:
-        """The app that the daemon works for, or "" if it has no flag `--app`."""
+    def app(self) -> str | None:
+        """The app that the daemon works for, or None if it has no flag `--app`."""
         for word, next_word in pairwise(self.words):
             if word in ("--app", "-app"):
                 return next_word
-        return ""
+        return None
+
+    @property
+    def delivers_to_pyboinc(self) -> bool:
+        """Whether this is an assimilator that calls PyBOINC's script, whatever its other flags."""
+        calls_script = not _ASSIMILATOR_SCRIPTS.isdisjoint(self.words)
+        return self.program == "script_assimilator" and calls_script
+
+    @property
+    def validator_name(self) -> str | None:
+        """The key in :data:`VALIDATOR_COMMANDS` of the validator that calls the same scripts."""
+        if self.program == "script_validator":
+            for name, command in VALIDATOR_COMMANDS.items():
+                if _scripts_in(self.words) == _scripts_in(command.split()):
+                    return name
+        return _SAMPLE_VALIDATORS.get(self.program)
+
+    @property
+    def missing_feeder_flags(self) -> list[str]:
+        """The flags that this daemon needs and lacks, if it is a feeder.
+
+        A feeder offers a hundred results, each until some host gets it.  No host may get the next
+        result of a job that has failed on every host, so a hundred such jobs block the project.
+        `--purge_stale` replaces them after a minute, and `--random_order` keeps them from coming
+        back at once.  An order that somebody has chosen stays.
+        """
+        if self.program != "feeder":
+            return []
+        flags = {word.lstrip("-") for word in self.words if word.startswith("-")}
+        missing = []
+        if "purge_stale" not in flags:
+            missing.append("--purge_stale 1")
+        if flags.isdisjoint(_FEEDER_ORDER_FLAGS):
+            missing.append("--random_order")
+        return missing
 
 
 def daemon_command(kind: str, app: str, validator: str) -> str:
@@ -102,49 +146,26 @@ def daemon_xml(kind: str, app: str, validator: str) -> str:
     return _DAEMON_XML.format(command=daemon_command(kind, app, validator), name=f"{app}_{kind}")
 
 
-def read_daemons(xml_root: Element) -> list[Daemon]:
+def parse_daemons(xml_root: Element) -> list[Daemon]:
     """Return all daemons in config.xml; *xml_root* is its root element."""
-    elements = [
-        element
-        for daemons in xml_root.find_all("daemons")
-        for element in daemons.find_all("daemon")
-    ]
-    return [_parse_daemon(element) for element in elements]
-
-
-def read_app_daemons(xml_root: Element, app: str, kind: str) -> list[Daemon]:
-    """Return the daemons of this *kind* that work for *app*."""
     return [
-        daemon for daemon in read_daemons(xml_root) if daemon.app == app and kind in daemon.program
+        _parse_daemon(element)
+        for parent in xml_root.find_all("daemons")
+        for element in parent.find_all("daemon")
     ]
 
 
-def is_pyboinc_assimilator(daemon: Daemon) -> bool:
-    """Return whether *daemon* delivers results to PyBOINC.  Its other flags don't matter."""
-    has_our_script = not _ASSIMILATOR_SCRIPTS.isdisjoint(daemon.words)
-    return daemon.program == "script_assimilator" and has_our_script
+def find_daemons(daemons: Iterable[Daemon], app: str, kind: str) -> list[Daemon]:
+    """Return those *daemons* of this *kind* that work for *app*."""
+    return [daemon for daemon in daemons if daemon.app == app and kind in daemon.program]
 
 
-def validator_name(daemon: Daemon) -> str:
-    """Return the name in :data:`VALIDATOR_COMMANDS` for *daemon*, or "" for any other validator.
-
-    The name depends on the scripts that the daemon calls, not on its other flags.
-    """
-    return _SAMPLE_VALIDATORS.get(daemon.program) or _pyboinc_validator_name(daemon)
-
-
-def detects_missing_outputs(xml_root: Element, app: str) -> bool:
+def detects_missing_outputs(daemons: Iterable[Daemon], app: str) -> bool:
     """Return whether the validators of *app* refuse a result that has no output."""
-    validators = read_app_daemons(xml_root, app, VALIDATOR)
-    return bool(validators) and all(map(_pyboinc_validator_name, validators))
-
-
-def _pyboinc_validator_name(daemon: Daemon) -> str:
-    if daemon.program == "script_validator":
-        for name, command in VALIDATOR_COMMANDS.items():
-            if _scripts_in(daemon.words) == _scripts_in(command.split()):
-                return name
-    return ""
+    validators = find_daemons(daemons, app, VALIDATOR)
+    return bool(validators) and all(
+        daemon.validator_name and daemon.program not in _SAMPLE_VALIDATORS for daemon in validators
+    )
 
 
 def _scripts_in(words: Iterable[str]) -> set[str]:
@@ -162,8 +183,3 @@ def _parse_daemon(element: Element) -> Daemon:
         host=element.value("host"),
         disabled=element.value("disabled") not in ("", "0"),
     )
-
-
-def app_validator_name(xml_root: Element, app: str) -> str:
-    """Return the name in :data:`VALIDATOR_COMMANDS` of the validator of *app*, or ""."""
-    return next(filter(None, map(validator_name, read_app_daemons(xml_root, app, VALIDATOR))), "")

@@ -1,9 +1,8 @@
-"""The project's database: one connection, made when it is needed, and again when it is lost.
+"""A connection to the project's database that reconnects when it is lost.
 
-Every statement commits by itself.  A long-lived connection that did not would see the rows
-as they were when it looked first (InnoDB's REPEATABLE READ).  A server that goes away, is
-restarted or drops an idle connection is waited for; then the statement is sent again, so each must
-be one that does no harm when it is carried out twice.
+Every statement commits by itself.  Otherwise a long-lived connection would keep seeing the rows of
+its first query (InnoDB's REPEATABLE READ).  If the server is restarted or drops the connection, the
+statement is sent again, so all statements must be idempotent.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ import math
 import os
 import socket
 import time
+from contextlib import suppress
 from typing import Any
 
 from pyboinc.backends.boinc.project_config import DatabaseLogin
@@ -58,72 +58,60 @@ class Database:
     def __init__(self, login: DatabaseLogin, timeout: float = math.inf) -> None:
         self._login = login
         self.timeout = timeout
-        self._has_warned = self._has_answered = False
+        self._has_warned = False
         self._connection: Any = None
         self._unavailable_since: float | None = None
 
     def select(self, query: str, *values: object) -> list[Row]:
-        """Return the rows that *query* finds."""
-        return list(self._execute_until_answered(query, values).fetchall())
+        """Return the rows that *query* finds; wait for the server if it does not answer."""
+        while (rows := self.select_if_available(query, *values)) is None:
+            time.sleep(_RETRY_SECONDS)
+        return rows
+
+    def count(self, source: str, *values: object) -> int:
+        """Return the number of rows in *source*: a table, and perhaps a ``where`` clause."""
+        return int(self.select(f"select count(*) from {source}", *values)[0][0])
 
     def change(self, query: str, *values: object) -> None:
-        """Change rows.  The statement may be carried out twice, which must do no harm."""
-        self._execute_until_answered(query, values)
+        """Change rows.  The statement may be executed twice, so it must be idempotent."""
+        self.select(query, *values)
 
     def select_if_available(self, query: str, *values: object) -> list[Row] | None:
         """Return the rows that *query* finds, or None if the server does not answer just now."""
-        cursor = self._execute_if_available(query, values)
-        return None if cursor is None else list(cursor.fetchall())
-
-    def _execute_until_answered(self, query: str, values: tuple[object, ...]) -> Any:
-        """Return the cursor of a statement, which is repeated until the server answers."""
-        while (cursor := self._execute_if_available(query, values)) is None:
-            time.sleep(_RETRY_SECONDS)
-        return cursor
-
-    def _execute_if_available(self, query: str, values: tuple[object, ...]) -> Any | None:
-        """Return the cursor of a statement, or None if the server does not answer just now."""
         try:
-            cursor = self._execute(query, values)
-        except ServerUnavailable as error:
-            self._check_timeout(error)
+            rows = self._execute(query, values)
+        except _ServerUnavailable as error:
+            self._handle_outage(error)
             return None
-        self._note_answer()
-        return cursor
-
-    def _check_timeout(self, error: ServerUnavailable) -> None:
-        """Raise if the server has not answered for too long; before that, tell the user once."""
-        now = time.monotonic()
-        if self._unavailable_since is None:
-            self._unavailable_since = now
-        if now - self._unavailable_since >= self.timeout:
-            raise BackendError(
-                f"the project's database does not answer: {error}; nothing is lost: run the same "
-                "command when the project is well again"
-            ) from None
-        if (
-            now - self._unavailable_since > _WARN_AFTER_SECONDS
-            and self.timeout > READER_TIMEOUT_SECONDS
-            and not self._has_warned
-        ):
-            self._has_warned = True
-            advice = "; if it is elsewhere, stop, and mend db_host in the project's config.xml"
-            say(
-                f"pyboinc: the project's database does not answer ({error}); nothing is lost, and "
-                f"the master goes on when it is back{'' if self._has_answered else advice}"
-            )
-
-    def _note_answer(self) -> None:
         self._unavailable_since = None
-        self._has_answered = True
         if self._has_warned:
             self._has_warned = False
             say(
                 "pyboinc: the project's database answers again (BOINC's daemons end without it: "
                 "bin/start starts them, if cron does not)"
             )
+        return rows
 
-    def _execute(self, query: str, values: tuple[object, ...]) -> Any:
+    def _handle_outage(self, error: _ServerUnavailable) -> None:
+        """Raise if the server has not answered for too long; before that, warn once."""
+        if self._unavailable_since is None:
+            self._unavailable_since = time.monotonic()
+        waited = time.monotonic() - self._unavailable_since
+        if waited >= self.timeout:
+            raise BackendError(
+                f"the project's database does not answer: {error}; nothing is lost: run the same "
+                "command when the project is well again"
+            ) from None
+        is_master = self.timeout > READER_TIMEOUT_SECONDS
+        if is_master and waited > _WARN_AFTER_SECONDS and not self._has_warned:
+            self._has_warned = True
+            say(
+                f"pyboinc: the project's database does not answer ({error}); nothing is lost, and "
+                "the master goes on when it is back; if it is elsewhere, stop, and mend db_host in "
+                "the project's config.xml"
+            )
+
+    def _execute(self, query: str, values: tuple[object, ...]) -> list[Row]:
         from pymysql import err  # slow to import, and no other backend needs it
 
         try:
@@ -131,20 +119,20 @@ class Database:
                 self._connection = _connect(self._login)
             cursor = self._connection.cursor()
             cursor.execute(query, values or None)
-            return cursor
+            return list(cursor.fetchall())
         except (err.MySQLError, OSError) as error:
-            explained = self._explain_error(error)
+            translated = self._translate_error(error)
         # If this were raised above, its context would keep the connection alive.
         self.close()
-        raise explained
+        raise translated
 
-    def _explain_error(self, error: Exception) -> Exception:
-        """Return :class:`ServerUnavailable` for a temporary error, else an error for the user."""
+    def _translate_error(self, error: Exception) -> Exception:
+        """Return :class:`_ServerUnavailable` for a temporary error, else an error for the user."""
         number = error.args[0] if error.args else 0
         # The driver's errors never contain the password.
         message = str(error.args[-1]) if error.args else type(error).__name__
         if isinstance(error, OSError) or number in _TEMPORARY_ERRORS:
-            return ServerUnavailable(message)
+            return _ServerUnavailable(message)
         name = self._login.database
         if number in _ACCESS_ERRORS:
             return BackendError(
@@ -166,13 +154,11 @@ class Database:
         """Close the connection; the next statement opens another one."""
         connection, self._connection = self._connection, None
         if connection is not None:
-            try:
+            with suppress(Exception):  # the connection may be broken already
                 connection.close()
-            except Exception:  # noqa: BLE001  # the connection may be broken already
-                pass
 
 
-class ServerUnavailable(Exception):
+class _ServerUnavailable(Exception):
     """The server does not answer just now."""
 
 

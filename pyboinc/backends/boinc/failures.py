@@ -1,4 +1,4 @@
-"""Makes attempts and failures for the master from rows of the project's database."""
+"""Converts rows of the project's database into attempts and failures for the master."""
 
 from __future__ import annotations
 
@@ -12,7 +12,13 @@ from pyboinc.backends.boinc.queries import CANCELLED, NOT_SENT, InstanceRow
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, read_task_report
 from pyboinc.config.limit_message import deadline_message, limit_message
 from pyboinc.config.limits import Limits
-from pyboinc.project.states import OUTCOME_TEXTS, REASONS_OF_ERRORS, Outcome, describe_outcome
+from pyboinc.project.states import (
+    OUTCOME_TEXTS,
+    REASONS_OF_ERRORS,
+    Outcome,
+    ServerState,
+    describe_outcome,
+)
 
 _CLIENT_MESSAGE = re.compile(r"<message>\n?(.*?)</message>", re.DOTALL)
 
@@ -22,7 +28,7 @@ def make_attempt(row: InstanceRow) -> Attempt:
     stderr = as_text(row.stderr)
     report = read_task_report(stderr)
     outcome, exit_status = "in progress", row.exit_status
-    if row.server_state == 5:
+    if row.server_state == ServerState.OVER:
         outcome = describe_outcome(row.outcome, row.validate_state)
     if row.outcome in (Outcome.SUCCESS, Outcome.VALIDATE_ERROR) and not row.has_output:
         # The slave has failed, but has not told its client.

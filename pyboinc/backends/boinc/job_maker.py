@@ -1,34 +1,29 @@
-"""Makes one job for each call, even if the master was killed before and runs again.
+"""Makes one workunit for each call, even if the master was killed before and runs again.
 
-Only those jobs are made that the project's database does not have.  Files are staged a few thousand
-at a time.  They are made durable before ``create_work`` makes their jobs, so no job is ever without
-its files.  Meanwhile the next files are staged.  So a batch of a million jobs takes no more memory
-than one of a thousand.  ``create_work`` does not report errors reliably, so the workunits in the
-database are counted afterwards.
+Only those workunits are made that the project's database does not have.  The work is done page by
+page, so that a million jobs take no more memory than a thousand.  The files of a page are synced
+before its workunits are made, so no workunit is ever without its files.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Future
 from hashlib import md5
-from itertools import islice
 
 from pyboinc import disk
 from pyboinc.backends.boinc.archives import Archives, NotSigned
-from pyboinc.backends.boinc.create_work import CreateWorkRunner, StagedJob
+from pyboinc.backends.boinc.create_work import CreateWork, StagedJob
 from pyboinc.backends.boinc.project_config import Project
 from pyboinc.backends.boinc.queries import Batch, Workunit, split_into_pages
 from pyboinc.backends.boinc.quorum_check import QuorumCheck
-from pyboinc.backends.boinc.staging import Staging, write_shared_file
+from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, write_shared_file
 from pyboinc.backends.boinc.watch import has_outcome
 from pyboinc.backends.boinc.workunit_names import workunit_name
+from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, RejectedResult
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool_and_journal import SpooledCall
-
-_JOBS_PER_SYNC = 2000
-"""How many jobs' files are staged between two syncs."""
 
 _MAX_ROUNDS = 5
 """How often create_work is told to make the missing jobs, if some of them are made each time."""
@@ -46,7 +41,7 @@ class JobMaker:
         self._project = project
         self._batch = batch
         self._archives = archives
-        self._staging = Staging(project)
+        self._create_work = CreateWork(project, batch.number, directory.state)
         self.quorum_check = QuorumCheck(project, directory.path, batch)
         self.refusals_file = project.pyboinc_folder / "failed" / f"{batch.number}.replaced"
         """Names the workunits whose outputs the assimilator must drop."""
@@ -65,30 +60,22 @@ class JobMaker:
         refused = self._read_refused_names()
         exists = bytearray(last - first)
         outdated: list[Workunit] = []
-        for page in self._read_workunits(first, last):
-            workunits = [workunit for workunit in page if first <= workunit.sequence < last]
-            self._check_inputs(workunits)
-            for workunit in workunits:
-                exists[workunit.sequence - first] = 1
-                if workunit.finished:
-                    is_up_to_date = self._workunit_name(workunit) not in refused
-                else:
-                    call = self._directory.spool.call(workunit.sequence)
-                    self._restore_input(workunit, call)
-                    is_up_to_date = self._has_current_archive(workunit, call)
-                if not is_up_to_date:
-                    outdated.append(workunit)
+        for workunit in self._read_workunits(first, last):
+            exists[workunit.sequence - first] = 1
+            call = self._directory.spool.call(workunit.sequence)
+            self._check_input(workunit, call)
+            if workunit.finished:
+                # An output that is here was delivered before its workunit was refused.
+                is_refused = self._workunit_name(workunit) in refused
+                is_outdated = is_refused and not has_outcome(self._directory, workunit.sequence)
+            else:
+                self._restore_input(workunit, call)
+                is_outdated = not self._has_current_archive(workunit, call)
+            if is_outdated and self._batch.is_latest(workunit):
+                outdated.append(workunit)
         missing: Sequence[int] = range(max(first, jobs_made), last)
         if any(exists):
             missing = [sequence for sequence in missing if not exists[sequence - first]]
-        outdated = [
-            workunit
-            for workunit in outdated
-            # If a job was made several times, only its latest workunit matters.
-            if workunit.reissue_number == self._batch.reissue_counts.get(workunit.sequence, 0)
-            # An output that is here was delivered before its workunit was refused.
-            and not (workunit.finished and has_outcome(self._directory, workunit.sequence))
-        ]
         return missing, outdated
 
     def refuse_outputs(self, outdated: Sequence[Workunit]) -> None:
@@ -114,31 +101,25 @@ class JobMaker:
     def _workunit_name(self, workunit: Workunit) -> str:
         return workunit_name(self._batch.number, workunit.sequence, workunit.reissue_number)
 
-    def _read_workunits(self, first: int, last: int) -> Iterator[list[Workunit]]:
-        """Yield the workunits of these jobs page by page, or all of the batch if *first* is 0."""
+    def _read_workunits(self, first: int, last: int) -> Iterator[Workunit]:
+        """Yield the workunits of the jobs from *first* to *last*."""
         if not first:
-            yield from self._batch.read_pages()
+            for workunits in self._batch.read_pages():
+                yield from (workunit for workunit in workunits if workunit.sequence < last)
             return
         for page in split_into_pages(range(first, last)):
             names = [workunit_name(self._batch.number, sequence) for sequence in page]
-            yield self._batch.find_by_name(names)
+            yield from self._batch.find_by_name(names)
 
-    def _check_inputs(self, workunits: list[Workunit]) -> None:
-        """Raise if a workunit was made for another input than its call has now."""
-        spool = self._directory.spool
-        for run in split_into_runs(sorted({workunit.sequence for workunit in workunits})):
-            input_md5s = {
-                call.sequence: md5(spool.data(call), usedforsecurity=False).hexdigest()
-                for call in spool.calls(run[0], run[-1] + 1)
-            }
-            for workunit in workunits:
-                if input_md5s.get(workunit.sequence, workunit.input_md5) != workunit.input_md5:
-                    raise CheckpointMismatch(
-                        f"job {self._batch.number}_{workunit.sequence} was made before, with "
-                        "another input than is called for now: this job directory, or a part of "
-                        "it, is older than the project's state. Restore all of it from one backup, "
-                        "or start anew with --fresh"
-                    )
+    def _check_input(self, workunit: Workunit, call: SpooledCall) -> None:
+        """Raise if the workunit was made for another input than its *call* has now."""
+        checksum = md5(self._directory.spool.data(call), usedforsecurity=False).hexdigest()
+        if checksum != workunit.input_md5:
+            raise CheckpointMismatch(
+                f"job {self._batch.number}_{workunit.sequence} was made before, with another input "
+                "than is called for now: this job directory, or a part of it, is older than the "
+                "project's state. Restore all of it from one backup, or start anew with --fresh"
+            )
 
     def _has_current_archive(self, workunit: Workunit, call: SpooledCall) -> bool:
         """Return whether the workunit has the slave's archive that its call names now."""
@@ -150,13 +131,13 @@ class JobMaker:
     def _restore_input(self, workunit: Workunit, call: SpooledCall) -> None:
         """Stage the workunit's input again if a power cut has removed it."""
         name = f"{self._workunit_name(workunit)}.in"
-        if self._staging.has_file(name, call.size):
+        if is_staged(self._project, name, call.size):
             return
-        self._staging.stage(name, self._directory.spool.data(call))
-        self._staging.sync()
+        stage_file(self._project, name, self._directory.spool.data(call))
+        disk.sync_file_system(self._project.download_folder)
         # If the job is finished by now, the project's file deleter may not remove the file again.
         if any(row.finished for row in self._batch.find_by_id([workunit.id])):
-            self._staging.remove(name)
+            unstage_file(self._project, name)
 
     # Making jobs.
 
@@ -194,43 +175,27 @@ class JobMaker:
 
     def _create_jobs(self, sequences: Sequence[int]) -> list[str]:
         """Stage the files of these jobs and run create_work; return its error messages."""
-        runner = CreateWorkRunner(
-            self._directory, self._project, self._batch.number, self.quorum_check
-        )
-        try:
-            for jobs in self._stage_durably(sequences):
-                runner.add(jobs)
-            runner.finish()
-        except BaseException:
-            runner.kill()
-            raise
-        return runner.errors
+        errors = []
+        for page in split_into_pages(sequences):
+            jobs_by_limits = self._stage_jobs(page)
+            disk.sync_file_system(self._project.download_folder)
+            for limits, jobs in jobs_by_limits.items():
+                if error := self._create_work.run(jobs, limits):
+                    errors.append(error)
+        return errors
 
-    def _stage_durably(self, sequences: Sequence[int]) -> Iterator[list[StagedJob]]:
-        """Stage the files of these jobs, and yield some jobs each time their files are durable.
-
-        While the files of some jobs are synced, those of the next jobs are staged.
-        """
-        staged_jobs = self._stage_files(sequences)
-        jobs: list[StagedJob] = []
-        sync: Future[bool] | None = None
-        while next_jobs := list(islice(staged_jobs, _JOBS_PER_SYNC)):
-            if sync is not None:
-                sync.result()
-                yield jobs
-            jobs, sync = next_jobs, self._staging.start_sync()
-        if sync is not None:
-            sync.result()
-            yield jobs
-
-    def _stage_files(self, sequences: Sequence[int]) -> Iterator[StagedJob]:
-        """Stage the files of each job, and yield it."""
-        for run in split_into_runs(sequences):
-            for call in self._directory.spool.calls(run[0], run[-1] + 1):
-                archive = self._stage_archive(call)
-                (name,) = self._batch.latest_names([call.sequence])
-                self._staging.stage(f"{name}.in", self._directory.spool.data(call))
-                yield StagedJob(name, archive, call.limits)
+    def _stage_jobs(self, sequences: Sequence[int]) -> dict[Limits, list[StagedJob]]:
+        """Stage the files of these jobs, and return the jobs grouped by their limits."""
+        spool = self._directory.spool
+        batch_limits = Limits(**self._directory.run_record.limits)
+        jobs = defaultdict(list)
+        for sequence, name in zip(sequences, self._batch.latest_names(sequences), strict=True):
+            call = spool.call(sequence)
+            limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
+            self.quorum_check.check(limits.quorum)
+            jobs[limits].append(StagedJob(name, self._stage_archive(call)))
+            stage_file(self._project, f"{name}.in", spool.data(call))
+        return jobs
 
     def _stage_archive(self, call: SpooledCall) -> str:
         return self._archives.stage(self._batch.number, call.slave, call.bundle)
@@ -252,8 +217,7 @@ class JobMaker:
         workunits = self._batch.find_by_name(self._batch.latest_names(sequences))
         existing = {workunit.sequence: workunit for workunit in workunits}
         return [
-            existing.get(sequence)
-            or Workunit(0, sequence, 0, succeeded=True, error_mask=0, archive="", input_md5="")
+            existing.get(sequence) or Workunit(0, sequence, 0, succeeded=True, error_mask=0)
             for sequence in sequences
             if sequence not in existing or existing[sequence].finished
         ]
@@ -268,7 +232,7 @@ class JobMaker:
         name = self._batch.output_file_name(workunit)
         if name is None or "/" in name:
             return False
-        path = self._project.hierarchy_path(self._project.upload_folder, name)
+        path = self._project.upload_path(name)
         outcome = self._directory.outcome(workunit.sequence, OUTPUT).file
         try:
             data = disk.read_bounded(path, _MAX_OUTPUT_BYTES)
@@ -284,12 +248,3 @@ class JobMaker:
         for path in (self._directory.state / "quarantine").glob(f"{outcome}*"):
             if path.suffix != ".reason":
                 yield path.read_bytes()
-
-
-def split_into_runs(numbers: Sequence[int]) -> Iterator[Sequence[int]]:
-    """Split ascending *numbers* into runs of consecutive ones."""
-    start = 0
-    for index in range(1, len(numbers) + 1):
-        if index == len(numbers) or numbers[index] != numbers[index - 1] + 1:
-            yield numbers[start:index]
-            start = index

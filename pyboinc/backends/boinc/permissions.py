@@ -1,4 +1,4 @@
-"""Says which users may use which files on a project's server, and which commands change that."""
+"""File permissions on a project's server: who has access, and which command grants it."""
 
 from __future__ import annotations
 
@@ -29,6 +29,13 @@ def group_name(gid: int) -> str:
         return str(gid)
 
 
+class Barrier(NamedTuple):
+    """A directory that a user may not enter, and the command that opens it."""
+
+    directory: Path
+    command: str
+
+
 class User(NamedTuple):
     """A user of this computer, and the groups that the user is in."""
 
@@ -57,14 +64,11 @@ class User(NamedTuple):
             return None
         return shell_quote("chmod", f"{user_class}+{''.join(missing)}", path)
 
-    def find_barrier(self, path: Path) -> tuple[Path, str] | None:
-        """Return the first directory above *path* that is closed to this user.
-
-        The second value is the command that opens it.  Return None if no directory is closed.
-        """
+    def find_barrier(self, path: Path) -> Barrier | None:
+        """Return the first directory above *path* that is closed to this user, if any."""
         for directory in reversed(path.resolve().parents):
             if command := self.command_to_grant(directory, "x"):
-                return directory, command
+                return Barrier(directory, command)
         return None
 
 

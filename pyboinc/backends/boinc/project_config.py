@@ -13,7 +13,13 @@ from dataclasses import dataclass, field
 from hashlib import md5
 from pathlib import Path
 
-from pyboinc.backends.boinc import daemon_config
+from pyboinc.backends.boinc.daemon_config import (
+    VALIDATOR,
+    Daemon,
+    detects_missing_outputs,
+    find_daemons,
+    parse_daemons,
+)
 from pyboinc.backends.boinc.permissions import find_user, user_name, why_no_access
 from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.config import Settings
@@ -101,6 +107,10 @@ class Project:
             )
         return elements[-1]
 
+    def read_daemons(self) -> list[Daemon]:
+        """Read config.xml, and return its daemons."""
+        return parse_daemons(self.read_xml(CONFIG_XML)[1])
+
     def _required_value(self, config: Element, name: str) -> str:
         if not config.value(name):
             raise ConfigurationError(
@@ -124,9 +134,10 @@ class Project:
         return setup_command(self.root, self.app)
 
     @property
-    def validator_name(self) -> str:
-        """The app's validator: a name in ``VALIDATOR_COMMANDS``, or "" for any other."""
-        return daemon_config.app_validator_name(self.read_xml(CONFIG_XML)[1], self.app)
+    def validator_name(self) -> str | None:
+        """The app's validator: a key of ``VALIDATOR_COMMANDS``, or None for any other."""
+        validators = find_daemons(self.read_daemons(), self.app, VALIDATOR)
+        return next(filter(None, (daemon.validator_name for daemon in validators)), None)
 
     @property
     def output_template(self) -> str:
@@ -137,13 +148,18 @@ class Project:
         """The path of one of the project's programs."""
         return str(self.root / "bin" / name)
 
-    def hierarchy_path(self, root: Path, name: str) -> str:
-        """The path of the file *name* in the download or upload hierarchy *root*.
+    def download_path(self, name: str) -> Path:
+        """Return the path of the file *name* in the download hierarchy."""
+        return self.download_folder / self._hashed_directory(name) / name
 
-        The directory is named after digits 1 to 7 of the MD5 of the name, without leading zeros.
-        """
+    def upload_path(self, name: str) -> Path:
+        """Return the path of the file *name* in the upload hierarchy."""
+        return self.upload_folder / self._hashed_directory(name) / name
+
+    def _hashed_directory(self, name: str) -> str:
+        """Return the directory that BOINC chooses for a file, by digits 1 to 7 of an MD5 hash."""
         digits = md5(name.encode(), usedforsecurity=False).hexdigest()[1:8]
-        return f"{root}/{int(digits, 16) % self.fanout:x}/{name}"
+        return f"{int(digits, 16) % self.fanout:x}"
 
     def find_misplacement(self) -> tuple[str, str] | None:
         """Return fault and remedy if the project was copied or moved, and config.xml not changed.
@@ -205,17 +221,16 @@ class Project:
                 reason = why_no_access(program, self.root, "rx")
             raise ConfigurationError(f"{program} can not be run: {reason}")
         template = (self.root / self.output_template).read_text("utf-8", "replace")
-        if "<optional/>" in template and not daemon_config.detects_missing_outputs(
-            self.read_xml(CONFIG_XML)[1], self.app
-        ):
+        if "<optional/>" in template and not detects_missing_outputs(self.read_daemons(), self.app):
             raise ConfigurationError(
                 f"the project {self.root} has another validator now, which would take jobs that "
                 f"fail for done; its owner types: {self.setup_command}"
             )
 
-    def let_assimilator_write(self, folder: Path) -> None:
+    def grant_write_access(self, folder: Path) -> None:
         """Let the project's owner, who runs the assimilator, write into *folder*."""
-        owner, group = self.root.stat().st_uid, self.root.stat().st_gid
+        owner = self.root.stat().st_uid
+        group = self.root.stat().st_gid
         status = folder.stat()
         if owner in (0, status.st_uid):
             return
@@ -230,12 +245,10 @@ class Project:
                 f"the project's assimilator can not write into {folder}: "
                 f"{why_no_access(folder, self.root)}"
             ) from None
-        barrier = find_user(owner).find_barrier(folder)
-        if barrier is not None:
-            closed, command = barrier
+        if barrier := find_user(owner).find_barrier(folder):
             raise ConfigurationError(
                 f"the project's assimilator, run by {user_name(owner)}, can not get to {folder}: "
-                f"{closed} does not let it pass; type: {command}"
+                f"{barrier.directory} does not let it pass; type: {barrier.command}"
             )
 
 
@@ -251,8 +264,9 @@ def is_enabled(text: str | None) -> bool:
 
     An empty element means yes, like any number but 0.  *text* is None if there is no element.
     """
-    digits = "0" if text is None else text.strip() or "1"
-    return re.match(r"[+-]?0*[1-9]", digits) is not None
+    if text is None:
+        return False
+    return not text.strip() or re.match(r"[+-]?0*[1-9]", text.strip()) is not None
 
 
 def setup_command(root: Path, app: str) -> str:
@@ -267,7 +281,9 @@ def cron_line(root: Path) -> str:
 
 def find_project(settings: Settings, record: RunRecord | None) -> Project:
     """Return the project that the settings name, or else the one that has the batch of *record*."""
-    values = {"app": settings.app} if record is None else {"app": settings.app, **record.project}
+    values = {"app": settings.app}
+    if record is not None:
+        values.update(record.project)
     values.update(settings.given(["project_dir", "app"]))
     if "project_dir" not in values:
         raise ConfigurationError(

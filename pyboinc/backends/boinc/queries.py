@@ -15,14 +15,16 @@ from html import unescape
 from typing import NamedTuple, TypeVar
 
 from pyboinc.backends.boinc.database import Database, Row, as_text
-from pyboinc.backends.boinc.feeder import FEEDER_SLOTS
 from pyboinc.backends.boinc.permissions import user_name
-from pyboinc.backends.boinc.workunit_names import parse_workunit, workunit_name
+from pyboinc.backends.boinc.workunit_names import JobName, parse_workunit, workunit_name
 from pyboinc.errors import ConfigurationError
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT, ValidateState
 
 PAGE_SIZE = 2000
 """How many workunits a query reads or changes."""
+
+FEEDER_SLOTS = 100
+"""How many results the feeder offers at a time, if config.xml does not set another number."""
 
 _MAX_CANCELLED_PER_SECOND = 100
 """Cancelled workunits that the transitioner gets in a second.  It handles about 300 in all."""
@@ -38,6 +40,8 @@ _ASSIMILATE_DONE = 2
 
 UNDECIDED = "canonical_resultid=0 and error_mask=0"
 """The SQL condition for workunits that have neither succeeded nor been given up."""
+
+_FAILED = "canonical_resultid=0 and error_mask<>0"
 
 _MAX_RANDOM = 2**31 - 1
 """The highest value of the column ``random``.  The feeder offers such results last."""
@@ -72,8 +76,9 @@ class Workunit:
     reissue_number: int
     succeeded: bool
     error_mask: int
-    archive: str
-    input_md5: str
+    #: the file name of the slave's archive; None if the project has purged the row
+    archive: str | None = None
+    input_md5: str | None = None
 
     @property
     def finished(self) -> bool:
@@ -260,6 +265,10 @@ class Batch:
         jobs = [parse_workunit(str(name)) for (name,) in rows]
         return {job.sequence: job.reissue_number for job in jobs if job is not None}
 
+    def is_latest(self, job: Workunit | JobName) -> bool:
+        """Return whether no later workunit was made for the same job."""
+        return job.reissue_number == self.reissue_counts.get(job.sequence, 0)
+
     def workunit_names(self, sequence: int) -> list[str]:
         """Return the names of all workunits that were made for a job, the latest one last."""
         numbers = range(self.reissue_counts.get(sequence, 0) + 1)
@@ -271,16 +280,13 @@ class Batch:
 
     def superseded_names(self) -> list[str]:
         """Return the names of the workunits for which later ones were made."""
-        reissued = self.reissue_counts
-        return [name for sequence in reissued for name in self.workunit_names(sequence)[:-1]]
+        return [name for job in self.reissue_counts for name in self.workunit_names(job)[:-1]]
 
     # Workunits.
 
-    def read_pages(self, condition: str = "") -> Iterator[list[Workunit]]:
-        """Yield the workunits of the batch page by page, in the order in which they were made.
-
-        *condition* is a further condition in SQL, such as ``and error_mask=0``.
-        """
+    def read_pages(self, only_failed: bool = False) -> Iterator[list[Workunit]]:
+        """Yield the workunits of the batch page by page, in the order in which they were made."""
+        condition = f"and {_FAILED}" if only_failed else ""
         last_id = 0
         query = (
             f"select {_WORKUNIT_COLUMNS} from workunit where batch=%s and id>%s {condition} "
@@ -325,17 +331,12 @@ class Batch:
 
     def count_workunits(self) -> int:
         """Return how many workunits the batch has."""
-        rows = self._database.select("select count(*) from workunit where batch=%s", self.number)
-        return int(rows[0][0])
+        return self._database.count("workunit where batch=%s", self.number)
 
     def has_quorum(self) -> bool:
         """Return whether a job of the batch has a quorum above 1."""
         query = "select 1 from workunit where batch=%s and min_quorum>1 limit 1"
         return bool(self._database.select(query, self.number))
-
-    def read_failed_pages(self) -> Iterator[list[Workunit]]:
-        """Yield the workunits that were given up, page by page."""
-        return self.read_pages("and canonical_resultid=0 and error_mask<>0")
 
     def count_outcomes(self, is_aborted: bool, only_delivered: bool) -> OutcomeCounts:
         """Count the latest workunit of each job, and the outcomes.
@@ -345,10 +346,10 @@ class Batch:
         told of workunits that were never sent.
         """
         if_delivered = f" and assimilate_state={_ASSIMILATE_DONE}" if only_delivered else ""
-        failed_if = "canonical_resultid=0 and error_mask<>0" + ("" if is_aborted else if_delivered)
+        is_failed = _FAILED if is_aborted else _FAILED + if_delivered
         sums = (
             f"count(*), coalesce(sum(canonical_resultid<>0{if_delivered}), 0), "
-            f"coalesce(sum({failed_if}), 0), coalesce(sum(canonical_resultid<>0), 0)"
+            f"coalesce(sum({is_failed}), 0), coalesce(sum(canonical_resultid<>0), 0)"
         )
         rows = self._database.select(f"select {sums} from workunit where batch=%s", self.number)
         counts = [int(number) for number in rows[0]]
@@ -365,9 +366,9 @@ class Batch:
         succeeded at the first try.
         """
         rows = self._database.select(
-            "select coalesce(sum(at_work), 0), coalesce(sum(greatest(made-min_quorum, 0)), 0) "
+            "select coalesce(sum(is_running), 0), coalesce(sum(greatest(made-min_quorum, 0)), 0) "
             "from ("
-            "select w.min_quorum, max(r.server_state=4) as at_work, "
+            "select w.min_quorum, max(r.server_state=4) as is_running, "
             f"sum(r.outcome<>5 and r.exit_status<>{EXIT_ABORTED_BY_PROJECT}) as made "
             "from workunit w join result r on r.workunitid=w.id where w.batch=%s "
             "group by w.id, w.min_quorum) as jobs",
@@ -412,14 +413,12 @@ class Batch:
     def wake_daemons(self) -> None:
         """Let the daemons handle aborted workunits, which the project's web pages don't do."""
         condition = "batch=%s and assimilate_state=0 and error_mask<>0"
-        rows = self._database.select(
-            f"select count(*) from workunit where {condition}", self.number
-        )
+        count = self._database.count(f"workunit where {condition}", self.number)
         self._database.change(
             "update workunit set transition_time=%s+id mod %s, "
             f"assimilate_state=if(canonical_resultid=0, {_ASSIMILATE_DONE}, 0) where {condition}",
             int(time.time()),
-            1 + rows[0][0] // _MAX_CANCELLED_PER_SECOND,
+            1 + count // _MAX_CANCELLED_PER_SECOND,
             self.number,
         )
 
@@ -451,8 +450,7 @@ class Batch:
         offers, those with the lowest values of ``random``.  If no host can get any of these, no job
         is sent.  See :meth:`ids_tried_by_all_hosts` for the arguments.
         """
-        unsent = self._database.select("select count(*) from result where server_state=2")
-        if int(unsent[0][0]) <= FEEDER_SLOTS:
+        if self._database.count("result where server_state=2") <= FEEDER_SLOTS:
             return
         rows = self._database.select(
             "select u.id from result u join workunit w on w.id=u.workunitid "
@@ -513,7 +511,7 @@ class Batch:
         return (match[1], float(match[2]), unescape(match[3].strip())) if match else None
 
     def jobs_with_failed_instances(self) -> list[int]:
-        """Return the unfailed jobs that have a failed instance, or outputs that do not agree."""
+        """Return the jobs that were not given up, but have a failed or an inconclusive result."""
         rows = self._database.select(
             "select distinct w.name from workunit w join result r on r.workunitid=w.id "
             "where w.batch=%s and w.error_mask=0 "

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import subprocess
-from functools import partial
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from pyboinc.backends.boinc import scripts
@@ -45,17 +46,21 @@ class QuorumCheck:
         """Raise if the project would not compare outputs for this *quorum*."""
         if quorum < 2 or self._is_checked:
             return
-        for check in (
-            partial(check_quorum, self._project, quorum),
-            partial(check_validator_loads_rules, self._project, self._directory),
-        ):
-            try:
-                check()
-            except RefusedForNewBatches as error:
-                if not self._batch.has_quorum():
-                    raise
-                say(f"pyboinc: {error}; this batch was begun before, and goes on meanwhile")
+        with self._tolerate_if_begun():
+            check_quorum(self._project, quorum)
+        with self._tolerate_if_begun():
+            check_validator_loads_rules(self._project, self._directory)
         self._is_checked = True
+
+    @contextmanager
+    def _tolerate_if_begun(self) -> Iterator[None]:
+        """Turn :class:`RefusedForNewBatches` into a warning if the batch has a quorum already."""
+        try:
+            yield
+        except RefusedForNewBatches as error:
+            if not self._batch.has_quorum():
+                raise
+            say(f"pyboinc: {error}; this batch was begun before, and goes on meanwhile")
 
 
 def check_quorum(project: Project, quorum: int) -> None:
@@ -66,7 +71,9 @@ def check_quorum(project: Project, quorum: int) -> None:
     """
     if quorum < 2:
         return
-    config, command, faults, remedies = project.read_config(), project.setup_command, [], []
+    config = project.read_config()
+    command = project.setup_command
+    faults, remedies = [], []
     if distinct_result_column(config) is None:
         faults.append("a host may get all results of a job, and agree with itself")
         # `pyboinc setup` doesn't change an option that somebody has set.
@@ -100,26 +107,24 @@ def check_validator_loads_rules(project: Project, directory: Path) -> None:
         return
     owner = find_user(project.root.stat().st_uid)
     for name in FILES_READ_BY_VALIDATOR:
-        if command := command_to_let_read(owner, directory / name):
+        if command := command_to_grant_read(owner, directory / name):
             raise RefusedForNewBatches(
                 f"the validator of {project.root} compares outputs byte for byte only, for it is "
                 f"run by {owner.name}, who can not read {directory / name}; type: {command}"
             )
-    reason = why_rules_do_not_load(project, directory)
-    if reason:
+    if reason := why_rules_do_not_load(project, directory):
         raise ConfigurationError(
             f"the validator of {project.root} can not compare outputs of this program: {reason}; "
             "or use quorum 1"
         )
 
 
-def command_to_let_read(user: User, file: Path) -> str | None:
+def command_to_grant_read(user: User, file: Path) -> str | None:
     """Return the command that lets *user* read one of :data:`FILES_READ_BY_VALIDATOR`, or None."""
     if not file.is_file():
         return None
     if barrier := user.find_barrier(file):
-        _, command = barrier
-        return command
+        return barrier.command
     command_for_file = user.command_to_grant(file, "r")
     if command_for_file and file.name == "run.json":
         # A chmod would not last, because the master writes this file again and again.
@@ -128,12 +133,11 @@ def command_to_let_read(user: User, file: Path) -> str | None:
 
 
 def why_rules_do_not_load(project: Project, directory: Path) -> str | None:
-    """Return why the validator can't load the rules and classes in *directory*, or "" if it can.
+    """Return why the validator can't load the rules and classes in *directory*, or None.
 
-    Return None if that can't be found out.  This runs the interpreter that the validator's script
-    calls.  The script itself would wait, or end its caller, after some errors.  Raises
-    :class:`RefusedForNewBatches` if the interpreter has an older PyBOINC, which can't read the
-    files of today's masters.
+    This runs the interpreter that the validator's script calls, because the script itself would
+    wait, or end its caller, after some errors.  Raises :class:`RefusedForNewBatches` if the
+    interpreter has an older PyBOINC, which can't read the files of today's masters.
     """
     try:
         script = Path(project.program_path(scripts.VALIDATE)).read_text("utf-8", "replace")
@@ -146,13 +150,15 @@ def why_rules_do_not_load(project: Project, directory: Path) -> str | None:
             timeout=_CHECK_TIMEOUT_SECONDS,
         )
     except (OSError, subprocess.TimeoutExpired):
+        return None  # nothing is known against the rules
+    if not check.returncode:
         return None
     remedy = f"its owner installs this one, and types: {project.setup_command}"
-    if check.returncode and "No module named 'pyboinc." in check.stderr:
+    if "No module named 'pyboinc." in check.stderr:
         raise RefusedForNewBatches(
             f"the validator of {project.root} compares outputs byte for byte only, "
             f"for {python} has an older PyBOINC; {remedy}"
         )
-    if check.returncode and "No module named 'pyboinc'" in check.stderr:
+    if "No module named 'pyboinc'" in check.stderr:
         return f"{python} has no PyBOINC any more; {remedy}"
-    return (check.stdout or check.stderr).strip() if check.returncode else ""
+    return (check.stdout or check.stderr).strip() or None

@@ -5,9 +5,8 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
-from pyboinc.backends.boinc import daemon_config, feeder
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project_config import CONFIG_XML, Project
+from pyboinc.backends.boinc.project_config import Project
 from pyboinc.log import say
 from pyboinc.printed import pluralize, shell_quote
 
@@ -20,7 +19,7 @@ _OFFERED_AFTER_SECONDS = 15
 _POLL_SECONDS = 10.0
 
 
-class Reason(NamedTuple):
+class Diagnosis(NamedTuple):
     """Why no job is sent, and what helps."""
 
     text: str
@@ -37,13 +36,13 @@ class StandstillReporter:
         self._project = project
         self._next_poll = 0.0
         self._waiting_since: float | None = None
-        self._reported_remedy = ""
+        self._reported_remedy: str | None = None
 
     def check(self, batch: int, is_moving: bool) -> None:
         """If a check is due, report why all jobs of *batch* wait, unless it *is_moving*."""
         now = time.monotonic()
         if is_moving:
-            self._waiting_since, self._reported_remedy = None, ""
+            self._waiting_since = self._reported_remedy = None
         if is_moving or now < self._next_poll:
             return
         self._next_poll = now + _POLL_SECONDS
@@ -51,15 +50,16 @@ class StandstillReporter:
         if now - self._waiting_since < REPORT_AFTER_SECONDS:
             return
         created = oldest_unsent_time(self._database, batch)
-        # If there is none, they are not made yet, or are done: the project's daemons are late.
-        reason = (
-            _ask_doctor(self._project, "the project's daemons do nothing with them")
-            if created is None
-            else why_no_job_is_sent(self._database, self._project, created)
-        )
-        if reason is not None and reason.remedy != self._reported_remedy:
-            self._reported_remedy = reason.remedy
-            say(f"pyboinc: these jobs wait, and none is sent: {reason.text}; {reason.remedy}")
+        diagnosis: Diagnosis | None
+        if created is None:  # the results are not made yet, or are done: the daemons are late
+            diagnosis = _refer_to_doctor(
+                self._project, "the project's daemons do nothing with them"
+            )
+        else:
+            diagnosis = diagnose_unsent_jobs(self._database, self._project, created)
+        if diagnosis is not None and diagnosis.remedy != self._reported_remedy:
+            self._reported_remedy = diagnosis.remedy
+            say(f"pyboinc: these jobs wait, and none is sent: {diagnosis.text}; {diagnosis.remedy}")
 
 
 def oldest_unsent_time(database: Database, batch: int) -> int | None:
@@ -77,7 +77,7 @@ def oldest_unsent_time(database: Database, batch: int) -> int | None:
     return int(rows[0][0]) if rows and rows[0][0] is not None else None
 
 
-def why_no_job_is_sent(database: Database, project: Project, created: int) -> Reason | None:
+def diagnose_unsent_jobs(database: Database, project: Project, created: int) -> Diagnosis | None:
     """Return why no host got an instance that was *created* at this time.
 
     Return None if the database does not answer.
@@ -93,14 +93,14 @@ def why_no_job_is_sent(database: Database, project: Project, created: int) -> Re
     address = project.read_config().value("master_url") or "URL"
     if not hosts:
         command = shell_quote("boinccmd", "--project_attach", address)
-        return Reason(
+        return Diagnosis(
             "no computer is attached to the project",
             f"on each that is to work, type: {command} ACCOUNT_KEY (the key is on the page "
             "«Your account» of the project's web site)",
         )
     if not hosts_that_asked:
         ago = f"{time.time() - last_request:.0f} s ago" if last_request else "never"
-        return Reason(
+        return Diagnosis(
             f"none of its {pluralize(hosts, 'computer')} has asked for any since they were made "
             f"(the last time was {ago})",
             "each asks every few minutes, or after hours if jobs crashed there; to have one ask "
@@ -108,30 +108,27 @@ def why_no_job_is_sent(database: Database, project: Project, created: int) -> Re
             f"{shell_quote('boinccmd', '--project', address, 'update')}",
             is_fault=time.time() - last_request > 3600,
         )
-    if at_work := int(sent[0][0]):
-        return Reason(
+    if running := int(sent[0][0]):
+        return Diagnosis(
             f"its {pluralize(hosts, 'computer')} {'is' if hosts == 1 else 'are'} at work on "
-            f"{pluralize(at_work, 'other job')}",
+            f"{pluralize(running, 'other job')}",
             "they get these next",
             is_fault=False,
         )
-    return _why_hosts_get_nothing(project, hosts_that_asked)
+    return _diagnose_empty_replies(project, hosts_that_asked)
 
 
-def _why_hosts_get_nothing(project: Project, hosts_that_asked: int) -> Reason:
+def _diagnose_empty_replies(project: Project, hosts_that_asked: int) -> Diagnosis:
     """Return why hosts ask for jobs and get none, if config.xml tells."""
     text = f"{pluralize(hosts_that_asked, 'computer')} asked, and got nothing"
-    if any(
-        daemon.program == feeder.PROGRAM and feeder.missing_flags(daemon)
-        for daemon in daemon_config.read_daemons(project.read_xml(CONFIG_XML)[1])
-    ):
-        return Reason(
+    if any(daemon.missing_feeder_flags for daemon in project.read_daemons()):
+        return Diagnosis(
             f"{text}, for jobs that failed on every computer keep all others back",
             f"the project's owner types: {project.setup_command}",
         )
-    return _ask_doctor(project, text)
+    return _refer_to_doctor(project, text)
 
 
-def _ask_doctor(project: Project, text: str) -> Reason:
+def _refer_to_doctor(project: Project, text: str) -> Diagnosis:
     doctor = shell_quote("pyboinc", "doctor", "--project", project.root)
-    return Reason(text, f"what is wrong may be told by: {doctor}; else by log_*/scheduler.log")
+    return Diagnosis(text, f"what is wrong may be told by: {doctor}; else by log_*/scheduler.log")

@@ -1,4 +1,4 @@
-"""Makes input templates, which tell create_work the limits of jobs and how clients keep files.
+"""Writes input templates, which tell create_work the limits of jobs and how clients keep files.
 
 create_work has had different defaults over the years.  A template sets every limit, so the defaults
 don't matter.  It is named after its content and never changes, so jobs with the same limits share
@@ -8,8 +8,12 @@ it.
 from __future__ import annotations
 
 import math
+import os
 from hashlib import sha256
 
+from pyboinc import disk
+from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.config.limits import Limits
 
 _ARCHIVE_LIFETIME_SECONDS = 2 * 86400
@@ -47,7 +51,7 @@ def workunit_columns(limits: Limits) -> dict[str, float]:
     # Rounded up, because with a deadline of 0 seconds an instance would always be late.
     columns["delay_bound"] = math.ceil(limits.delay_bound)
     return {
-        name: float(_number_text(number)) if isinstance(number, float) else number
+        name: float(_format_number(number)) if isinstance(number, float) else number
         for name, number in columns.items()
     }
 
@@ -56,14 +60,31 @@ def input_template(limits: Limits) -> str:
     """Return the text of the input template for jobs with these *limits*."""
     columns = workunit_columns(limits)
     del columns["priority"]  # create_work takes it as an option, not from the template
-    lines = [f"        <{name}>{_number_text(number)}</{name}>" for name, number in columns.items()]
+    lines = [
+        f"        <{name}>{_format_number(number)}</{name}>" for name, number in columns.items()
+    ]
     return _TEMPLATE.format(lifetime=_ARCHIVE_LIFETIME_SECONDS, columns="\n".join(lines))
 
 
-def _number_text(number: float) -> str:
+def _format_number(number: float) -> str:
     return repr(number) if isinstance(number, int) else f"{number:.10g}"
 
 
 def template_name(app: str, text: str) -> str:
     """Return the path in the project for the input template with this *text*."""
     return f"templates/{app}_{sha256(text.encode()).hexdigest()[:16]}_in"
+
+
+def ensure_template(project: Project, limits: Limits) -> str:
+    """Write the template for jobs with these *limits*, if there is none yet; return its name."""
+    text = input_template(limits)
+    name = template_name(project.app, text)
+    path = project.root / name
+    if not path.exists():
+        disk.crash_point("template", name)
+        # Another master may write the same template at the same moment.
+        temporary = path.with_name(f".{path.name}.{os.getpid()}")
+        with disk.wrap_os_errors("write", path):
+            write_shared_file(temporary, text.encode())
+            os.rename(temporary, path)
+    return name

@@ -72,8 +72,8 @@ _MAX_ERRORS_CHECKED = 20
 _MAX_READ_BYTES = 1 << 20
 
 
-class BatchWatch:
-    """Brings news of one batch from the project to its master."""
+class BatchWatcher:
+    """Polls the project for the state of one batch, and delivers failures to its master."""
 
     def __init__(
         self, directory: JobDirectory, project: Project, batch: Batch, first_errors: FirstErrors
@@ -149,7 +149,7 @@ class BatchWatch:
         ``lost_outputs``.
         """
         while lines := self._failure_lines.read_new_lines():
-            reported = [found for line in lines if (found := self._parse_failure_line(line))]
+            reported = list(filter(None, map(self._parse_failure_line, lines)))
             without_output = {workunit.id for workunit in reported if not workunit.error_mask}
             # A row in the database is newer than its line, but the project may have purged it.
             rows = self._batch.find_by_id([workunit.id for workunit in reported])
@@ -159,7 +159,7 @@ class BatchWatch:
                 for workunit in latest.values()
                 if workunit.finished
                 and (not workunit.succeeded or workunit.id in without_output)
-                and self._lacks_outcome(workunit)
+                and self._needs_outcome(workunit)
             ]
             self.deliver_failures([workunit for workunit in missing if workunit.error_mask])
             self.lost_outputs += [workunit for workunit in missing if not workunit.error_mask]
@@ -173,15 +173,7 @@ class BatchWatch:
         job = parse_workunit(name)
         if job is None or job.batch != self._batch.number:
             return None
-        return Workunit(
-            workunit_id,
-            job.sequence,
-            job.reissue_number,
-            succeeded=not error_mask,
-            error_mask=error_mask,
-            archive="",
-            input_md5="",
-        )
+        return Workunit(workunit_id, job.sequence, job.reissue_number, not error_mask, error_mask)
 
     def deliver_failures(self, workunits: Sequence[Workunit]) -> None:
         """Put failures into new/ for the jobs of these workunits, which were given up.
@@ -196,24 +188,24 @@ class BatchWatch:
             for workunit in page:
                 instances = [row for row in rows if row.workunit_id == workunit.id]
                 attempts = self.make_attempts(workunit.sequence, instances)
-                self._note_final_errors(workunit.sequence, attempts)
-                failures[workunit.sequence] = self._make_failure_file(workunit, attempts)
+                self._record_final_errors(workunit.sequence, attempts)
+                failures[workunit.sequence] = self._serialize_failure(workunit, attempts)
             if sum(map(len, failures.values())) > _BYTES_PER_WRITE:
                 self._directory.deliver_all(failures)
                 failures.clear()
         self._directory.deliver_all(failures)
 
-    def _note_final_errors(self, sequence: int, attempts: Sequence[Attempt]) -> None:
-        """Note the errors of a job that was given up, for the progress display."""
+    def _record_final_errors(self, sequence: int, attempts: Sequence[Attempt]) -> None:
+        """Record the errors of a job that was given up, for the progress display."""
         name = f"{self._batch.number}_{sequence}"
         for attempt in attempts:
-            self._note_error(f"{name}_{attempt.instance}{GIVEN_UP}", attempt)
+            self._record_error(f"{name}_{attempt.instance}{GIVEN_UP}", attempt)
         if outputs_differ(attempts):
             self._first_errors.note(f"{name}{GIVEN_UP}", OUTPUTS_DIFFER)
 
-    def _make_failure_file(self, workunit: Workunit, attempts: Sequence[Attempt]) -> bytes:
+    def _serialize_failure(self, workunit: Workunit, attempts: Sequence[Attempt]) -> bytes:
         """Return the content of the ``.error`` file for a job that was given up."""
-        limits, own_limits = self._limits_of_job(workunit.sequence)
+        limits, own_limits = self._job_limits(workunit.sequence)
         failure = make_failure(
             workunit.sequence,
             f"{self._batch.number}_{workunit.sequence}",
@@ -221,7 +213,7 @@ class BatchWatch:
             attempts,
             limits=limits,
             own_limits=own_limits,
-            is_purged=not workunit.archive,
+            is_purged=workunit.archive is None,
         )
         return failure_to_bytes(failure)
 
@@ -229,41 +221,40 @@ class BatchWatch:
         """Return the attempts at a job, made from its *instances* in the database."""
         if not instances:
             return ()
-        limits, own_limits = self._limits_of_job(sequence)
+        limits, own_limits = self._job_limits(sequence)
         attempts = [add_limit_message(make_attempt(row), limits, own_limits) for row in instances]
         return mark_uncompared_as_success(attempts, limits.quorum)
 
-    def _limits_of_job(self, sequence: int) -> tuple[Limits, Collection[str]]:
+    def _job_limits(self, sequence: int) -> tuple[Limits, Collection[str]]:
         """Return the limits of a job, and the names of those that the program has set."""
-        own_limits, record = self._directory.spool.call(sequence).limits, self._directory.run_record
+        own_limits = self._directory.spool.call(sequence).limits
+        record = self._directory.run_record
         return Limits(**record.limits).replace(**own_limits), {*own_limits, *record.in_program}
 
-    def _lacks_outcome(self, workunit: Workunit) -> bool:
+    def _needs_outcome(self, workunit: Workunit) -> bool:
         """Return whether the master still needs an outcome of this workunit."""
         # The master itself takes care of the jobs of `pyboinc rerun`.
         reruns = self._directory.run_record.again.values()
         if any(first <= workunit.sequence < first + n for pairs in reruns for first, n in pairs):
             return False
-        is_latest = workunit.reissue_number == self._batch.reissue_counts.get(workunit.sequence, 0)
+        is_latest = self._batch.is_latest(workunit)
         is_called = workunit.sequence < len(self._directory.spool)
         return is_latest and is_called and not has_outcome(self._directory, workunit.sequence)
 
-    def _note_latest_errors(self) -> None:
-        """Note why the last instances have failed, although their jobs may be tried again."""
+    def _record_latest_errors(self) -> None:
+        """Record why the last instances have failed, although their jobs may be tried again."""
         if self._first_errors.is_full:
             return
         for instance in self._batch.latest_failed_instances(_MAX_ERRORS_CHECKED):
             job = parse_workunit(instance.name.rpartition("_")[0])
             if job is None or job.sequence >= len(self._directory.spool):
                 continue
-            if job.reissue_number < self._batch.reissue_counts.get(job.sequence, 0):
-                continue  # the job was made again since
-            if has_outcome(self._directory, job.sequence):
+            if not self._batch.is_latest(job) or has_outcome(self._directory, job.sequence):
                 continue
             (attempt,) = self.make_attempts(job.sequence, [instance])
-            self._note_error(instance.name.removeprefix("pyb_"), attempt)
+            self._record_error(instance.name.removeprefix("pyb_"), attempt)
 
-    def _note_error(self, instance: str, attempt: Attempt) -> None:
+    def _record_error(self, instance: str, attempt: Attempt) -> None:
         if cause := cause_of_end(attempt.stderr, attempt.exit_status, attempt.signal):
             self._first_errors.note(instance, cause)
 
@@ -293,8 +284,8 @@ class BatchWatch:
         self._fetch_kept_outputs()
         self._deliver_reported_failures()
         if counts.failed > self.outcome_counts.failed:
-            for page in self._batch.read_failed_pages():
-                self.deliver_failures([row for row in page if self._lacks_outcome(row)])
+            for page in self._batch.read_pages(only_failed=True):
+                self.deliver_failures([row for row in page if self._needs_outcome(row)])
         self.outcome_counts = counts
 
     def count_without_delivering(self) -> None:
@@ -303,29 +294,29 @@ class BatchWatch:
         self.running, self.retries = self._batch.count_running_and_retries()
 
     def _count_outcomes(self, only_delivered: bool) -> OutcomeCounts:
-        began = time.monotonic()
+        start_time = time.monotonic()
         counts = self._batch.count_outcomes(self._is_over, only_delivered)
         self.has_counted = True
-        self._next_count = _next_time(began)
+        self._next_count = _next_check_time(start_time)
         return counts
 
     def _check_instances(self) -> None:
-        """Count instances, note why they failed, and give up jobs that no host can try."""
-        began = time.monotonic()
+        """Count instances, record why they failed, and give up jobs that no host can try."""
+        start_time = time.monotonic()
         self.running, self.retries = self._batch.count_running_and_retries()
         self._give_up_jobs_tried_everywhere()
         if self.retries:
-            self._note_latest_errors()
-        self._next_instance_check = _next_time(began)
+            self._record_latest_errors()
+        self._next_instance_check = _next_check_time(start_time)
 
 
-def _next_time(began: float) -> float:
-    """Return when to repeat a check that *began* at this time and has just ended.
+def _next_check_time(start_time: float) -> float:
+    """Return when to repeat a check that began at *start_time* and has just ended.
 
     The next one is later if this one was slow: see :data:`MAX_COUNTING_SHARE`.
     """
     now = time.monotonic()
-    return now + min((now - began) / MAX_COUNTING_SHARE, MAX_PAUSE_SECONDS)
+    return now + min((now - start_time) / MAX_COUNTING_SHARE, MAX_PAUSE_SECONDS)
 
 
 def has_outcome(directory: JobDirectory, sequence: int) -> bool:

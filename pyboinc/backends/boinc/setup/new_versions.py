@@ -93,7 +93,7 @@ class NewVersions:
         folder = self._project.path(f"apps/{self._project.app}")
         registered = {(version.number, version.platform) for version in versions_in(folder)}
         if self._registration is not None:
-            registered = {*self._registration.versions - self._registration.retired}
+            registered = {*self._registration.active}
         return app_versions.current_versions(registered, folder)
 
     def plan_retirements(self) -> Iterator[RetireVersions]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict, dataclass, field
+from hashlib import sha256
 from pathlib import Path
 
 from pyboinc.backends.boinc.setup.xml_text import Edit
@@ -38,6 +39,10 @@ class SetupRecord:
     texts: dict[str, list[str]] = field(default_factory=dict)
     #: the app, the platforms and the versions that were added to the project's database
     registered: list[str] = field(default_factory=list)
+
+    def has_written(self, name: str, data: bytes) -> bool:
+        """Return whether `pyboinc setup` has ever written *data* into its file *name*."""
+        return sha256(data).hexdigest() in self.files.get(name, [])
 
     def to_json(self) -> bytes:
         """Return the content of the record's file."""

@@ -22,14 +22,16 @@ class AppRegistration(NamedTuple):
     has_app: bool
     platforms: frozenset[str]
     versions: frozenset[tuple[int, str]]
-    #: the number of unfinished jobs
     unfinished_jobs: int
-    #: the number of hosts
-    host_count: int = 0
     #: the versions that no host gets any more
     retired: frozenset[tuple[int, str]] = frozenset()
     #: BOINC's description of each version, with its files
     xml_documents: Mapping[tuple[int, str], str] = {}
+
+    @property
+    def active(self) -> frozenset[tuple[int, str]]:
+        """The versions that are not retired."""
+        return self.versions - self.retired
 
     def find_missing(self, versions: Iterable[Version]) -> list[Version]:
         """Return those of *versions* that are not in the database."""
@@ -65,10 +67,9 @@ def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:
         platforms = database.select("select name from platform")
         app_id = apps[0][0] if apps else 0
         rows = database.select(VERSIONS_QUERY, app)
-        unfinished = database.select(
-            "select count(*) from workunit where appid=%s and assimilate_state in (0, 1)", app_id
+        unfinished = database.count(
+            "workunit where appid=%s and assimilate_state in (0, 1)", app_id
         )
-        hosts = database.select("select count(*) from host")
     xml_documents: dict[tuple[int, str], str] = {}
     retired = set()
     for number, platform, plan_class, is_deprecated, xml_document in rows:
@@ -80,8 +81,7 @@ def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:
         has_app=bool(apps),
         platforms=frozenset(as_text(name) for (name,) in platforms),
         versions=frozenset(xml_documents),
-        unfinished_jobs=int(unfinished[0][0]),
-        host_count=int(hosts[0][0]),
+        unfinished_jobs=unfinished,
         retired=frozenset(retired),
         xml_documents=xml_documents,
     )

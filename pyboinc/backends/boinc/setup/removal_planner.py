@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import re
-from hashlib import sha256
 from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.boinc import daemon_config
 from pyboinc.backends.boinc.project_config import CONFIG_XML, PYBOINC_FOLDER
-from pyboinc.backends.boinc.setup import config_options, daemon_processes, record, registration
+from pyboinc.backends.boinc.setup import daemon_processes, record, registration
+from pyboinc.backends.boinc.setup.config_editor import with_host_name
 from pyboinc.backends.boinc.setup.database_steps import RetireVersions
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
-from pyboinc.backends.boinc.setup.setup_planner import Plan
-from pyboinc.backends.boinc.setup.steps import FILE_MODE, Delete, SetMode, WriteFile
+from pyboinc.backends.boinc.setup.steps import FILE_MODE, Delete, Plan, SetMode, WriteFile
 from pyboinc.backends.boinc.setup.xml_text import remove_element, undo_edits
 from pyboinc.backends.boinc.workunit_names import ARCHIVE_NAME, registered_directory
 from pyboinc.backends.boinc.xml_elements import Element, parse
@@ -43,10 +42,10 @@ class RemovalPlanner:
             return self.plan
         if not self._force:
             self._refuse_while_in_use()
-        before = daemon_config.read_daemons(self.project.read_xml(CONFIG_XML)[1])
+        before = self.project.read_daemons()
         for name in (CONFIG_XML, PROJECT_XML):
             self._undo_xml_edits(name)
-        after = daemon_config.read_daemons(parse(self._restored_xml[CONFIG_XML], CONFIG_XML))
+        after = daemon_config.parse_daemons(parse(self._restored_xml[CONFIG_XML], CONFIG_XML))
         self.plan.steps[:0] = daemon_processes.restart_steps(
             self.project.root, self.project.app, before, after
         )
@@ -54,7 +53,7 @@ class RemovalPlanner:
         self._retire_versions()
         for name in sorted(self.record.files):
             self._delete_file(name)
-        self._delete_masters_files()
+        self._delete_templates_and_archives()
         self._delete_directories()
         return self.plan
 
@@ -109,7 +108,7 @@ class RemovalPlanner:
             elements = [item for item in root.find_all("app") if item.value("name") == app]
         else:
             pid_files = {f"{app}_{kind}.pid" for kind in daemon_config.KINDS}
-            all_daemons = daemon_config.read_daemons(root)
+            all_daemons = daemon_config.parse_daemons(root)
             elements = [daemon.element for daemon in all_daemons if daemon.pid_file in pid_files]
         return elements[::-1]
 
@@ -120,19 +119,20 @@ class RemovalPlanner:
         """
         for backup, name in self.record.backups.items():
             data = self.project.read_file(backup)
-            if data is not None and name == CONFIG_XML:
-                for option in config_options.host_options(self.project.root):
-                    data, _ = config_options.set_option(data, option)
-            if data is not None and data == self._restored_xml.get(name):
+            if data is None:
+                continue
+            if name == CONFIG_XML:
+                data = with_host_name(data, self.project.root)
+            if data == self._restored_xml.get(name):
                 self._delete(backup)
-            elif data is not None:
+            else:
                 self.plan.notes.append(f"{backup} stays: {name} has changed since")
 
     def _retire_versions(self) -> None:
         """Retire the app's versions, and delete their files from the download directory."""
         project = self.project
         registered = registration.read_registration_if_possible(project.login, project.app)
-        if registered is not None and (current := registered.versions - registered.retired):
+        if registered is not None and (current := registered.active):
             reason = "no more jobs are sent to hosts with them"
             self.plan.steps.append(RetireVersions(project.login, project.app, current, reason))
         for name in sorted(self.record.files):
@@ -147,7 +147,7 @@ class RemovalPlanner:
         data = self.project.read_file(name)
         if data is None:
             return
-        if sha256(data).hexdigest() in self.record.files[name]:
+        if self.record.has_written(name, data):
             self._delete(name)
         else:
             self.plan.notes.append(f"{name} stays: somebody has changed it")
@@ -155,7 +155,7 @@ class RemovalPlanner:
     def _delete(self, name: str) -> None:
         self.plan.steps.append(Delete(name))
 
-    def _delete_masters_files(self) -> None:
+    def _delete_templates_and_archives(self) -> None:
         """Delete the templates and the slaves' archives that masters have left."""
         project, usage_folder = self.project, self.project.pyboinc_folder / "archives"
         template_name = re.compile(rf"{project.app}_[0-9a-f]{{16}}_in")
@@ -164,7 +164,7 @@ class RemovalPlanner:
         lists = [(usage_folder / batch).read_text() for batch in _list_names(usage_folder)]
         names = {name for text in lists for name in text.split()}
         for name in sorted(filter(ARCHIVE_NAME.fullmatch, names)):
-            path = Path(project.hierarchy_path(project.download_folder, name))
+            path = project.download_path(name)
             self._delete(project.relative_name(path))
             self._delete(f"{project.relative_name(path)}.md5")
 

@@ -6,23 +6,24 @@ command completes an interrupted run, and after a complete run it finds nothing 
 
 from __future__ import annotations
 
+import os
 import re
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
 from pyboinc.app import signing
 from pyboinc.app.versions import Version, versions_in
-from pyboinc.backends.boinc import daemon_config, feeder, scripts
-from pyboinc.backends.boinc.daemon_config import Daemon
+from pyboinc.backends.boinc import daemon_config, scripts
 from pyboinc.backends.boinc.project_config import (
     CONFIG_XML,
     PYBOINC_FOLDER,
     PYBOINC_SUBFOLDERS,
     is_enabled,
 )
-from pyboinc.backends.boinc.setup import config_options, daemon_processes, record, registration
+from pyboinc.backends.boinc.setup import daemon_processes, record, registration
+from pyboinc.backends.boinc.setup.config_editor import OPTIONS, ConfigEditor, with_host_name
 from pyboinc.backends.boinc.setup.database_steps import ForgetRetiredVersions
 from pyboinc.backends.boinc.setup.new_versions import NewVersions
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
@@ -31,9 +32,9 @@ from pyboinc.backends.boinc.setup.steps import (
     FILE_MODE,
     PROGRAM_MODE,
     MakeDirectory,
+    Plan,
     RunProgram,
     SetMode,
-    Step,
     WriteFile,
 )
 from pyboinc.backends.boinc.setup.texts import (
@@ -43,7 +44,7 @@ from pyboinc.backends.boinc.setup.texts import (
     app_xml,
     platform_xml,
 )
-from pyboinc.backends.boinc.setup.xml_text import insert_element, replace_element, undo_edits
+from pyboinc.backends.boinc.setup.xml_text import insert_element, undo_edits
 from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.errors import ConfigurationError
 
@@ -64,16 +65,6 @@ class SetupRequest:
     force: bool = False
 
 
-@dataclass
-class Plan:
-    """Steps that change a project, in order, and notes for the administrator."""
-
-    steps: list[Step] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-    #: whether the administrator has to start the daemons, because the project is stopped
-    needs_start: bool = False
-
-
 class SetupPlanner:
     """Plans the changes of one project.
 
@@ -87,7 +78,7 @@ class SetupPlanner:
         self.record = project.record
         self.plan = Plan()
         self._new_versions = NewVersions(project, request.force)
-        self._forget_edits_never_made()
+        self._discard_unapplied_edits()
 
     def make_plan(self) -> Plan:
         """Return the plan for the project."""
@@ -100,14 +91,13 @@ class SetupPlanner:
         self._edit_project_xml(versions)
         self._register_versions(versions)
         self.plan.steps += self._new_versions.plan_retirements()
-        old_config, new_config = self._edit_config_xml()
-        self._restart_daemons(old_config, new_config)
+        new_config = self._edit_config_xml()
         # Only now, because an earlier validator would accept results without an output.
         self._ensure_output_template(new_config)
         self._save_record_first()
         return self.plan
 
-    def _forget_edits_never_made(self) -> None:
+    def _discard_unapplied_edits(self) -> None:
         """Remove edits from the record that an interrupted run did not make."""
         for name, edits in self.record.edits.items():
             _, self.record.edits[name] = undo_edits(self.project.read_file(name) or b"", edits)
@@ -156,20 +146,16 @@ class SetupPlanner:
         self.plan.steps.append(step)
 
     def _ensure_file(
-        self, name: str, data: bytes, mode: int = FILE_MODE, kind: str = "text"
+        self, name: str, data: bytes, mode: int = FILE_MODE, verb: str = "write"
     ) -> None:
         """Write *data* into the file *name* if it has other content."""
         before = self.project.read_file(name)
         if before != data:
             self.record.files.setdefault(name, []).append(sha256(data).hexdigest())
         if before != data or (
-            mode == PROGRAM_MODE and not self.project.path(name).stat().st_mode & 0o111
+            mode == PROGRAM_MODE and not os.access(self.project.path(name), os.X_OK)
         ):
-            self.plan.steps.append(WriteFile(name, data, mode, before, kind))
-
-    def _was_written_by_setup(self, name: str, data: bytes | None) -> bool:
-        """Return whether `pyboinc setup` has written *data*, the content of the file *name*."""
-        return sha256(data or b"").hexdigest() in self.record.files.get(name, [])
+            self.plan.steps.append(WriteFile(name, data, mode, before, verb))
 
     def _ensure_scripts(self) -> None:
         """Write the README and the scripts that the daemons call."""
@@ -181,14 +167,18 @@ class SetupPlanner:
         """Write the app's output template, which depends on the new *config*."""
         name = self.project.output_template
         before = self.project.read_file(name)
-        is_ours = self._was_written_by_setup(name, before)
+        is_ours = self.record.has_written(name, before or b"")
         present_limit = _MAX_NBYTES.search(before or b"") if is_ours else None
         limit = self.request.output_limit or (
             int(present_limit[1]) if present_limit else DEFAULT_MAX_OUTPUT_BYTES
         )
-        may_fail = daemon_config.detects_missing_outputs(
-            config, self.project.app
-        ) and not is_enabled(config.find_all("config")[-1].find_text("dont_store_success_stderr"))
+        daemons = daemon_config.parse_daemons(config)
+        drops_stderr = is_enabled(
+            config.find_all("config")[-1].find_text("dont_store_success_stderr")
+        )
+        may_fail = (
+            daemon_config.detects_missing_outputs(daemons, self.project.app) and not drops_stderr
+        )
         text = OUTPUT_TEMPLATE.format(limit=limit, optional=OPTIONAL_ELEMENT if may_fail else "")
         data = text.encode()
         if before not in (None, data) and not is_ours and not self.request.force:
@@ -287,7 +277,7 @@ class SetupPlanner:
         if data == before:
             return
         our_digests = self.record.texts.setdefault(name, [])
-        backup = ""
+        backup = None
         if sha256(before).hexdigest() not in our_digests:
             backup = f"{name}.before-pyboinc-{time.strftime('%Y%m%d-%H%M%S')}"
             while self.project.path(backup).exists():
@@ -348,99 +338,27 @@ class SetupPlanner:
 
     # The daemons.
 
-    def _edit_config_xml(self) -> tuple[Element, Element]:
-        """Add the app's daemons and some options to config.xml; return its old and new root."""
-        before, old_root = self.project.read_xml(CONFIG_XML)
-        data = before
+    def _edit_config_xml(self) -> Element:
+        """Edit config.xml, and restart the daemons that this concerns; return its new root."""
+        root, app = self.project.root, self.project.app
+        before, _ = self.project.read_xml(CONFIG_XML)
+        editor = ConfigEditor(before, self.record.edits.setdefault(CONFIG_XML, []))
+        old_daemons = editor.daemons
         validator = self.request.validator or self.project.validator_name or "trivial"
         for kind in daemon_config.KINDS:
-            data = self._with_daemon(data, kind, validator)
-        data = self._with_options(self._with_feeders(data))
+            editor.ensure_daemon(kind, app, validator, any_validator=not self.request.validator)
+        editor.add_feeder_flags()
+        for option in OPTIONS:
+            editor.set_option(option)
+        data = with_host_name(editor.data, root)
         self._write_edited_xml(CONFIG_XML, before, data)
-        is_running = daemon_processes.is_any_running(
-            self.project.root, daemon_config.read_daemons(old_root)
-        )
-        self.plan.needs_start = data != before and not is_running
-        return old_root, parse(data, CONFIG_XML)
 
-    def _restart_daemons(self, old_config: Element, new_config: Element) -> None:
-        """Restart those daemons that the change of config.xml concerns."""
-        old, new = daemon_config.read_daemons(old_config), daemon_config.read_daemons(new_config)
-        app = self.project.app
-        if any(daemon.disabled for daemon in old if daemon.app == app):
+        if any(daemon.disabled for daemon in old_daemons if daemon.app == app):
             self.plan.notes.append(f"a daemon of {app} is disabled in config.xml, and stays so")
-        self.plan.steps += daemon_processes.restart_steps(self.project.root, app, old, new)
-
-    def _with_daemon(self, data: bytes, kind: str, validator: str) -> bytes:
-        """Return config.xml with the app's daemon of this *kind*.
-
-        Raise if there is another one that `pyboinc setup` has not written.
-        """
-        root, app = parse(data, CONFIG_XML), self.project.app
-        present_daemons = daemon_config.read_app_daemons(root, app, kind)
-        command = daemon_config.daemon_command(kind, app, validator)
-        written_by_setup = "".join(edit.after for edit in self.record.edits.get(CONFIG_XML, []))
-        our_daemons = [
-            daemon
-            for daemon in present_daemons
-            if f"<cmd>{daemon.command}</cmd>" in written_by_setup
-        ]
-        if any(
-            daemon.command == command
-            if daemon in our_daemons
-            else self._is_equivalent(daemon, kind, validator)
-            for daemon in present_daemons
-        ):
-            return data
-        if our_daemons:  # an earlier PyBOINC has written it, or the validator is another one now
-            old_command = our_daemons[0].element.find_all("cmd")[-1]
-            data, edit = replace_element(data, old_command, f"<cmd>{command}</cmd>")
-        elif present_daemons:
-            raise ConfigurationError(
-                f"config.xml has another {kind} for the app {app}: "
-                f"{present_daemons[0].command!r}; take it out, or choose another --app"
-            )
-        else:
-            element, parents = (
-                daemon_config.daemon_xml(kind, app, validator),
-                root.find_all("daemons"),
-            )
-            if not parents:
-                lines = "\n".join("    " + line for line in element.splitlines())
-                element = f"<daemons>\n{lines}\n</daemons>"
-            data, edit = insert_element(data, parents[0] if parents else root, element)
-        self.record.edits.setdefault(CONFIG_XML, []).append(edit)
-        return data
-
-    def _with_feeders(self, data: bytes) -> bytes:
-        """Return config.xml with all flags that the project's feeders need."""
-        for number, daemon in enumerate(daemon_config.read_daemons(parse(data, CONFIG_XML))):
-            if daemon.program == feeder.PROGRAM and feeder.missing_flags(daemon):
-                # The last edit may have moved the element, so it is looked up again.
-                moved = daemon_config.read_daemons(parse(data, CONFIG_XML))[number]
-                command = f"<cmd>{feeder.command_with_flags(daemon)}</cmd>"
-                data, edit = replace_element(data, moved.element.find_all("cmd")[-1], command)
-                self.record.edits.setdefault(CONFIG_XML, []).append(edit)
-        return data
-
-    def _is_equivalent(self, daemon: Daemon, kind: str, validator: str) -> bool:
-        """Return whether somebody else's *daemon* does the same as PyBOINC's.
-
-        If the administrator did not ask for a certain validator, any validator will do.
-        """
-        if kind == daemon_config.ASSIMILATOR:
-            return daemon_config.is_pyboinc_assimilator(daemon)
-        return not self.request.validator or daemon_config.validator_name(daemon) == validator
-
-    def _with_options(self, data: bytes) -> bytes:
-        """Return config.xml with the options that `make_project` leaves out or sets wrongly."""
-        for option in config_options.OPTIONS:
-            data, edits = config_options.set_option(data, option)
-            self.record.edits.setdefault(CONFIG_XML, []).extend(edits)
-        for option in config_options.host_options(self.project.root):
-            # This is not recorded, so --remove leaves it, because the daemons of all apps need it.
-            data, _ = config_options.set_option(data, option)
-        return data
+        is_running = daemon_processes.is_any_running(root, old_daemons)
+        self.plan.needs_start = data != before and not is_running
+        self.plan.steps += daemon_processes.restart_steps(root, app, old_daemons, editor.daemons)
+        return parse(data, CONFIG_XML)
 
     # The record.
 
@@ -454,9 +372,7 @@ class SetupPlanner:
         self.plan.steps.insert(position, self._record_step())
 
     def _record_step(self) -> WriteFile:
-        return WriteFile(
-            f"{PYBOINC_FOLDER}/{record.RECORD_FILE}", self.record.to_json(), kind="write"
-        )
+        return WriteFile(f"{PYBOINC_FOLDER}/{record.RECORD_FILE}", self.record.to_json())
 
 
 def _find_built_folder(folder: Path, app: str) -> Path:

@@ -47,6 +47,16 @@ class Step(Protocol):
 
 
 @dataclass
+class Plan:
+    """Steps that change a project, in order, and notes for the administrator."""
+
+    steps: list[Step] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    #: whether the administrator has to start the daemons, because the project is stopped
+    needs_start: bool = False
+
+
+@dataclass
 class MakeDirectory:
     """Makes a directory that the project's group may write into."""
 
@@ -90,15 +100,14 @@ class WriteFile:
     mode: int = FILE_MODE
     #: the old content
     before: bytes | None = None
-    #: "text" if the user is shown a diff; otherwise the verb that describes the step
-    kind: str = "text"
+    #: "write", or "copy" for a file whose diff would mean nothing to the user
+    verb: str = "write"
     #: the name of a file in which the old content is kept
-    backup: str = ""
+    backup: str | None = None
 
     def describe(self) -> str:
-        if self.kind != "text" or self.before is None:
-            verb = "write" if self.kind == "text" else self.kind
-            return f"{verb:6} {self.name} ({len(self.data):,} bytes)"
+        if self.verb == "copy" or self.before is None:
+            return f"{self.verb:6} {self.name} ({len(self.data):,} bytes)"
         backup_line = f"keep   {self.backup}, as it is now\n" if self.backup else ""
         names = f"a/{self.name}", f"b/{self.name}"
         old, new = _lines_without_secrets(self.before), _lines_without_secrets(self.data)

@@ -69,10 +69,10 @@ class BrokenProject(Exception):
 
 def main(arguments: Sequence[str]) -> int:
     """Judge outputs, and return the exit status.  A line on stderr tells why it is not 0."""
-    if list(arguments[:1]) == ["--check"]:
+    if arguments and arguments[0] == "--check":
         return _check_rules(Path(*arguments[1:]))
     compare = list(arguments[:1]) == ["--compare"]
-    paths = [Path(path) for path in arguments[compare:]]
+    paths = [Path(path) for path in (arguments[1:] if compare else arguments)]
     half = len(paths) // 2 if compare else len(paths)
     if not paths or (compare and len(paths) % 2):
         say("usage: python -m pyboinc.backends.boinc.setup.validate [--compare] PATH...")
@@ -100,7 +100,7 @@ def _check_rules(directory: Path) -> int:
     except (OSError, PyboincError):
         modules = ["app_types"]  # no master has begun there yet
     try:
-        _judge_apart(
+        _judge_in_child(
             lambda: Rules.load(directory, modules, MAX_OUTPUT_BYTES),
             lambda rules: rules.missing(True),
         )
@@ -110,28 +110,25 @@ def _check_rules(directory: Path) -> int:
     return YES
 
 
-def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str:
-    """Return why the outputs at *paths* are refused, or "" if they are valid.
-
-    With *compared_paths*, return whether they differ from the outputs there.
-    """
+def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str | None:
+    """Return why the outputs at *paths* are not valid, or differ from those at *compared_paths*."""
     outputs = []
     for path in (*paths, *compared_paths):
         try:
             outputs.append(_read_output(path))
         except RejectedResult as refusal:
             if isinstance(refusal, MissingOutput) and _is_given_up(path.name):
-                return ""
+                return None
             return f"is not valid: {path.name}: {refusal}"
     first, second = outputs[: len(paths)], outputs[len(paths) :]
     match = _OUTPUT_NAME.fullmatch(paths[0].name)
     if match is None or first == second:
-        return ""
+        return None
     batch = match[1]
     directory = _job_directory(batch)
     modules = None if directory is None else _read_modules(directory, batch)
     if directory is None or modules is None:
-        return ""  # the batch is over
+        return None  # the batch is over
 
     def judge(rules: Rules) -> str:
         if second:
@@ -141,7 +138,7 @@ def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str:
         return fault and f"is not valid: {fault}"
 
     max_bytes = max(MAX_OUTPUT_BYTES, *map(len, outputs))
-    return _judge_apart(lambda: Rules.load(directory, modules, max_bytes), judge)
+    return _judge_in_child(lambda: Rules.load(directory, modules, max_bytes), judge) or None
 
 
 def _is_given_up(name: str) -> bool:
@@ -215,7 +212,7 @@ def _record_path(directory: Path) -> Path:
     return directory / ".pyboinc" / "run.json"
 
 
-def _judge_apart(load: Callable[[], Rules], judge: Callable[[Rules], str]) -> str:
+def _judge_in_child(load: Callable[[], Rules], judge: Callable[[Rules], str]) -> str:
     """Load the rules and judge by them, in a process that the author's code may end.
 
     If that happens after the rules were loaded, the output is not valid.  Otherwise

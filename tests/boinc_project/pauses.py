@@ -1,0 +1,20 @@
+"""Shortens the pauses of the BOINC backend, which are meant for projects with real volunteers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+
+def shorten_pauses(patch: Callable[[object, str, float], None]) -> None:
+    """Let masters poll the project often, and readers give up its database at once.
+
+    *patch* is ``monkeypatch.setattr``, or ``setattr`` in a process that runs masters alone.
+    """
+    # Not at the top: forks.py imports this module before it is ready for PyBOINC.
+    from pyboinc.backends.boinc import backend, database, watch
+
+    patch(watch, "POLL_SECONDS", 0.05)
+    patch(watch, "MAX_PAUSE_SECONDS", 0.05)
+    patch(backend, "_POLL_SECONDS", 0.01)
+    patch(backend, "READER_TIMEOUT_SECONDS", 0.05)
+    patch(database, "_RETRY_SECONDS", 0.01)
