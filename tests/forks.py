@@ -39,7 +39,7 @@ KEEPERS = Path(__file__).parent / "keepers.py"
 WARM = (
     "app.bundle app.discovery backends.boinc.backend backends.local.emulator backends.local.server "
     "backends.local.store cli.cancel cli.clean cli.config cli.doctor cli.doctor_checks cli.errors "
-    "cli.init cli.options cli.replay cli.rerun cli.run cli.status master.exits master.live_display "
+    "cli.init cli.options cli.replay cli.rerun cli.run cli.status master.exits master.terminal_bar "
     "master.functions master.progress slave.volunteer worker.worker"
 )
 """Modules of pyboinc that a master or a verb imports when it needs them."""

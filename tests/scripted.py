@@ -24,6 +24,7 @@ from pyboinc.master.caller import Caller, find_caller
 from pyboinc.reuse import origin
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.users_files import users_file
 
 
 class Project:
@@ -147,7 +148,20 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr(LISTENER, "_files_opened", None)  # other processes open files here, too
     # Nor does a program import the modules of all tests, to be compared from run to run.
     monkeypatch.setattr(origin, "users_file", lambda module: "")
+    _hide_other_tests(monkeypatch)
     return project
+
+
+def _hide_other_tests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Take other tests' modules out of ``sys.modules``.
+
+    A master looks through the variables and classes of all the user's modules, and those of the
+    whole test suite would cost seconds in each run.
+    """
+    running = Path(os.environ["PYTEST_CURRENT_TEST"].partition("::")[0]).stem
+    for name, module in list(sys.modules.items()):
+        if users_file(module) and name not in (running, "__main__", "conftest", __name__):
+            monkeypatch.delitem(sys.modules, name)
 
 
 def _caller() -> Caller:

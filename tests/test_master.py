@@ -27,6 +27,7 @@ from pyboinc.errors import (
     ReplayMismatch,
 )
 from pyboinc.jobdir import JobDirectory, OutcomeFile
+from pyboinc.jobdir.compact import HandledLog
 from pyboinc.master import handlers, master
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 from pyboinc.master.progress import Display
@@ -170,6 +171,19 @@ def test_the_directory_is_listed_once_for_many(
     run(directory, calls(2 * OUTCOMES_PER_COMMIT + 1), lambda output: None)
     assert next(looked) == 3, "at the start, once in vain, and when all have come"
     assert moved == [0, OUTCOMES_PER_COMMIT, OUTCOMES_PER_COMMIT, 1]
+
+
+def test_going_on_reads_the_handled_jobs_a_few_times_only(
+    project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Speed: a copy of their list for each job would keep a large batch waiting for minutes."""
+    with pytest.raises(ZeroDivisionError):
+        run(directory, calls(30), lambda output: 1 / (output - 29))
+    copies: list[object] = []
+    jobs = HandledLog.jobs.fget
+    monkeypatch.setattr(HandledLog, "jobs", property(lambda log: copies.append(log) or jobs(log)))
+    run(directory, no_calls, lambda output: None)
+    assert len(copies) < 10
 
 
 def test_how_far_it_is_told(

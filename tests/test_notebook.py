@@ -55,7 +55,10 @@ def test_the_display_is_a_bar_in_the_cell(cell: Cell, stream: type[io.StringIO])
     shown.show(Counts(10, 6, 4), 0)
     clock.now += 900
     shown.show(Counts(10, 6, 4, partial=1.0, pace=4 / 3600), 0)
-    text = "10 %, 0 of 10 handled, 4 running, 4.0 jobs/h, 15 min 0 s so far, 2 h 15 min left"
+    text = (
+        "10 %  0 of 10 handled  15 min 0 s so far, 2 h 15 min left, "
+        "0 done, 0 failed, 4 running, 6 queued, 0 retries, 4.0 jobs/h"
+    )
     assert cell.shows[-1]["text/plain"] == f"[###{'.' * 27}] {text}"
     assert cell.shows[-1]["text/html"] == f'<progress max="1" value="0.1000"></progress> {text}'
     shown.note("attention")
@@ -74,7 +77,7 @@ def test_a_replay_in_a_notebook_is_shown_too(cell: Cell) -> None:
     for done in range(0, 2000, 64):
         clock.now += 0.1
         shown.show_replay(done, 2000)
-    assert cell.shows[-1]["text/plain"].endswith(" of 2000 earlier results handled again")
+    assert cell.shows[-1]["text/plain"].endswith(" of 2,000 earlier results handled again")
 
 
 def test_ipython_in_a_terminal_is_a_terminal(cell: Cell) -> None:

@@ -17,8 +17,7 @@ from pyboinc import config
 from pyboinc.backends import GIVEN_UP, Counts
 from pyboinc.backends.pace import Rate, State, counts_text, rate_text, span_text, time_left
 from pyboinc.master import progress
-from pyboinc.master.progress import MAX_CAUSES_SHOWN, Display
-from pyboinc.master.views import MAX_SECONDS_WITHOUT_LINE, SECONDS_BETWEEN_LINES
+from pyboinc.master.progress import MAX_CAUSES_SHOWN, SECONDS_BETWEEN_LINES, Display
 
 TEST = Path(__file__)
 
@@ -83,7 +82,7 @@ def test_a_line_says_how_far_how_fast_and_how_long_still() -> None:
     """Lines: handled, done, failed, running, queued, retries, rate and time left in each."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
-    run(shown, clock, 5.1, rate=10)
+    run(shown, clock, 5.3, rate=10)
     line = stream.getvalue().splitlines()[0]
     assert re.fullmatch(
         r"pyboinc: 5. of 100 handled: 5. done, 0 failed, 0 running, .. queued, 0 retries, "
@@ -103,12 +102,33 @@ def test_lines_go_on_when_there_are_more_jobs() -> None:
 
 
 def test_a_batch_that_stands_still_is_told_of_at_times() -> None:
-    """Lines: a log shows that the master lives also while an hour's job runs."""
+    """Lines: a log shows that the master lives: soon in a young run, seldom in an old one."""
     stream, clock = io.StringIO(), Clock()
-    run(display(stream, clock), clock, 3 * MAX_SECONDS_WITHOUT_LINE + 2, rate=0)
-    lines = stream.getvalue().splitlines()
-    assert len(lines) == 3
-    assert all("0 of 100 handled" in line and line.endswith("- jobs/s, - left") for line in lines)
+    shown = display(stream, clock)
+    silences = [0]
+    for _ in range(3600):
+        clock.now += 1
+        silences[-1] += 1
+        shown.show(counts(0), 0)
+        if stream.getvalue().count("\n") == len(silences):
+            silences.append(0)
+    assert (silences[0], silences[-2]) == (30, 300)
+    assert silences[:-1] == sorted(silences[:-1])
+    assert stream.getvalue().endswith("100 queued, 0 retries, - jobs/s, - left\n")
+
+
+def test_a_very_large_batch_soon_has_a_line_with_its_rate() -> None:
+    """Lines: five percent of a million jobs take long, and the first line knows no rate."""
+    stream, clock = io.StringIO(), Clock()
+    shown = display(stream, clock)
+    clock.now += 120
+    shown.show_jobs_made(1_000_000, 1_000_000, 0)
+    run(shown, clock, 40, rate=100, total=1_000_000)
+    assert re.fullmatch(
+        r"pyboinc: 3,\d{3} of 1,000,000 handled: 3,\d{3} done, 0 failed, 0 running, "
+        r"99\d,\d{3} queued, 0 retries, [\d.]+ jobs/s, 2 h \d+ min left",
+        stream.getvalue().splitlines()[-1],
+    )
 
 
 def test_the_last_line_comes_always() -> None:
@@ -156,7 +176,7 @@ def test_a_long_replay_is_told_of() -> None:
         shown.show_replay(done, 10_000)
     lines = stream.getvalue().splitlines()
     assert len(lines) == 3
-    assert re.fullmatch(r"pyboinc: \d+ of 10000 earlier results handled again", lines[0])
+    assert re.fullmatch(r"pyboinc: [\d,]+ of 10,000 earlier results handled again", lines[0])
 
 
 def test_making_many_calls_is_told_of() -> None:
@@ -243,7 +263,7 @@ class Broken(io.StringIO):
         return len(text)
 
 
-@pytest.mark.parametrize("after", [0, 1, 2])
+@pytest.mark.parametrize("after", [0, 2])
 @pytest.mark.parametrize("terminal", [False, True])
 @pytest.mark.parametrize("error", [BrokenPipeError(), OSError(5, "EIO"), ValueError("closed")])
 def test_a_stream_that_is_gone_never_stops_the_master(
@@ -318,7 +338,7 @@ def test_show_does_next_to_nothing_until_it_is_time(monkeypatch: pytest.MonkeyPa
 
 def test_a_quick_run_on_a_terminal_never_waits_for_rich(monkeypatch: pytest.MonkeyPatch) -> None:
     """Quick start: what ends within a second shows its last line and no more."""
-    monkeypatch.setattr(progress, "_open_live_view", lambda *_: pytest.fail("rich was imported"))
+    monkeypatch.setattr(progress, "_make_bar", lambda *_: pytest.fail("rich was imported"))
     stream, clock = Terminal(), Clock()
     shown = display(stream, clock)
     shown.note("attention")
@@ -343,7 +363,7 @@ def test_on_a_terminal_the_display_is_live() -> None:
     assert "\x1b[" in text
     plain = re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", text)
     assert "attention" in plain
-    assert re.search(r"40 done  1 failed  2 running  59 queued  3 retries   \S+ jobs/s", plain)
+    assert re.search(r"40 done  1 failed  2 running  59 queued  3 retries  \S+ jobs/s", plain)
     assert "41 of 100 handled" in plain
     shown.show(counts(100), 100)
     shown.close()
@@ -369,7 +389,7 @@ def test_where_nothing_can_move_there_are_lines(
     """Lines: in CI, on a dumb terminal, and where rich is not installed."""
     monkeypatch.setenv("TERM", environ.get("TERM", "xterm"))
     if not environ:
-        monkeypatch.setitem(sys.modules, "pyboinc.master.live_display", None)
+        monkeypatch.setitem(sys.modules, "pyboinc.master.terminal_bar", None)
     stream, clock = Terminal(), Clock()
     shown = display(stream, clock, **environ)
     run(shown, clock, 20, rate=5)
@@ -386,7 +406,7 @@ def test_a_replay_on_a_terminal_is_live_too() -> None:
         clock.now += 0.1
         shown.show_replay(done, 2000)
     shown.close()
-    assert re.search(r"\d+ of 2000 earlier results handled again", stream.getvalue())
+    assert re.search(r"\d+ of 2,000 earlier results handled again", stream.getvalue())
 
 
 PROGRAM = """

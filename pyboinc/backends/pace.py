@@ -89,11 +89,11 @@ def percent_text(work: float, total: int) -> str:
 
 def counts_text(counts: Counts, handled: int) -> str:
     """Return how far a batch is in one line."""
-    parts = [f"{counts.done} done", f"{counts.failed} failed"]
+    parts = [f"{counts.done:,} done", f"{counts.failed:,} failed"]
     if counts.running or counts.queued:
-        parts += [f"{counts.running} running", f"{counts.queued} queued"]
+        parts += [f"{counts.running:,} running", f"{counts.queued:,} queued"]
     retries = pluralize(counts.retries, "retry", "retries")
-    return f"{handled} of {counts.total} handled: {', '.join([*parts, retries])}"
+    return f"{handled:,} of {counts.total:,} handled: {', '.join([*parts, retries])}"
 
 
 def rate_text(rate: float | None) -> str:

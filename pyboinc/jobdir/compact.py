@@ -168,9 +168,11 @@ _NO_CALL = -1
 class JobSet:
     """A set of job numbers that takes a byte for each number up to the largest."""
 
-    def __init__(self) -> None:
+    def __init__(self, jobs: Iterable[int] = ()) -> None:
         self._marks = bytearray()
         self._count = 0
+        for job in jobs:
+            self.add(job)
 
     def add(self, sequence: int) -> None:
         """Add a job."""

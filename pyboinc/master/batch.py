@@ -16,6 +16,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import chain
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -180,10 +181,9 @@ class Batch:
 
     def _is_all_handled(self) -> bool:
         """Whether the program, which may have changed, only calls for results of earlier runs."""
-        if self.directory.is_handled(self.phase):
-            return True
-        journal, called = self.directory.journal, self.directory.program.jobs_up_to(self.phase)
-        return all(job in journal.earlier or job in journal.handled.jobs for job in called)
+        journal = self.directory.journal
+        handled = JobSet(chain(journal.earlier, journal.handled.jobs))
+        return all(job in handled for job in journal.program.jobs_up_to(self.phase))
 
     def _submit_all(self) -> None:
         """Submit all calls that were made so far, and let hosts begin."""

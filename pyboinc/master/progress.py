@@ -1,47 +1,50 @@
-"""Shows on stderr how far the batch is: live on a terminal or in a notebook, otherwise by lines.
+"""Shows a batch's progress on stderr: as a bar on a terminal or in a notebook, otherwise as lines.
 
-The master calls :meth:`Display.show` after each group of results, but most of these calls draw
-nothing, because it is too early.  :mod:`rich` is imported when something is first drawn, so that
-short runs don't wait for it.  There is no thread.  If stderr can't be written to, the display falls
-silent and the master goes on.
+The master calls :meth:`Display.show` after each group of results, and most of these calls return
+without drawing.  There is no thread.  If stderr can't be written to, the display falls silent and
+the master goes on.
 """
 
 from __future__ import annotations
 
-import math
 import os
 import sys
 import time
-from collections.abc import Callable
-from typing import TextIO
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, TextIO
 
 from pyboinc.backends import GIVEN_UP, Counts
 from pyboinc.backends.causes import Kinds
-from pyboinc.backends.pace import (
-    Rate,
-    State,
-    counts_text,
-    span_text,
-)
+from pyboinc.backends.pace import Rate, State, counts_text, percent_text, rate_text, span_text
 from pyboinc.config import Settings
 from pyboinc.log import log, silence_stderr
-from pyboinc.master.views import (
-    SECONDS_BETWEEN_LINES,
-    LineDisplay,
-    NotebookDisplay,
-    display_of_notebook,
-)
+from pyboinc.master.notebook_bar import NotebookBar, is_notebook
 from pyboinc.printed import excerpt_line, printable
 
+if TYPE_CHECKING:
+    from pyboinc.master.terminal_bar import TerminalBar
+
 SECONDS_BEFORE_DRAWING = 1.0
-"""How long a run must have lasted before anything is drawn on a terminal."""
+"""How long a run must have lasted before a bar appears; short runs don't even import rich."""
+
+REFRESH_SECONDS = 0.25
+"""How often a bar is drawn, at most."""
+
+SECONDS_BETWEEN_LINES = 5.0
+MIN_PROGRESS_BETWEEN_LINES = 0.05
+"""Without a bar, a line is written when so much time has passed and this fraction was done."""
+
+MAX_SILENCE_AT_FIRST = 30.0
+MAX_SILENCE_LATER = 300.0
+"""Seconds after which a line is written even without progress; they grow with the run's age."""
 
 MAX_CAUSES_SHOWN = 5
-"""How many causes of errors are shown while the batch goes on; ``pyboinc errors`` shows all."""
+"""How many causes of errors are shown while the batch runs; ``pyboinc errors`` shows all."""
 
 
 class Display:
-    """Shows how far a batch is, in the way that suits *stream* (stderr) and *settings*."""
+    """Shows progress and notes in the way that suits *stream* (stderr) and *settings*."""
 
     def __init__(
         self,
@@ -53,42 +56,56 @@ class Display:
         self._clock = clock
         self._color = settings.color
         self._quiet = settings.quiet or self._stream is None
-        self._shows = settings.progress and not self._quiet
-        self._is_live = self._shows and settings.live and _can_redraw(self._stream)
-        self._view: LineDisplay | None = None
-        self._causes = Kinds()
+        self._shows_progress = settings.progress and not self._quiet
+        self._uses_bar = self._shows_progress and settings.live and _can_redraw(self._stream)
+        self._bar: TerminalBar | NotebookBar | None = None
+        self._causes_shown = Kinds()
         self._reset()
 
     def _reset(self) -> None:
-        """Reset times and rate, at the start of a run and of each phase."""
+        """Begin to measure a new phase."""
         self._started_at = self._clock()
-        self._lines = LineDisplay(self._stream)
         self._rate = Rate()
         self._work_done = 0.0
-        self._latest: tuple[Counts, int] | None = None
-        wait = SECONDS_BEFORE_DRAWING if self._is_live else SECONDS_BETWEEN_LINES
-        self._draw_step_at = self._started_at + wait if self._shows else math.inf
-        self._draw_at = self._started_at if self._shows else math.inf
+        self._latest = Counts(), 0
+        # These times are seconds since the start.
+        self._next_draw_at = 0.0
+        self._next_step_at = SECONDS_BEFORE_DRAWING if self._uses_bar else SECONDS_BETWEEN_LINES
+        self._last_line_at = 0.0
+        self._fraction_at_last_line = 0.0
+
+    def _elapsed(self) -> float:
+        return self._clock() - self._started_at
 
     def show(self, counts: Counts, handled: int) -> None:
-        """Show how far the batch is, if it is time to draw."""
-        self._latest = (counts, handled)
-        now = self._clock()
-        if now >= self._draw_at:
-            self._draw(now, counts, handled)
+        """Show the project's *counts* and how many results are *handled*, if it is time to draw."""
+        self._latest = counts, handled
+        if self._shows_progress and self._elapsed() >= self._next_draw_at:
+            self._draw(counts, handled)
 
-    def _draw(self, now: float, counts: Counts, handled: int) -> None:
-        self._rate.observe(now, handled)
-        elapsed = now - self._started_at
-        if self._is_live and elapsed < SECONDS_BEFORE_DRAWING:
-            self._draw_at = self._started_at + SECONDS_BEFORE_DRAWING
-            return
+    def _draw(self, counts: Counts, handled: int) -> None:
+        elapsed = self._elapsed()
+        self._next_draw_at = elapsed + REFRESH_SECONDS
+        self._rate.observe(elapsed, handled)
         # A job that has ended counts for nothing until it is handled, but the bar must not go back.
         self._work_done = max(self._work_done, min(handled + counts.partial, counts.total))
-        state = State(
-            counts, handled, self._rate.value or counts.pace or None, elapsed, self._work_done
-        )
-        self._draw_at = now + self._use_view(lambda view: view.draw(state))
+        rate = self._rate.value or counts.pace or None
+        state = State(counts, handled, rate, elapsed, self._work_done)
+        fraction = self._work_done / max(1, counts.total)
+        # It may have become smaller, because handlers make more jobs.
+        self._fraction_at_last_line = min(self._fraction_at_last_line, fraction)
+        with self._silent_after_errors():
+            if bar := self._open_bar():
+                bar.draw(fraction, _bar_text(state), _bar_details(state))
+            elif self._is_line_due(elapsed, fraction):
+                self._last_line_at, self._fraction_at_last_line = elapsed, fraction
+                self._write_line(_line_text(state))
+
+    def _is_line_due(self, elapsed: float, fraction: float) -> bool:
+        silence = elapsed - self._last_line_at
+        if fraction - self._fraction_at_last_line >= MIN_PROGRESS_BETWEEN_LINES - 1e-9:
+            return silence >= SECONDS_BETWEEN_LINES
+        return silence >= min(max(MAX_SILENCE_AT_FIRST, self._last_line_at / 4), MAX_SILENCE_LATER)
 
     def show_calls_made(self, made: int) -> None:
         """Show how many calls the program has made, while it makes more."""
@@ -101,83 +118,117 @@ class Display:
 
     def show_replay(self, done: int, total: int) -> None:
         """Show how many of the results handled before have been handled again."""
-        text = f"{done} of {total} earlier results handled again"
+        text = f"{done:,} of {total:,} earlier results handled again"
         self._show_step(text, done / max(1, total))
 
-    def _show_step(self, text: str, part: float) -> None:
-        """Show how far a step is that comes before all jobs, if it is time to draw."""
-        now = self._clock()
-        if now >= self._draw_step_at:
-            self._draw_step_at = now + self._use_view(lambda view: view.draw_step(text, part))
+    def _show_step(self, text: str, fraction: float) -> None:
+        """Show the progress of a step that comes before all jobs, if it is time to draw."""
+        if not self._shows_progress or self._elapsed() < self._next_step_at:
+            return
+        with self._silent_after_errors():
+            if bar := self._open_bar():
+                bar.draw(fraction, text)
+            else:
+                self._write_line(text)
+            pause = REFRESH_SECONDS if bar else SECONDS_BETWEEN_LINES
+            self._next_step_at = self._elapsed() + pause
 
     def note(self, text: str) -> None:
         """Write one line that stays, unless the master is to be quiet."""
         log.info("says: %s", text, extra={"said": not self._quiet})
         if not self._quiet:
-            self._use_view(lambda view: view.say(printable(text)))
+            with self._silent_after_errors():
+                self._write_line(printable(text))
 
     def show_first_errors(self, errors: list[str]) -> None:
         """Show errors (``"<result>: <last line>"``) once for each cause, and empty the list."""
         for text in errors:
             name, _, cause = text.partition(": ")
-            if len(self._causes) < MAX_CAUSES_SHOWN and self._causes.is_new(cause):
+            if len(self._causes_shown) < MAX_CAUSES_SHOWN and self._causes_shown.is_new(cause):
                 result, is_given_up = name.removesuffix(GIVEN_UP), name.endswith(GIVEN_UP)
                 consequence = "its job is given up" if is_given_up else "it is tried again"
                 self.note(f"first error: {excerpt_line(cause)} ({result}; {consequence})")
         errors.clear()
 
     def close(self) -> None:
-        """Remove the live display; if all is handled, write a last line with the counts."""
-        counts, handled = self._latest or (Counts(), 0)
-        if self._view is not None:
-            self._use_view(lambda view: view.close())
-            self._view = self._lines
-        if self._shows and counts.total and handled >= counts.total:
-            text = counts_text(counts, handled)
-            self.note(f"{text}, in {span_text(self._clock() - self._started_at)}")
-        self._view = None
+        """Remove the bar; if all is handled, write a last line with the counts."""
+        with self._silent_after_errors():
+            self._close_bar()
+        counts, handled = self._latest
+        if self._shows_progress and 0 < counts.total <= handled:
+            self.note(f"{counts_text(counts, handled)}, in {span_text(self._elapsed())}")
         self._reset()
 
-    def _use_view(self, action: Callable[[LineDisplay], float | None]) -> float:
-        """Call *action* with the view; if that can't be written to, be silent from then on."""
+    def _open_bar(self) -> TerminalBar | NotebookBar | None:
+        """Return the bar, opening it when it is time; None if there is none, or none yet."""
+        if self._bar is None and self._uses_bar and self._elapsed() >= SECONDS_BEFORE_DRAWING:
+            self._bar = _make_bar(self._stream, self._color)
+            self._uses_bar = self._bar is not None
+        return self._bar
+
+    def _close_bar(self) -> None:
+        bar, self._bar = self._bar, None
+        if bar is not None:
+            bar.close()
+
+    def _write_line(self, text: str) -> None:
+        if self._bar is not None:
+            self._bar.write_line(f"pyboinc: {text}")
+        else:
+            self._stream.write(f"pyboinc: {text}\n")
+            self._stream.flush()
+
+    @contextmanager
+    def _silent_after_errors(self) -> Iterator[None]:
+        """Stop all output for good if the stream turns out to be gone or closed."""
         try:
-            if self._is_live and self._view is None and self._may_draw():
-                self._view = _open_live_view(self._stream, self._color) or self._lines
-            return action(self._view or self._lines) or 0.0
-        except (OSError, ValueError):  # the terminal or file is gone, or closed
-            self._fall_silent()
-            return math.inf
-
-    def _may_draw(self) -> bool:
-        return self._clock() - self._started_at >= SECONDS_BEFORE_DRAWING
-
-    def _fall_silent(self) -> None:
-        self._quiet, self._shows, self._is_live = True, False, False
-        view, self._view = self._view, None
-        if view is not None:
-            try:
-                view.close()  # it gives sys.stdout back
-            except (OSError, ValueError):
-                pass
-        if self._stream is sys.stderr:
-            silence_stderr()
+            yield
+        except (OSError, ValueError):
+            self._quiet, self._shows_progress = True, False
+            with suppress(OSError, ValueError):
+                self._close_bar()  # it gives sys.stdout back
+            if self._stream is sys.stderr:
+                silence_stderr()
 
 
 def _can_redraw(stream: TextIO) -> bool:
-    if display_of_notebook() is not None:
-        return True
     try:
-        return stream.isatty() and os.environ.get("TERM") != "dumb"
+        return is_notebook() or (stream.isatty() and os.environ.get("TERM") != "dumb")
     except ValueError:  # closed
         return False
 
 
-def _open_live_view(stream: TextIO, color: bool) -> LineDisplay | None:
-    """Return the live display, or None if rich is not installed."""
-    if display := display_of_notebook():
-        return NotebookDisplay(stream, display)
+def _make_bar(stream: TextIO, color: bool) -> TerminalBar | NotebookBar | None:
+    """Return a new bar, or None if rich is needed and not installed."""
+    if is_notebook():
+        return NotebookBar(stream)
     try:
-        from pyboinc.master.live_display import LiveDisplay
+        from pyboinc.master.terminal_bar import TerminalBar
     except ImportError:
         return None
-    return LiveDisplay(stream, color)
+    return TerminalBar(stream, color)
+
+
+def _line_text(state: State) -> str:
+    percent = f"{percent_text(state.work, state.counts.total)}: " if state.counts.partial else ""
+    pace = f"{rate_text(state.rate)}, {span_text(state.time_left)} left"
+    return f"{percent}{counts_text(state.counts, state.handled)}, {pace}"
+
+
+def _bar_text(state: State) -> str:
+    total = state.counts.total
+    times = f"{span_text(state.elapsed)} so far, {span_text(state.time_left)} left"
+    return f"{percent_text(state.work, total)}  {state.handled:,} of {total:,} handled  {times}"
+
+
+def _bar_details(state: State) -> list[tuple[str, str]]:
+    """Return the counts and the rate, each with its style in rich's notation."""
+    counts = state.counts
+    return [
+        (f"{counts.done:,} done", "green"),
+        (f"{counts.failed:,} failed", "bold red" if counts.failed else ""),
+        (f"{counts.running:,} running", "cyan"),
+        (f"{counts.queued:,} queued", ""),
+        (f"{counts.retries:,} retries", "yellow" if counts.retries else ""),
+        (rate_text(state.rate), ""),
+    ]

@@ -1,0 +1,75 @@
+"""A progress bar at the bottom of a terminal, drawn with rich.
+
+What the program prints meanwhile appears above it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import TextIO
+
+from rich.console import Console, Group
+from rich.file_proxy import FileProxy
+from rich.live import Live
+from rich.progress_bar import ProgressBar
+from rich.table import Table
+from rich.text import Text
+
+_BAR_WIDTH = 20
+
+
+class TerminalBar:
+    """A bar and a line of numbers on the terminal *stream*."""
+
+    def __init__(self, stream: TextIO, color: bool) -> None:
+        self._console = _Console(
+            file=stream, force_terminal=True, no_color=not color, highlight=False, markup=False
+        )
+        # Output that is redirected (`app_master.py > answer`) must not pass through rich.
+        self._live = Live(
+            console=self._console,
+            auto_refresh=False,
+            transient=True,
+            redirect_stdout=sys.stdout is not None and sys.stdout.isatty(),
+            redirect_stderr=stream is sys.stderr,
+        )
+        try:
+            self._live.start()
+            # rich hides the cursor; a master that is killed could not bring it back.
+            self._console.show_cursor(True)
+        except (OSError, ValueError):
+            self.close()  # sys.stdout is our own again, also if this fails
+            raise
+
+    def draw(self, fraction: float, text: str, details: Sequence[tuple[str, str]] = ()) -> None:
+        """Draw the bar with *text* beside it, and below it the *details*, each in its style."""
+        first_line = Table.grid(padding=(0, 2, 0, 0))
+        first_line.add_row(
+            ProgressBar(total=1, completed=fraction, width=_BAR_WIDTH),
+            Text(text, no_wrap=True, overflow="ellipsis"),
+        )
+        separator = Text("  ", no_wrap=True, overflow="ellipsis")
+        second_line = separator.join(Text(detail, style) for detail, style in details)
+        self._live.update(Group(first_line, second_line) if details else first_line, refresh=True)
+
+    def write_line(self, line: str) -> None:
+        """Write a line above the bar."""
+        self._console.print(Text(line), soft_wrap=True)
+
+    def close(self) -> None:
+        """Remove the bar; what handlers have printed stays."""
+        try:
+            for stream in (sys.stdout, sys.stderr):
+                if isinstance(stream, FileProxy):
+                    stream.flush()  # a last line without its end
+        finally:
+            self._live.stop()
+
+
+class _Console(Console):
+    """A console that does not end the program when nobody reads its stream any more."""
+
+    def on_broken_pipe(self) -> None:
+        """Raise the error again, so that the display falls silent."""
+        raise  # noqa: PLE0704  # the BrokenPipeError that is being handled
