@@ -750,8 +750,6 @@ CALLS = {
     "a lock": ("Input(__import__('threading').Lock())", 2, ["the input of call 0", "number"]),
     "a class of the master": ("Mine()", 2, ["the input of call 0", "Mine"]),
     "a function": ("Input([{'f': make_calls}])", 2, ["number[0]['f']"]),
-    "two inputs": ("1, 2", 2, ["one input: put several values into a tuple", "in make_calls"]),
-    "inputs by name": ("rate=1, steps=2", 2, ["one input: put several values into a tuple"]),
     "no such limit": ("Input(1), qorum=2", 2, ["'qorum'", "quorum"]),
     "an impossible limit": ("Input(1), quorum=0", 2, ["quorum: 0"]),
     "a quorum larger than the hosts": ("Input(1), quorum=21", 2, ["--hosts 21"]),

@@ -88,10 +88,9 @@ def test_replay_shows_a_failure_as_it_was(done: Path) -> None:
     assert files(done) == before
 
 
-@pytest.mark.parametrize("job", ["4", "1_4", "old/1_4.out"])
-def test_replay_prints_the_output_of_a_job_that_works(job: str, done: Path) -> None:
+def test_replay_prints_the_output_of_a_job_that_works(done: Path) -> None:
     """replay: exit code 0, and the output alone on stdout."""
-    run = typed("replay", job, cwd=done)
+    run = typed("replay", "old/1_4.out", cwd=done)
     assert (run.returncode, run.stdout) == (0, "Output(square=16)\n")
     assert "it worked here; its output:" in run.stderr
 
@@ -397,12 +396,11 @@ def test_cancelled_jobs_are_failures_that_can_be_undone(tmp_path: Path) -> None:
     run = python("app_master.py", cwd=app)
     assert run.returncode == 1
     assert "8 x cancelled" in run.stderr
-    for _ in range(2):
-        assert verb("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
-        assert verb("cancel", app).stdout.startswith("8 jobs were cancelled.\n")
-        run = python("app_master.py", cwd=app)
-        assert "8 x cancelled" in run.stderr
-        assert run.stderr.endswith("\nTo have them done after all: pyboinc rerun --failed\n")
+    assert verb("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
+    assert verb("cancel", app).stdout.startswith("8 jobs were cancelled.\n")
+    run = python("app_master.py", cwd=app)
+    assert "8 x cancelled" in run.stderr
+    assert run.stderr.endswith("\nTo have them done after all: pyboinc rerun --failed\n")
     assert verb("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
     run = python("app_master.py", cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr

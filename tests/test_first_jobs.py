@@ -11,7 +11,7 @@ import pytest
 from masters import MASTER, SLAVE, Place, Run
 
 
-def place(path: Path, slave: str, master: str = "", calls: int = 20) -> Place:
+def place(path: Path, slave: str, master: str = "", calls: int = 10) -> Place:
     """A program whose slave does *slave* with its ``number`` before it returns an output."""
     first, last = SLAVE.rsplit("\n\n", 1)
     text = f"{first}\n\nnumber = pyboinc_get_input().number\n{slave}\n{last}"
@@ -36,6 +36,7 @@ def test_typed_again_it_tries_every_job(tmp_path: Path) -> None:
         tmp_path,
         f"{wait}time.sleep(0.05)\n"
         "if number < 12: raise ValueError(f'no data for station {number}')",
+        calls=20,
     )
     assert stopped(there.run("--max-errors=2"))
     (tmp_path / "go").touch()
@@ -136,7 +137,7 @@ def test_a_validate_that_is_wrong_itself(tmp_path: Path) -> None:
     run = there.run("--max-errors=1")
     assert run.code == 1 and not stopped(run)
     (there / "app_types.py").write_text(types)
-    assert there.run().stdout == "The answer is 2470\n"
+    assert there.run().stdout == "The answer is 285\n"
 
 
 @pytest.mark.parametrize(
@@ -152,7 +153,7 @@ def test_what_does_not_stop_a_batch(tmp_path: Path, slave: str) -> None:
     """First jobs: as long as it may be the inputs' or the hosts' fault, every job is tried."""
     run = place(tmp_path, slave).run("--max-errors=1")
     assert run.code == 1 and not stopped(run)
-    assert "of 20 jobs can not be done" in run.stderr
+    assert "of 10 jobs can not be done" in run.stderr
 
 
 def test_a_program_that_handles_errors(tmp_path: Path) -> None:
@@ -176,17 +177,16 @@ def test_outputs_that_never_agree(tmp_path: Path) -> None:
     assert "x its outputs differ from computer to computer" in errors.stdout
     (there / "app_slave.py").write_text(SLAVE)
     run = there.run("--quorum=2")
-    assert (run.code, run.stdout) == (0, "The answer is 2470\n"), run
+    assert (run.code, run.stdout) == (0, "The answer is 285\n"), run
 
 
 def test_a_limit_that_all_hit(tmp_path: Path) -> None:
     """First jobs: a limit is named with its number and its flag; given a larger one, it goes on."""
-    there = place(
-        tmp_path, "memory = bytearray(300_000_000); import time; time.sleep(0.3)", calls=6
-    )
-    run = there.run("--memory=150MB")
+    slave = "memory = bytearray(120_000_000); import time; time.sleep(0.3)"
+    there = place(tmp_path, slave, calls=6)
+    run = there.run("--memory=100MB")
     assert stopped(run)
-    assert "memory limit 150 MB reached" in run.stderr and "give --memory " in run.stderr
+    assert "memory limit 100 MB reached" in run.stderr and "give --memory " in run.stderr
     run = there.run("--memory=1GB")
     assert (run.code, run.stdout) == (0, "The answer is 55\n"), run
     assert "reached" not in run.stderr

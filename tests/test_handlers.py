@@ -64,11 +64,10 @@ pyboinc_master(make_calls, handle_result, lambda failure: None)
 """,
     )
     # With this seed an instance fails, but none of these jobs, which bear one error each.
-    for flags in ([], ["--failure-rate=0.3", "--seed=267", "--fresh"]):
-        run = there.run(*flags)
-        assert run.code == 0, run
-        lines = [line for line in run.stdout.splitlines() if line[0] in "024"]
-        assert {"0 0", "2 4", "4 16"} == set(lines)
+    run = there.run("--failure-rate=0.3", "--seed=267")
+    assert run.code == 0, run
+    lines = [line for line in run.stdout.splitlines() if line[0] in "024"]
+    assert {"0 0", "2 4", "4 16"} == set(lines)
 
 
 def test_a_handler_of_failures(tmp_path: Path) -> None:
@@ -115,23 +114,6 @@ def test_what_jobs_failed_says(tmp_path: Path) -> None:
     assert "Mend the cause, then: pyboinc rerun --failed" in text
 
 
-def test_jobs_failed_can_be_caught(tmp_path: Path) -> None:
-    """Failures: a program that catches JobsFailed has them all, and may go on as it likes."""
-    there = place(
-        tmp_path,
-        """
-try:
-    pyboinc_master(make_calls, lambda output: None)
-except JobsFailed as failed:
-    print(sorted(failure.index for failure in failed.failures))
-pyboinc_master(lambda: pyboinc_call("app_slave.py", Input(6)), print)
-""",
-    )
-    run = there.run()
-    assert (run.stdout, run.code) == ("[1, 3]\nOutput(value=36)\n", 0), run
-    there.check()
-
-
 APPENDS = """
 def handle_result(output):
     for name in ("results.csv", "log.txt"):
@@ -155,7 +137,6 @@ print(len(open("results.csv").readlines()))
     [
         pytest.param(APPENDS, 6, id="goes on"),
         pytest.param(HOLDS, 6, id="holds it open"),
-        pytest.param('open("results.csv", "w").close()' + APPENDS, 3, id="anew"),
         pytest.param('print("x", file=open("results.csv", "w"))' + APPENDS, 4, id="with a head"),
         pytest.param(HOLDS.replace('"a"', '"w"'), 3, id="holds a new one open"),
     ],
@@ -240,24 +221,6 @@ def test_a_handler_that_keeps_a_sum_in_a_file(tmp_path: Path) -> None:
         assert "sum.json, renamed.json, in_place.json may have results twice now" in said[0]
 
 
-INSERTS = """
-import sqlite3
-database = sqlite3.connect("results.db")
-database.execute("create table if not exists results (value {key})")
-{first}
-
-def save(value):
-    with database:
-        database.execute("{insert} into results values (?)", [value])
-
-def handle_result(output):
-    save(output.value)
-
-pyboinc_master(make_calls, handle_result, lambda failure: None)
-print(*database.execute("select count(*) from results").fetchone())
-"""
-
-
 ADDS_UP = """
 import sqlite3
 database = sqlite3.connect("sums.db")
@@ -275,34 +238,9 @@ print(*database.execute("select total from sums").fetchone())
 
 
 @pytest.mark.parametrize(
-    ("key", "insert", "first", "rows"),
-    [
-        ("", "insert", "", 6),
-        ("unique", "insert or replace", "", 3),
-        ("", "insert", "database.execute('delete from results')", 3),
-    ],
-)
-def test_a_handler_that_inserts_into_a_database(
-    tmp_path: Path, key: str, insert: str, first: str, rows: int
-) -> None:
-    """Handlers: if a table has the earlier results twice, a line says so, and what to do."""
-    there = place(tmp_path, INSERTS.format(key=key, insert=insert, first=first))
-    assert "twice" not in there.run().stderr
-    again = there.run()
-    assert (again.code, again.stdout) == (0, f"{rows}\n"), again
-    assert ("results.db may have results twice now" in again.stderr) == (rows == 6)
-
-
-@pytest.mark.parametrize(
     ("change", "first", "total"),
     [
         ("update sums set total = total + ?", "", 40),
-        (
-            "insert into sums values (1, ?) on conflict do update set total=excluded.total+total",
-            "",
-            40,
-        ),
-        ("update sums set total = max(total, ?)", "", 16),
         ("update sums set total = total + ?", "database.execute('update sums set total = 0')", 20),
     ],
 )

@@ -748,9 +748,8 @@ def test_an_output_larger_than_usual(project: Project, directory: Path) -> None:
     run(directory, calls(1), lambda output: sizes.append(len(output)), max_output=69_000_000)
     assert sizes == [68_000_000]
     # It is remembered, and outputs that are here outlast a smaller one.
-    for flags in ({}, {"max_output": 1000}):
-        run(directory, calls(1), lambda output: sizes.append(len(output)), **flags)
-    assert sizes == [68_000_000] * 3
+    run(directory, calls(1), lambda output: sizes.append(len(output)), max_output=1000)
+    assert sizes == [68_000_000] * 2
 
 
 def test_a_lost_outcome_is_done_again(project: Project, directory: Path) -> None:

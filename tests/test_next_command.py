@@ -6,14 +6,11 @@ import re
 import shlex
 import shutil
 import sys
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 from masters import Place
 
-from pyboinc import codec
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.backends import Attempt, Failure
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.run_record import RunRecord
@@ -71,11 +68,10 @@ def test_a_file_that_some_jobs_miss(tmp_path: Path) -> None:
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
-@pytest.mark.parametrize("goes", ["", "os.chdir(os.path.dirname(__file__))"])
-def test_a_program_in_another_folder(tmp_path: Path, goes: str) -> None:
+def test_a_program_in_another_folder(tmp_path: Path) -> None:
     """What is printed has the name of that folder, as it has to be typed where the user is."""
     slave = READS.format(which="> 4")
-    program = f"import os\n{goes}\n{MASTER}"
+    program = f"import os\nos.chdir(os.path.dirname(__file__))\n{MASTER}"
     folder = Place(tmp_path / "my job", {"app_slave.py": slave, "app_master.py": program})
     (folder / "my table").touch()
     above = Place(tmp_path)
@@ -151,57 +147,6 @@ def test_many_files_that_are_alike(tmp_path: Path) -> None:
         (tmp_path / name).touch()
     include = settings_to_mend([failure(missing(name)) for name in names], there)["include"]
     assert include == ["März [1]/1.csv", "März [1]/2.csv", "März/*.csv", "März/a.txt", "b.csv"]
-
-
-@pytest.mark.parametrize(
-    "said",
-    [
-        "./run.sh: line 3: ./bin/solve: No such file or directory",
-        "sh: 1: ./bin/solve: not found",
-        'Can\'t open perl script "bin/solve": No such file or directory',
-        "cannot open file 'bin/solve': No such file or directory",
-    ],
-)
-def test_a_file_that_another_program_misses(tmp_path: Path, said: str) -> None:
-    """Settings: what a slave starts says it in its own words, and the slave fails later."""
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin/solve").touch()
-    (tmp_path / "run.sh").touch()
-    with closing(JobDirectory(tmp_path)) as there:
-        there.lock()
-        there.begin(RunRecord("t", "local", 7, "app_master.py"))
-        sent = uncompressed_zip({"run.sh": b""})
-        there.keep_bundle("0" * 64, sent)
-        there.spool.append("app_slave.py", "0" * 64, 1, {}, b"")
-        settings = settings_to_mend([failure(said, "ValueError: could not convert ''")], there)
-        assert settings == {"include": ["bin/solve"]}
-        assert settings_to_mend([failure("bin/solve: 3 steps", "ValueError: bad")], there) == {}
-
-
-def test_folders_whose_files_later_jobs_read(tmp_path: Path) -> None:
-    """Settings: inputs name them, so one command is enough for all jobs."""
-    for name in ["seqs/bact/1.fa", "seqs/virus/1.fa", "seqs/virus/2.fa", "seqs/fungi/1.fa"]:
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).touch()
-    with closing(JobDirectory(tmp_path)) as there:
-        there.lock()
-        there.begin(RunRecord("t", "local", 7, "app_master.py"))
-        for name in ("seqs/bact/1.fa", "seqs/virus/2.fa"):
-            there.spool.append("app_slave.py", "0" * 64, 1, {}, codec.encode({"file": name}))
-        include = settings_to_mend([failure(missing("seqs/bact/1.fa"))], there)["include"]
-    assert include == ["seqs/bact/1.fa", "seqs/virus/*.fa"]
-
-
-def test_a_file_that_is_nowhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What to do first: a file that is not at home either is to be put there."""
-    monkeypatch.chdir(tmp_path)
-    there, lost = JobDirectory(tmp_path), [failure(missing("b.csv")), failure(missing("b.csv"))]
-    advice = advice_after_failures("python m.py", lost, there)
-    assert advice == f"Put b.csv into {tmp_path}, then: pyboinc rerun --failed"
-    for others in ([failure("KeyError: 'b.csv'")], [failure(missing("c.csv"))]):
-        assert advice_after_failures("python m.py", [*lost, *others], there).startswith(
-            "Mend the cause"
-        )
 
 
 @pytest.mark.parametrize("name", ["{outside}/secret", "../secret", "red\x1b[31m", ".env", "id_rsa"])

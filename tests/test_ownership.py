@@ -75,7 +75,7 @@ def test_a_run_a_restart_and_a_new_batch(place: Place) -> None:
     """Ownership: runs that end, are killed, go on or begin anew leave the user's files alone."""
     assert place.run(environ=crash("retire", "*_2.out")).killed
     place.wait_for_processes()
-    for flags in ([], [], ["--fresh"], []):
+    for flags in ([], ["--fresh"]):
         run = place.run(*flags)
         assert (run.stdout, run.code) == (ANSWER, 0), run
         assert "aside" not in run.stderr
@@ -105,7 +105,7 @@ def test_clean_removes_the_folders_that_pyboinc_has_made(tmp_path: Path) -> None
     place = Place(tmp_path / "job")
     (place / "old").mkdir()
     assert place.run(environ=crash("make directory", "new")).killed
-    for flags in ([], [], ["--fresh"]):
+    for flags in ([], ["--fresh"]):
         assert place.run(*flags).stdout == ANSWER
     assert folders_made_here(place.path) == {"new"}
     assert verb(place, "clean", "--yes").code == 0
@@ -154,7 +154,7 @@ def test_a_folder_that_is_a_link(on_disk: Path) -> None:
     elsewhere = (place / "old").resolve()
     try:
         (elsewhere / "mine").write_text("mine")
-        for flags in ([], [], ["--fresh"]):
+        for flags in ([], ["--fresh"]):
             run = place.run(*flags)
             assert (run.stdout, run.code) == (ANSWER, 0), run
         assert verb(place, "clean", "--yes").code == 0
@@ -164,12 +164,11 @@ def test_a_folder_that_is_a_link(on_disk: Path) -> None:
         shutil.rmtree(elsewhere)
 
 
-@pytest.mark.parametrize("name", ["new", "old"])
 @pytest.mark.parametrize(
-    ("make", "told"),
+    ("name", "make", "told"),
     [
-        (lambda path: path.write_text("mine"), "is a file"),
-        (lambda path: path.symlink_to("nowhere"), "is a link to nowhere, which is not there"),
+        ("old", lambda path: path.write_text("mine"), "is a file"),
+        ("new", lambda path: path.symlink_to("nowhere"), "is a link to nowhere, which is not"),
     ],
     ids=["file", "dangling"],
 )

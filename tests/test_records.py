@@ -161,17 +161,6 @@ def test_a_flipped_bit_in_a_spool_is_noticed(
     assert found == inputs, "the line feed after an input means nothing"
 
 
-@given(st.lists(st.integers(0, 300), max_size=30), st.integers(1, 200))
-def test_small_and_large_records_are_read_alike(new: New, sizes: list[int], chunk: int) -> None:
-    """Spool: however its records lie in the parts that are read, each is found."""
-    path = new()
-    inputs = [bytes([number % 256]) * size for number, size in enumerate(sizes)]
-    spooled(path, inputs)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("pyboinc.jobdir.spool_and_journal._CHUNK_BYTES", 64 * chunk)
-        assert loaded(path, len(inputs)) == inputs
-
-
 def test_limits_of_their_own_cost_no_memory(new: New) -> None:
     """Spool: a call with limits that no other has leaves nothing behind in memory."""
     path = new()

@@ -2,9 +2,8 @@
 
 The steps are the rows of steps.md.  For each row a real process is killed just
 before it reaches the step; then the program is run again, plainly, and must end as if
-nothing had happened.  A row whose step is reached several times in a run is tried at the
-first, at the last and at one in between, drawn from the seed; with
-PYBOINC_TEST_EVERY_STEP=1 at each of them.
+nothing had happened.  A row whose step is reached several times in a run is tried at one of
+them, drawn from the seed; with PYBOINC_TEST_EVERY_STEP=1 at each of them.
 """
 
 from __future__ import annotations
@@ -108,6 +107,10 @@ STEPS = {
 """Every name that ``disk.crash_point`` is given."""
 
 ROWS = list(dict.fromkeys(rows()))
+
+DISTINCT_ROWS = [row for row in ROWS if EVERY_STEP or row.step != "fsync"]
+"""An fsync changes nothing that a later process sees: a kill before it leaves what one before the
+next step leaves.  It matters for power cuts, which test_disk_states.py tries."""
 
 
 # ---------------------------------------------------------------- the runs
@@ -218,7 +221,7 @@ def chosen(occurrences: int, seed: int) -> list[int]:
 # ---------------------------------------------------------------- every step
 
 
-@pytest.mark.parametrize("row", ROWS, ids=str)
+@pytest.mark.parametrize("row", DISTINCT_ROWS, ids=str)
 def test_killed_before_a_step_the_next_run_ends_as_if_nothing_had_happened(
     row: Row, stage: Stage, seed: int
 ) -> None:

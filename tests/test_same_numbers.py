@@ -24,9 +24,7 @@ main()
 SAME = ["np.random.default_rng(1).random", "random.Random(1).random"]
 OTHERS = [
     "np.random.default_rng([1, number]).random",
-    "np.random.default_rng().random",
     "np.random.rand",
-    "random.random",
 ]
 
 

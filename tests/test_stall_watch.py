@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from pathlib import Path
 
@@ -47,11 +48,6 @@ def test_long_jobs_are_not_late() -> None:
     assert not first.is_late(LAST, 5)
     now = 1101.0
     assert jobs.is_late(LAST, 5)
-    assert jobs.note(3, " study").startswith("no result for 16 min 41 s, while all before took")
-    assert jobs.note(3, " study").endswith(
-        "(--delay-bound 10min ends such jobs). What it was given, and prints: "
-        "pyboinc output 3 study"
-    )
 
 
 IMPATIENT = """
@@ -90,7 +86,8 @@ def test_a_job_that_does_not_end(tmp_path: Path) -> None:
     run = place.run()
     assert run.stdout == "0 1 2 3\n", run
     assert run.stderr.count("job 2 may never end") == 1
-    assert "What it was given, and prints: pyboinc output 2\n" in run.stderr
+    assert re.search(r"no result for .* s, while all before took .* s: job 2", run.stderr)
+    assert "such jobs). What it was given, and prints: pyboinc output 2\n" in run.stderr
 
 
 def test_a_job_that_does_not_come_back(tmp_path: Path) -> None:

@@ -52,7 +52,8 @@ class WithoutSlaves(LocalBackend):
         random.Random(int(seed)).shuffle(self._left)
 
     def start(self):
-        self._slot = self._directory.make(self._directory.state / "local/slots/0")
+        self._slot = self._directory.state / "local/slots/0"
+        self._slot.mkdir(parents=True, exist_ok=True)
 
     def counts(self):
         tally = self._project.tally

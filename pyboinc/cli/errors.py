@@ -49,7 +49,7 @@ def command(directory: Path, as_json: bool, include_retried: bool) -> None:
     with open_to_read(directory) as batch:
         failures = batch.failures()
         ended = {outcome.sequence for outcome in batch.directory.outcomes()}
-        errors = Errors(failures, failed_calls=list(_calls_that_raised(batch)))
+        errors = BatchErrors(failures, failed_calls=list(_calls_that_raised(batch)))
         if include_retried or len(ended) < batch.journal.jobs:
             for job, failure in _retried_errors(batch, failures):
                 if job in ended:
@@ -64,7 +64,7 @@ def command(directory: Path, as_json: bool, include_retried: bool) -> None:
 
 
 @dataclass
-class Errors:
+class BatchErrors:
     """All errors of a batch, by what has become of them."""
 
     failed_jobs: list[Failure]
@@ -80,9 +80,9 @@ class Errors:
 def _retried_errors(batch: StoredBatch, failures: list[Failure]) -> Iterator[tuple[int, Failure]]:
     """Yield the errors of jobs that have not failed themselves, each with the job's number."""
     failed = {failure.name for failure in failures}
-    for name, attempts in batch.ask_project("retried") or ():
+    for name, attempts in batch.ask_project(lambda backend: backend.retried()) or ():
         job = int(name.rpartition("_")[2])
-        call = batch.call_number(job)
+        call = batch.journal.program.call_of(job)
         if name not in failed and call is not None:
             yield from ((job, failure) for failure in failures_before_success(call, name, attempts))
 
@@ -94,7 +94,7 @@ def _calls_that_raised(batch: StoredBatch) -> Iterator[Failure]:
         return
     folder = os.path.dirname(os.path.abspath(batch.path / batch.program))
     for outcome in sorted(batch.directory.outcomes(), key=lambda outcome: outcome.sequence):
-        call = batch.call_number(outcome.sequence) if outcome.kind == OUTPUT else None
+        call = batch.journal.program.call_of(outcome.sequence) if outcome.kind == OUTPUT else None
         if call is None:
             continue
         name = outcome.file.rpartition(".")[0]
@@ -119,7 +119,7 @@ def _with_short_names(text: str, folder: str) -> str:
     return re.sub('File "(/[^"]+)"', shortened, text)
 
 
-def _print_data(batch: StoredBatch, errors: Errors, include_retried: bool) -> None:
+def _print_data(batch: StoredBatch, errors: BatchErrors, include_retried: bool) -> None:
     def as_data(failures: list[Failure]) -> list[Mapping[str, Any]]:
         return [cause_as_data(cause, batch.directory_suffix) for cause in group_by_cause(failures)]
 
@@ -137,7 +137,7 @@ def _print_data(batch: StoredBatch, errors: Errors, include_retried: bool) -> No
     echo_json(data)
 
 
-def _print_text(batch: StoredBatch, errors: Errors, include_retried: bool) -> None:
+def _print_text(batch: StoredBatch, errors: BatchErrors, include_retried: bool) -> None:
     def describe(headline: str, failures: list[Failure]) -> list[str]:
         """Return a paragraph for each cause below the headline; nothing if nothing failed."""
         causes = [
@@ -152,7 +152,7 @@ def _print_text(batch: StoredBatch, errors: Errors, include_retried: bool) -> No
     elif batch.count_jobs_to_retry():
         paragraphs = describe(f"{share} jobs have failed, and will be tried again", failures)
         command = with_settings(batch.command, settings_to_mend(failures, batch.directory))
-        paragraphs.append(f"{advice_before_command(failures, batch.directory)} {command}")
+        paragraphs.append(f"{advice_before_command(failures)} {command}")
     else:
         paragraphs = describe(f"{share} jobs can not be done", failures)
         paragraphs.append(advice_after_failures(batch.command, failures, batch.directory))

@@ -26,7 +26,7 @@ _NOTHING_PRINTED = {
 """Explains, by the outcome of an instance, why there is no text from it."""
 
 
-class Job(NamedTuple):
+class JobReport(NamedTuple):
     """A job as this verb shows it."""
 
     number: str
@@ -49,20 +49,20 @@ def command(job: str, directory: Path, as_json: bool) -> None:
     was printed so far.  Exits with 0 if it is done, 1 if it has failed, 3 if it is not done yet.
     """
     with open_to_read(directory) as batch:
-        job_found = _read_job(batch, batch.find_job(job))
+        report = _read_job(batch, batch.find_job(job))
     if as_json:
-        echo_json(_as_data(job_found))
+        echo_json(_as_data(report))
     else:
-        echo(_describe(job_found))
-    sys.exit({"done": 0, "failed": 1}.get(job_found.state, 3))
+        echo(_describe(report))
+    sys.exit({"done": 0, "failed": 1}.get(report.state, 3))
 
 
-def _read_job(batch: StoredBatch, sequence: int) -> Job:
+def _read_job(batch: StoredBatch, sequence: int) -> JobReport:
     """Return what is known about job *sequence*, which may still be running."""
     call = batch.directory.spool.call(sequence)
     name = f"{batch.record.batch}_{sequence}"
     failure = batch.failures_by_job().get(sequence)
-    attempts = batch.ask_project("describe", name) or ()
+    attempts = batch.ask_project(lambda backend: backend.describe(name)) or ()
     if failure is not None:
         attempts = attempts or failure.attempts  # a real project removes its rows some day
     output = output_of(batch.path, name, batch.settings.max_output)
@@ -81,24 +81,24 @@ def _read_job(batch: StoredBatch, sequence: int) -> Job:
     else:
         state = "queued"
     program = program_name(call.slave, batch.path)
-    return Job(batch.display_name(sequence), name, program, state, texts, attempts)
+    return JobReport(batch.display_name(sequence), name, program, state, texts, attempts)
 
 
-def _describe(job: Job) -> str:
+def _describe(job: JobReport) -> str:
     """Return *job* as text; attempts that ended alike and printed the same share a paragraph."""
     lines = [f"Job {job.number}, {job.program}: {job.state}"]
     for name, text in _values_by_name(job.texts).items():
         if text:
             lines.append(f"{name}:\n{text}" if "\n" in text else f"{name}: {text}")
     paragraphs = ["\n".join(lines)]
-    alike: dict[tuple[str, str], list[Attempt]] = {}
+    groups: dict[tuple[str, str], list[Attempt]] = {}
     for attempt in job.attempts:
-        alike.setdefault((describe_ending(attempt), attempt.stderr), []).append(attempt)
-    for (how_it_ended, printed), attempts in alike.items():
+        groups.setdefault((describe_ending(attempt), attempt.stderr), []).append(attempt)
+    for (ending, printed), attempts in groups.items():
         text = excerpt(printed.rstrip("\n"))
         if not text:
             text = f"({_NOTHING_PRINTED.get(attempts[0].outcome, 'nothing')})"
-        paragraphs.append(f"Printed on {_hosts_text(attempts)} ({how_it_ended}):\n{text}")
+        paragraphs.append(f"Printed on {_hosts_text(attempts)} ({ending}):\n{text}")
     return "\n\n".join(paragraphs)
 
 
@@ -115,7 +115,7 @@ def _hosts_text(attempts: Sequence[Attempt]) -> str:
     return first.host + (f" in {span_text(first.elapsed)}" if first.elapsed else "")
 
 
-def _as_data(job: Job) -> dict[str, object]:
+def _as_data(job: JobReport) -> dict[str, object]:
     return {
         "job": job.number,
         "name": job.name,

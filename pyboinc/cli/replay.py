@@ -7,13 +7,10 @@ environment of a host.  There are no injected faults here, and no limits on time
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -44,7 +41,11 @@ def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
     JOB is the number of a call, as in 17, or a name, as in 1_17.  Nothing of the batch
     changes.  Exits with 0 if the slave returned an output, else with 1.
     """
-    with open_to_read(directory) as batch, _scratch_slot() as slot:
+    with (
+        open_to_read(directory) as batch,
+        tempfile.TemporaryDirectory(prefix="pyboinc-replay-", ignore_cleanup_errors=True) as folder,
+    ):
+        slot = Path(folder)
         call = batch.directory.spool.call(batch.find_job(job))
         program = program_name(call.slave, batch.path)
         limit = batch.settings.max_output
@@ -71,16 +72,6 @@ def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
                 output = disk.read_bounded(slot / slave.OUTPUT, limit)
                 echo(excerpt(texts_of_job(call.slave, job_input, output).output))
     sys.exit(0 if has_output else 1)
-
-
-@contextmanager
-def _scratch_slot() -> Iterator[Path]:
-    """Make a scratch directory, and remove it at the end as far as the slave lets us."""
-    slot = tempfile.mkdtemp(prefix="pyboinc-replay-")
-    try:
-        yield Path(slot)
-    finally:
-        shutil.rmtree(slot, ignore_errors=True)
 
 
 def _archive_to_run(
@@ -112,11 +103,8 @@ def _archive_to_run(
             f"pyboinc replay --current {job}"
         )
     check_archive(kept_archive, call.bundle)
-    note = " as it was when it was called"
-    return (
-        kept_archive,
-        note if current_bundle is None else f"{note} (--current runs it as it is now)",
-    )
+    hint = "" if current_bundle is None else " (--current runs it as it is now)"
+    return kept_archive, f" as it was when it was called{hint}"
 
 
 def _run_slave(slot: Path, archive: Path, program: str, limit: int, pdb: bool) -> int:

@@ -46,8 +46,8 @@ def command(directory: JobsAndDirectory, failed: bool, flagged: tuple[str, ...])
         if ended:
             _redo(batch, ended, outcomes)
             command = batch.command_to_continue([reports[job] for job in reports.keys() & ended])
-            do = "" if command.startswith(RUN_CELL_AGAIN) else "type: "
-            echo(f"{pluralize(len(ended), 'job')} will be done again.  Now {do}{command}")
+            verb = "" if command.startswith(RUN_CELL_AGAIN) else "type: "
+            echo(f"{pluralize(len(ended), 'job')} will be done again.  Now {verb}{command}")
 
 
 def _redo(batch: StoredBatch, jobs: set[int], outcomes: Mapping[OutcomeFile, Path]) -> None:

@@ -16,6 +16,7 @@ from pyboinc.backends import Counts
 from pyboinc.backends.pace import counts_text, percent_text, rate_text, span_text, time_left
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
+from pyboinc.jobdir import locks
 from pyboinc.master.progress import Display
 from pyboinc.printed import excerpt_line, pluralize
 
@@ -106,12 +107,13 @@ def status_of(batch: StoredBatch, now: float) -> Status:
     """Return how far *batch* is at the time *now* (seconds since the epoch)."""
     journal = batch.journal
     handled, calls = len(journal.handled), journal.calls
-    counts = batch.counts(calls)
+    counts = batch.counts()
     holder = batch.master_process
     started = None if holder is None else os.stat(batch.directory.state / "lock").st_mtime
     rate = None
     if started is not None and handled < calls:
         rate = _jobs_per_second(batch, started, now) or counts.pace or None
+    jobs_left = calls - counts.done - counts.failed - counts.partial
     return Status(
         directory=str(batch.path),
         program=batch.program,
@@ -119,15 +121,13 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         batch=batch.record.batch,
         seed=batch.record.seed,
         starts=batch.record.starts + 1,
-        process=batch.idle_process if holder is None else holder,
+        process=locks.lock_holder(batch.directory.state / "idle") if holder is None else holder,
         jobs=counts,
         handled=handled,
         rate=rate,
-        time_left=(
-            time_left(calls - counts.done - counts.failed - counts.partial, rate) if rate else None
-        ),
+        time_left=time_left(jobs_left, rate) if rate else None,
         quarantined=_number_quarantined(batch),
-        trickle=batch.ask_project("last_trickle"),
+        trickle=batch.ask_project(lambda backend: backend.last_trickle()),
         called=bool(journal.phases),
         idle=holder is None,
         elapsed=None if started is None else max(0.0, now - started),
@@ -149,7 +149,7 @@ def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | 
 
 
 def _longest_running(batch: StoredBatch) -> tuple[str, float] | None:
-    job_and_time = batch.ask_project("longest_running")
+    job_and_time = batch.ask_project(lambda backend: backend.longest_running())
     return None if job_and_time is None else (batch.display_name(job_and_time[0]), job_and_time[1])
 
 
@@ -208,11 +208,10 @@ def _advice(status: Status, batch: StoredBatch) -> list[str]:
     elif status.jobs.retries and not status.finished:
         advice.append(f"errors so far: pyboinc errors --all{batch.directory_suffix}")
     if not status.running and not status.finished:
-        unreported_jobs = 0 if batch.record.serving else batch.ask_project("left_at_clients")
-        if unreported_jobs:
-            reason = (
-                f"BOINC clients have {pluralize(unreported_jobs, 'job')}, done again without this"
-            )
+        if not batch.record.serving and (
+            unreported := batch.ask_project(lambda backend: backend.left_at_clients())
+        ):
+            reason = f"BOINC clients have {pluralize(unreported, 'job')}, done again without this"
             advice.append(f"first:        pyboinc serve{batch.directory_suffix}\n  ({reason})")
         advice.append(f"to go on:     {batch.command_to_continue()}")
     return advice

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import cache, cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from pyboinc import config
 from pyboinc.backends import Backend, Counts, Failure, failure_from_bytes
@@ -43,6 +43,8 @@ from pyboinc.master.next_command import (
 from pyboinc.master.uncalled import counts_of_called_jobs
 from pyboinc.printed import shell_quote
 
+_Answer = TypeVar("_Answer")
+
 _say_once = cache(say)
 """Says a line once, although each question, and each round of ``status --watch``, says it again."""
 
@@ -54,18 +56,18 @@ class StoredBatch:
         self.path = path.absolute()
         self.directory = directory or JobDirectory(self.path, read_only=True)
         if not self.directory.state.is_dir():
-            raise no_batch_error(self.path)
+            raise _no_batch_error(self.path)
         if directory is None:
             self.directory.load()
         if self.directory.record is None:
-            raise no_batch_error(self.path)
+            raise _no_batch_error(self.path)
         self.record: RunRecord = self.directory.record
 
     @property
     def _origin(self) -> Mapping[str, Any]:
         """The record of the program that has made the calls; empty if there is none."""
         origins = self.record.origins
-        return origins.get(str(self._first_journal.edition)) or origins.get(EXECUTOR_ORIGIN, {})
+        return origins.get(str(self.journal.edition)) or origins.get(EXECUTOR_ORIGIN, {})
 
     @property
     def program(self) -> str:
@@ -103,7 +105,7 @@ class StoredBatch:
             settings = {"backend": self.record.backend, **settings}
         return with_settings(command, settings)
 
-    def command_to_continue(self, failures: Iterable[Failure] = ()) -> str:
+    def command_to_continue(self, failures: Sequence[Failure] = ()) -> str:
         """Return :attr:`command` with all settings that it needs to run without a question.
 
         Among them are those that the *failures* ask for.  If a slave was changed, a second line
@@ -132,11 +134,6 @@ class StoredBatch:
         """The number of the process whose master is running here (0: unknown), or None."""
         return locks.lock_holder(self.directory.state / "lock")
 
-    @property
-    def idle_process(self) -> int | None:
-        """The number of a process that lives on after its master, as a notebook does, or None."""
-        return locks.lock_holder(self.directory.state / "idle")
-
     @cached_property
     def settings(self) -> Settings:
         """The settings of this directory, but those that the batch was begun with win."""
@@ -153,8 +150,8 @@ class StoredBatch:
         """The backend of this batch, to ask it questions; it starts nothing."""
         return find_backend(self.record.backend)(self.directory, self.settings)
 
-    def ask_project(self, method: str, *arguments: object) -> Any:
-        """Return what this *method* of the backend returns for these *arguments*.
+    def ask_project(self, question: Callable[[Backend], _Answer]) -> _Answer | None:
+        """Call *question* with the backend, and return its answer.
 
         Return None if there are no jobs yet, or if the project does not answer; then a line on
         stderr says so.
@@ -163,43 +160,34 @@ class StoredBatch:
             return None
         _ = self.settings  # read here, so that a mistake in them is not taken for the project's
         try:
-            return getattr(self.backend, method)(*arguments)
+            return question(self.backend)
         except (BackendError, ConfigurationError) as error:
             _say_once(f"pyboinc: {error}; shown is what has come into the job directory")
             return None
 
-    @property
-    def journal(self) -> Journal:
-        """The journal, read again from the disk each time."""
-        journal = Journal(self.directory.state / "journal", read_only=True)
-        journal.close()
-        return journal
-
     @cached_property
-    def _first_journal(self) -> Journal:
-        """The journal as it was first read: to read a million jobs again would take long."""
-        return self.journal
-
-    def call_number(self, job: int) -> int | None:
-        """Return the number of the call that *job* is; None if the program does not call for it."""
-        return self._first_journal.program.call_of(job)
+    def journal(self) -> Journal:
+        """The journal; unlike ``directory.journal`` it does not read the spool, which is long."""
+        with closing(Journal(self.directory.state / "journal", read_only=True)) as journal:
+            return journal
 
     def display_name(self, job: int) -> str:
         """Return the number of the call that *job* is, or its name if it is no call any more."""
-        call = self.call_number(job)
+        call = self.journal.program.call_of(job)
         return f"{self.record.batch}_{job}" if call is None else str(call)
 
-    def counts(self, calls: int) -> Counts:
-        """Return how far the batch of so many *calls* is; calls without a job count as queued."""
-        counts = self.ask_project("counts") or Counts.of_outcomes(self.directory)
-        journal = self.journal
+    def counts(self) -> Counts:
+        """Return how far the batch is; calls without a job count as queued."""
+        journal, calls = self.journal, self.journal.calls
+        counts = self.ask_project(lambda backend: backend.counts())
+        counts = counts or Counts.of_outcomes(self.directory)
         if len(journal.program) < journal.jobs:
             outcomes = self.directory.outcomes()
             counts = counts_of_called_jobs(counts, journal.program, journal.jobs, outcomes)
         # Jobs that the next master will have done again still count as ended at the project.
         again = {kind: len(list(jobs_in(jobs))) for kind, jobs in self.record.again.items()}
         done = max(0, counts.done - again.get(OUTPUT, 0))
-        failed = max(0, counts.failed - again.get(ERROR, 0) - len(self._jobs_to_retry(journal)))
+        failed = max(0, counts.failed - again.get(ERROR, 0) - len(self._jobs_to_retry))
         queued = max(0, calls - done - failed - counts.running)
         return replace(counts, total=calls, queued=queued, done=done, failed=failed)
 
@@ -209,14 +197,13 @@ class StoredBatch:
 
     def failures_by_job(self) -> dict[int, Failure]:
         """Return the failure reports in this directory, by the number in the name of the job."""
-        to_retry = self._jobs_to_retry(self._first_journal)
         reports = {}
         for outcome in self.directory.outcomes():
-            call = self.call_number(outcome.sequence)
+            call = self.journal.program.call_of(outcome.sequence)
             if outcome.kind != ERROR or call is None:
                 continue
             report = self._read_failure(outcome)
-            if report and not (report.cancelled and outcome.sequence in to_retry):
+            if report and not (report.cancelled and outcome.sequence in self._jobs_to_retry):
                 reports[outcome.sequence] = replace(report, index=call)
         return reports
 
@@ -225,16 +212,17 @@ class StoredBatch:
 
         If the first jobs all failed alike, these are all failed jobs; else there are none.
         """
-        to_retry = self._jobs_to_retry(self._first_journal)
+        to_retry = self._jobs_to_retry
         return len(self.failures_by_job().keys() & to_retry) if to_retry else 0
 
-    def _jobs_to_retry(self, journal: Journal) -> set[int]:
-        """Return the jobs that were withdrawn, and that the next master will have done."""
+    @cached_property
+    def _jobs_to_retry(self) -> set[int]:
+        """The jobs that were withdrawn, and that the next master will have done."""
         if not self.record.withdrawn:
             return set()
         done = {outcome.sequence for outcome in self.directory.outcomes() if outcome.kind == OUTPUT}
         withdrawn = set(jobs_in(self.record.withdrawn)) - done
-        return {job for job in withdrawn if journal.program.call_of(job) is not None}
+        return {job for job in withdrawn if self.journal.program.call_of(job) is not None}
 
     def _read_failure(self, outcome: OutcomeFile) -> Failure | None:
         """Return the failure report in the file *outcome*; None if it can't be read."""
@@ -252,7 +240,7 @@ class StoredBatch:
         """
         name = Path(text).name.removesuffix(".out").removesuffix(".error")
         batch, _, number = name.rpartition("_")
-        journal = self._first_journal
+        journal = self.journal
         total = journal.jobs if batch else journal.calls
         if not number.isascii() or not number.isdigit() or (batch and batch != self.record.batch):
             raise ConfigurationError(
@@ -278,7 +266,7 @@ class StoredBatch:
         self.directory.close()
 
 
-def no_batch_error(path: Path) -> ConfigurationError:
+def _no_batch_error(path: Path) -> ConfigurationError:
     """Return the error for a directory in which no master ever ran."""
     return ConfigurationError(
         f"there is no batch in {path}: no master program has run there. Start one (python "
@@ -327,7 +315,7 @@ def open_to_change(path: Path) -> Iterator[StoredBatch]:
     """Open the batch in *path* to change it, and keep masters out meanwhile."""
     directory = JobDirectory(path.absolute())
     if not directory.state.is_dir():
-        raise no_batch_error(path.absolute())
+        raise _no_batch_error(path.absolute())
     with closing(directory):
         directory.lock()
         directory.load()

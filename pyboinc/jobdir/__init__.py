@@ -71,7 +71,7 @@ class JobDirectory(OutcomeFolders):
         self.read_only = read_only
         self.checkpoint = path / "pyboinc_checkpoint"
         self.jobs_made = 0
-        self._opened: tuple[Spool, Journal] | None = None
+        self._open_logs: tuple[Spool, Journal] | None = None
 
     @property
     def spool(self) -> Spool:
@@ -97,7 +97,7 @@ class JobDirectory(OutcomeFolders):
         return handled == self.program.count_up_to(phase)
 
     def _logs(self) -> tuple[Spool, Journal]:
-        if self._opened is None:
+        if self._open_logs is None:
             # If a log is opened to write, its torn end is cut off.  Only the holder of the lock
             # may do that.
             read_only = self.read_only or not self.is_locked
@@ -107,8 +107,8 @@ class JobDirectory(OutcomeFolders):
             self._check_journal(journal)
             spool = Spool(self.state / "spool", read_only)
             spool.load(journal.jobs)
-            self._opened = spool, journal
-        return self._opened
+            self._open_logs = spool, journal
+        return self._open_logs
 
     def _check_journal(self, journal: Journal) -> None:
         """Raise if the journal counts fewer jobs than ``pyboinc_checkpoint`` does.
@@ -152,7 +152,7 @@ class JobDirectory(OutcomeFolders):
         """Read what an earlier run recorded; :attr:`record` stays None if there was none."""
         batch = self._read_checkpoint()
         try:
-            text = _read_own(self.state / "run.json")
+            text = _read_state_file(self.state / "run.json")
         except FileNotFoundError:
             journal = self.state / "journal"
             if batch is not None or (journal.exists() and self.journal.calls):
@@ -167,7 +167,7 @@ class JobDirectory(OutcomeFolders):
     def _read_checkpoint(self) -> str | None:
         """Return the batch ID of the checkpoint, or None if there is none."""
         try:
-            text = _read_own(self.checkpoint).decode("utf-8", "replace")
+            text = _read_state_file(self.checkpoint).decode("utf-8", "replace")
         except FileNotFoundError:
             return None
         lines = text.splitlines()
@@ -272,27 +272,20 @@ class JobDirectory(OutcomeFolders):
         for job, kind, _, _ in self.journal.handled:
             handled[kind].add(job)
         in_new = self.outcomes_in(self.new)
-        second = sorted(outcome.file for outcome in in_new if self._has_duplicate(outcome))
-        if second:
-            self.quarantine("a second outcome of a job already handled", *second)
+        if duplicates := sorted(outcome.file for outcome in in_new if self._has_duplicate(outcome)):
+            self.quarantine("a second outcome of a job already handled", *duplicates)
         to_handle, uncalled = [], []
         for outcome in self.outcomes_in(self.old):
-            if self.program.call_of(outcome.sequence) is None and outcome.sequence < len(
-                self.spool
-            ):
+            is_spooled = outcome.sequence < len(self.spool)
+            if is_spooled and self.program.call_of(outcome.sequence) is None:
                 uncalled.append(outcome)
             elif outcome.sequence not in handled[outcome.kind]:
-                # Among these may be an outcome of a job that the spool does not have.  It must not
-                # stay, because the next call gets the job's number.  arrivals() sets it aside.
+                # An outcome of a job that the spool does not have must not stay, because the next
+                # call gets that job's number.  collect_arrivals() sets it aside.
                 to_handle.append(outcome)
         self.move_to_new(to_handle)
-        self.move_to_old(
-            [
-                outcome
-                for outcome in self.collect_arrivals()
-                if outcome.sequence in handled[outcome.kind]
-            ]
-        )
+        arrivals = self.collect_arrivals()
+        self.move_to_old([file for file in arrivals if file.sequence in handled[file.kind]])
         return uncalled
 
     def collect_arrivals(self) -> list[OutcomeFile]:
@@ -308,11 +301,6 @@ class JobDirectory(OutcomeFolders):
             reason = "no job of this batch has an outcome of this name"
             self.quarantine(reason, *sorted(foreign))
         return sorted(outcomes, key=lambda outcome: (outcome.sequence, outcome.kind))
-
-    def make(self, path: Path) -> Path:
-        """Make a directory, if it is not there, and return it."""
-        disk.make_directory(path)
-        return path
 
     # Archives of slave programs.
 
@@ -332,18 +320,18 @@ class JobDirectory(OutcomeFolders):
         disk.make_private_directory(self.bundle_path(digest).parent)
         if imports:
             write_if_changed(
-                self._imports(digest), "".join(f"{name}\n" for name in imports).encode()
+                self._imports_path(digest), "".join(f"{name}\n" for name in imports).encode()
             )
         write_if_changed(self.bundle_path(digest), data)
 
     def imports_of(self, digest: str) -> list[str]:
         """Return the modules of packages that the slave archive of this sha256 imports."""
         try:
-            return disk.read_bounded(self._imports(digest), MAX_KEPT_BYTES).decode().split()
+            return disk.read_bounded(self._imports_path(digest), MAX_KEPT_BYTES).decode().split()
         except FileNotFoundError:
             return []
 
-    def _imports(self, digest: str) -> Path:
+    def _imports_path(self, digest: str) -> Path:
         return self.bundle_path(digest).with_suffix(".imports")
 
     def remove_all(self) -> list[Path]:
@@ -381,10 +369,10 @@ class JobDirectory(OutcomeFolders):
                 self.close()
 
     def _close_logs(self) -> None:
-        if self._opened is not None:
-            for log in self._opened:
+        if self._open_logs is not None:
+            for log in self._open_logs:
                 log.close()
-            self._opened = None
+            self._open_logs = None
 
     def close(self) -> None:
         """Close the files and let another master in."""
@@ -392,7 +380,7 @@ class JobDirectory(OutcomeFolders):
         super().close()
 
 
-def _read_own(path: Path) -> bytes:
+def _read_state_file(path: Path) -> bytes:
     """Read a file that only a master writes; raises ``FileNotFoundError``."""
     try:
         return disk.read_bounded(path, ownership.MAX_RECORD_BYTES)

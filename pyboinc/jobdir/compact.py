@@ -16,6 +16,7 @@ KINDS = ("out", "error")
 """What an outcome can be: the output of a job, or the report that it can not be done."""
 
 _KIND_NUMBERS = {kind: number for number, kind in enumerate(KINDS)}
+_NO_CALL = -1
 
 
 class HandledOutcome(NamedTuple):
@@ -34,7 +35,7 @@ class HandledLog:
     """The handled outcomes in the recorded order: they take 32 bytes each."""
 
     def __init__(self) -> None:
-        self._numbers = array("Q")  # the four fields of each Handled, with the kind as a number
+        self._numbers = array("Q")  # the four fields of each outcome, with the kind as a number
 
     def append(self, sequence: int, kind: str, made: int, first: int) -> None:
         """Add an outcome; ``KeyError`` for an unknown kind, ``OverflowError`` for a number."""
@@ -153,16 +154,14 @@ class ProgramCalls:
         while first < len(self._jobs):
             phase, job = self._phases[first], self._jobs[first]
             last = first + 1
-            while last < len(self._jobs) and (self._phases[last], self._jobs[last]) == (
-                phase,
-                job + last - first,
+            while (
+                last < len(self._jobs)
+                and self._phases[last] == phase
+                and self._jobs[last] == job + last - first
             ):
                 last += 1
             yield CallRange(phase, job, last - first)
             first = last
-
-
-_NO_CALL = -1
 
 
 class JobSet:

@@ -1,7 +1,7 @@
 """Locks of a job directory.
 
-A lock is one of ``flock``, on a file that has the number of the process and the name of its
-computer.  The system releases it when the process ends, however it ends, so no lock is left behind.
+A lock is an ``flock`` on a file that holds the process ID and the host name.  The system releases
+it however the process ends, so no lock is left behind.
 """
 
 from __future__ import annotations
@@ -11,12 +11,11 @@ import os
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.disk import close, crash_point, make_directory, wrap_os_errors
 from pyboinc.errors import DirectoryBusy, JobDirectoryError
 
-_descriptors_to_close: dict[int, os.stat_result] = {}
+_closed_in_forks: dict[int, os.stat_result] = {}
 """The descriptors that forks must not keep, with the status of their files.
 
 A descriptor may have been closed since, and its number may belong to another file now.
@@ -29,32 +28,24 @@ def close_in_forks(descriptor: int) -> None:
     An open lock or connection says that this process is alive.  A fork may live longer, as a worker
     of a pool that a handler has started, and would keep it open.
     """
-    _descriptors_to_close[descriptor] = os.fstat(descriptor)
+    _closed_in_forks[descriptor] = os.fstat(descriptor)
 
 
-def _close_descriptors() -> None:
+def _close_after_fork() -> None:
     """Replace the parent's descriptors by /dev/null, so that their numbers stay in use."""
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-    for descriptor, status in _descriptors_to_close.items():
+    for descriptor, status in _closed_in_forks.items():
         with suppress(OSError):
             if os.path.samestat(os.fstat(descriptor), status):
                 os.dup2(null, descriptor, inheritable=False)
     os.close(null)
-    _descriptors_to_close.clear()
+    _closed_in_forks.clear()
 
 
-os.register_at_fork(after_in_child=_close_descriptors)
+os.register_at_fork(after_in_child=_close_after_fork)
 
 
-class LockHolder(NamedTuple):
-    """The process that holds a lock."""
-
-    process: int
-    """Its number; 0 if that is unknown."""
-    computer: str
-
-
-def make_and_lock(state: Path) -> int:
+def _make_and_lock(state: Path) -> int:
     """Make the directory *state* (``.pyboinc``) if it is missing, and lock it.
 
     If `pyboinc clean` removes it between these two steps, begin again.
@@ -75,10 +66,10 @@ def take_lock(path: Path) -> int:
 
     Raises :class:`DirectoryBusy` with the number of the process that holds it.
     """
-    _keep_standard_descriptors()
+    _open_standard_descriptors()
     descriptor = lock_alone(path)
     if descriptor is None:
-        process, computer = _read_holder(path) or LockHolder(0, "")
+        process, computer = _read_holder(path) or (0, "")
         where = f" on {computer}" if computer not in ("", os.uname().nodename) else ""
         stop = f"^C, or kill -INT {process}{where}" if process else "^C"
         raise DirectoryBusy(
@@ -88,7 +79,7 @@ def take_lock(path: Path) -> int:
     return descriptor
 
 
-def _keep_standard_descriptors() -> None:
+def _open_standard_descriptors() -> None:
     """Open stdin, stdout and stderr to /dev/null, if they are closed (as by ``2>&-``).
 
     Otherwise the next file that is opened would get the number of stderr, and child processes would
@@ -166,11 +157,11 @@ def _flock(descriptor: int, shared: bool) -> bool:
 def lock_holder(path: Path) -> int | None:
     """Return the number of the process that holds the lock *path* (0: unknown), or None."""
     holder = _read_holder(path)
-    return None if holder is None else holder.process
+    return None if holder is None else holder[0]
 
 
-def _read_holder(path: Path) -> LockHolder | None:
-    """Return who holds the lock *path*, or None if nobody does."""
+def _read_holder(path: Path) -> tuple[int, str] | None:
+    """Return the process (0: unknown) and computer that hold the lock *path*, or None."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -180,9 +171,8 @@ def _read_holder(path: Path) -> LockHolder | None:
         return None
     except BlockingIOError:
         number, _, computer = os.read(descriptor, 300).partition(b"\n")
-        return LockHolder(
-            int(number) if number.isdigit() else 0, computer.decode("utf-8", "replace").strip()
-        )
+        process = int(number) if number.isdigit() else 0
+        return process, computer.decode("utf-8", "replace").strip()
     finally:
         close(descriptor)
 
@@ -207,7 +197,7 @@ class LockedDirectory:
     def lock(self) -> None:
         """Lock the directory for this process; raises :class:`DirectoryBusy` if another has it."""
         self.is_new = not self.state.exists()
-        self._lock = make_and_lock(self.state)
+        self._lock = _make_and_lock(self.state)
 
     def unlock(self) -> None:
         """Let others change the batch between two phases, and remember its state.
@@ -227,7 +217,7 @@ class LockedDirectory:
 
     def lock_again(self) -> None:
         """Lock the directory for the next phase; raise if anybody has changed the batch since."""
-        self._lock = make_and_lock(self.state)
+        self._lock = _make_and_lock(self.state)
         self._close_idle()
         if self.was_changed():
             raise JobDirectoryError(

@@ -83,7 +83,7 @@ class Quarantine:
         disk.remove(path)
         self._times_removed[path.name] += 1
         times = self._times_removed[path.name]
-        if times == 10 ** (len(str(times)) - 1):  # 1, 10, 100 and so on
+        if str(times).rstrip("0") == "1":  # 1, 10, 100 and so on
             say(
                 f"pyboinc: removed {path.name!a}: {reason!a}; enough of it is in {self._path} "
                 f"({times} removed so far)"

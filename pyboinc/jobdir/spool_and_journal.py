@@ -29,6 +29,7 @@ import json
 import re
 from array import array
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from itertools import chain
@@ -40,17 +41,14 @@ from pyboinc.disk import AppendLog, ReadOnlyLog
 from pyboinc.errors import DirectoryDamaged
 from pyboinc.jobdir.compact import CallRange, HandledLog, ProgramCalls
 
+_USUAL_HEADER_BYTES = 512
 _MAX_HEADER_BYTES = 65536
-"""The most bytes of the line before an input."""
+"""The length of the line before an input."""
 
 _CHUNK_BYTES = 1 << 20
 """So many bytes are read at once."""
 
-_MAX_CACHED_KINDS = 64
-
-_CallKind = tuple[str, str, int, Mapping[str, Any]]
-"""What many calls have in common: the slave, its archive, the phase, and the limits of the call."""
-
+_JSON = json.JSONEncoder(separators=(",", ":"), default=float)
 _HEADER = re.compile(rb'\{"call":([0-9]+),"bytes":([0-9]+),"crc32":"([0-9a-f]{8})",(.*)')
 
 
@@ -74,6 +72,11 @@ class SpooledCall:
     crc32: str
     """The CRC-32 of the input."""
 
+    @property
+    def end(self) -> int:
+        """The byte at which the next call begins, behind the line feed that follows the input."""
+        return self.offset + self.size + 1
+
 
 def read_input(log: AppendLog, sequence: int, offset: int, size: int, crc32: str) -> bytes:
     """Read the input of call *sequence*; raises :class:`DirectoryDamaged` if it has changed."""
@@ -85,65 +88,33 @@ def read_input(log: AppendLog, sequence: int, offset: int, size: int, crc32: str
 
 def read_calls(log: AppendLog, position: int, first: int, last: int) -> Iterator[SpooledCall]:
     """Yield the calls *first* <= sequence < *last* of a spool, the first at byte *position*."""
-    for sequence, (kind, offset, size, crc32) in enumerate(
-        _read_headers(log, position, first, last), first
-    ):
-        yield SpooledCall(sequence, *kind, offset, size, crc32)
-
-
-def _read_headers(
-    log: AppendLog, position: int, first: int, last: int
-) -> Iterator[tuple[_CallKind, int, int, str]]:
-    """Yield the kind of each of these calls, and the offset, size and CRC-32 of its input.
-
-    If the records are small, a megabyte of them is read at once; if they are large, only the
-    headers are read.
-    """
-    part, begin, length = b"", position, 512
     for sequence in range(first, last):
-        end = part.find(b"\n", position - begin)
-        if end < 0:
-            part, begin = log.read(position, length), position
-            end = part.find(b"\n")
-        if end < 0:
-            part = log.read(position, _MAX_HEADER_BYTES)
-            end = part.find(b"\n")
-        if end < 0:
-            raise _damaged_error(log, sequence)
-        kind, size, crc32 = _parse_header(log, sequence, part[position - begin : end])
-        offset = begin + end + 1
-        length = _CHUNK_BYTES if offset + size - position < _CHUNK_BYTES // 64 else 512
-        position = offset + size + 1
-        yield kind, offset, size, crc32
+        call = _read_call(log, position, sequence)
+        position = call.end
+        yield call
 
 
-def _parse_header(log: AppendLog, sequence: int, line: bytes) -> tuple[_CallKind, int, str]:
-    """Return kind of call, size and CRC-32 from a header."""
-    text, _, crc = line.rpartition(b" ")
-    if b"%08x" % _crc32(text) != crc:
-        raise _damaged_error(log, sequence)
-    try:
-        number, size, crc32, rest = _HEADER.fullmatch(text).groups()  # type: ignore[union-attr]  # caught below
-        if int(number) != sequence:
-            raise ValueError(number)
-        return _parse_call_kind(rest), int(size), crc32.decode()
-    except (ValueError, KeyError, TypeError, AttributeError):
-        raise _damaged_error(log, sequence) from None
+def _read_call(log: AppendLog, position: int, sequence: int) -> SpooledCall:
+    """Parse the header of call *sequence*, which begins at byte *position*."""
+    line, newline, _ = log.read(position, _USUAL_HEADER_BYTES).partition(b"\n")
+    if not newline:
+        line, newline, _ = log.read(position, _MAX_HEADER_BYTES).partition(b"\n")
+    header = _HEADER.fullmatch(line.rpartition(b" ")[0])
+    if newline and header and _is_whole(line):
+        number, size, crc32, shared_fields = header.groups()
+        offset = position + len(line) + 1
+        with suppress(ValueError, KeyError, TypeError):
+            if int(number) == sequence:
+                fields = _parse_shared_fields(shared_fields)
+                return SpooledCall(sequence, *fields, offset, int(size), crc32.decode())
+    raise _damaged_error(log, sequence)
 
 
-@lru_cache(_MAX_CACHED_KINDS)
-def _parse_call_kind(text: bytes) -> _CallKind:
-    """Return the kind of call from the end of a header; most calls have one of few such ends."""
+@lru_cache(64)
+def _parse_shared_fields(text: bytes) -> tuple[str, str, int, Mapping[str, Any]]:
+    """Parse the end of a header, which is the same for most calls of a batch."""
     fields = json.loads(b"{" + text)
     return fields["slave"], fields["bundle"], fields["phase"], fields["limits"]
-
-
-@lru_cache(_MAX_CACHED_KINDS)
-def _format_call_kind(slave: str, bundle: str, phase: int, limits: str) -> bytes:
-    """Return the end of a header; *limits* is a text in JSON."""
-    kind = {"slave": slave, "bundle": bundle, "phase": phase}
-    text = json.dumps(kind, separators=(",", ":"))
-    return f'{text[1:-1]},"limits":{limits}}}'.encode()
 
 
 def _damaged_error(log: AppendLog, sequence: int) -> DirectoryDamaged:
@@ -159,8 +130,8 @@ class Spool:
     def __init__(self, path: Path, read_only: bool = False) -> None:
         self._log = ReadOnlyLog(path) if read_only else AppendLog(path)
         self._starts = array("Q")
-        #: slave -> the archives that it was called with, each once
         self.archives: dict[str, dict[str, None]] = {}
+        """For each slave, the archives that it was called with, as an ordered set."""
 
     def __len__(self) -> int:
         return len(self._starts)
@@ -172,16 +143,16 @@ class Spool:
         sequence = len(self._starts)
         self._starts.append(self._log.size)
         self.archives.setdefault(slave, {})[bundle] = None
-        header = b'{"call":%d,"bytes":%d,"crc32":"%s",' % (
-            sequence,
-            len(data),
-            checksum(data).encode(),
-        )
-        limits_text = (
-            json.dumps(dict(limits), separators=(",", ":"), default=float) if limits else "{}"
-        )
-        header += _format_call_kind(slave, bundle, phase, limits_text)
-        self._log.append(b"%s %s\n" % (header, checksum(header).encode()))
+        header = {
+            "call": sequence,
+            "bytes": len(data),
+            "crc32": checksum(data),
+            "slave": slave,
+            "bundle": bundle,
+            "phase": phase,
+            "limits": dict(limits),
+        }
+        self._log.append(_as_line(_JSON.encode(header).encode()))
         self._log.append(data)
         self._log.append(b"\n")
         return sequence
@@ -199,7 +170,7 @@ class Spool:
         size, first = self._log.size, len(self._starts)
         self._log.append(records)
         try:
-            if self._find_calls(size, first, count) != self._log.size:
+            if self._index_calls(size, first, count) != self._log.size:
                 raise _damaged_error(self._log, first + count - 1)
         except DirectoryDamaged:
             self._log.truncate(size)
@@ -228,19 +199,18 @@ class Spool:
         Raises :class:`DirectoryDamaged` if there are fewer whole calls.
         """
         del self._starts[:]
-        position = self._find_calls(0, 0, count)
+        position = self._index_calls(0, 0, count)
         if position > self._log.size:
             raise _damaged_error(self._log, count - 1)
         self._log.truncate(position)
         self._log.sync()
 
-    def _find_calls(self, position: int, first: int, count: int) -> int:
+    def _index_calls(self, position: int, first: int, count: int) -> int:
         """Note where *count* calls begin, the *first* of them at *position*; return their end."""
-        calls = _read_headers(self._log, position, first, first + count)
-        for (slave, archive, _, _), offset, size, _ in calls:
+        for call in read_calls(self._log, position, first, first + count):
             self._starts.append(position)
-            self.archives.setdefault(slave, {})[archive] = None
-            position = offset + size + 1
+            self.archives.setdefault(call.slave, {})[call.bundle] = None
+            position = call.end
         return position
 
     def forget_after(self, count: int) -> None:
@@ -255,8 +225,7 @@ class Spool:
 
     def call(self, sequence: int) -> SpooledCall:
         """Return the record of call *sequence*."""
-        (call,) = read_calls(self._log, self._starts[sequence], sequence, sequence + 1)
-        return call
+        return _read_call(self._log, self._starts[sequence], sequence)
 
     def calls(self, first: int, last: int) -> Iterator[SpooledCall]:
         """Yield the records of the calls *first* <= sequence < *last*."""
@@ -269,12 +238,6 @@ class Spool:
     def close(self) -> None:
         """Close the file."""
         self._log.close()
-
-
-def _is_whole(line: bytes) -> bool:
-    """Return whether a line of the journal ends with the right CRC-32."""
-    text, _, crc = line.rpartition(b" ")
-    return b"%08x" % _crc32(text) == crc
 
 
 class Journal:
@@ -296,10 +259,10 @@ class Journal:
         """The calls of the program, with those of this run that are not recorded yet."""
         self.earlier: dict[int, int] = {}
         """The jobs that were handled before the calls were made anew, with their place in order."""
-        self._begins_anew = False  # an "anew" was read, and takes effect with a later line
-        self._uses: list[CallRange] = []  # as read from lines, which take effect with a later one
+        self._pending_anew = False  # an "anew" was read, and takes effect with a later line
+        self._pending_uses: list[CallRange] = []  # they take effect with a later line, too
         self._has_durable_mark = False  # a "durable" was appended since the last sync
-        self._forgotten: set[int] = set()
+        self._pending_forgotten: set[int] = set()
         self._load()
 
     def _load(self) -> None:
@@ -320,7 +283,7 @@ class Journal:
                 continue
             if self._apply(line.split(b" ")[:-1]):
                 whole_bytes = position + len(line) + 1
-        self._forget_now()
+        self._apply_forgotten()
         self._log.truncate(whole_bytes)
         self._log.sync()
 
@@ -339,19 +302,19 @@ class Journal:
         try:
             match fact:
                 case [b"handled", sequence, kind, count]:
-                    self._forget_now()
+                    self._apply_forgotten()
                     self._add_calls(int(count), self.program.phase_of(int(sequence)))
                     self._add_outcome(int(sequence), kind.decode(), int(count))
                 case [b"calls", phase, count]:
                     self._add_calls(int(count), int(phase))
                     self.phases[int(phase)] = self.calls = int(count)
                 case [b"forget", sequence]:
-                    self._forgotten.add(int(sequence))
+                    self._pending_forgotten.add(int(sequence))
                 case [b"anew"]:
-                    self._begins_anew = True
+                    self._pending_anew = True
                     return False
                 case [b"use", phase, job, count]:
-                    self._uses.append(CallRange(int(phase), int(job), int(count)))
+                    self._pending_uses.append(CallRange(int(phase), int(job), int(count)))
                     return False
                 case [b"durable", _]:
                     pass
@@ -366,25 +329,25 @@ class Journal:
 
         If no "use" has said which jobs they are, they are the next jobs, called for in *phase*.
         """
-        if self._begins_anew:
-            self._forget_now()
+        if self._pending_anew:
+            self._apply_forgotten()
             self._replace_program(ProgramCalls())
         if count == self.calls:
             return []
-        for use in self._uses:
+        for use in self._pending_uses:
             self.program.add(use.job, use.phase, use.length)
-        self._uses.clear()
+        self._pending_uses.clear()
         if count > len(self.program):
             self.program.add(self.jobs, phase or 1, count - len(self.program))
         if count != len(self.program):
             raise ValueError(count)
         new = list(self.program.ranges(self.calls))
-        self.jobs = max(self.jobs, *(run.job + run.length for run in new))
+        self.jobs = max(self.jobs, *(calls.job + calls.length for calls in new))
         return new
 
     def _replace_program(self, program: ProgramCalls) -> None:
         """Let the calls of *program* replace all earlier calls; the jobs remain."""
-        self._begins_anew = False
+        self._pending_anew = False
         self.edition += 1
         self.program = program
         self.phases = {}
@@ -393,11 +356,11 @@ class Journal:
         self.handled = HandledLog()
         self.calls = 0
 
-    def _forget_now(self) -> None:
+    def _apply_forgotten(self) -> None:
         """Apply the "forget" lines that were read, all at once: this copies the whole log."""
-        if self._forgotten:
-            self.handled.forget(self._forgotten)
-            self._forgotten = set()
+        if self._pending_forgotten:
+            self.handled.forget(self._pending_forgotten)
+            self._pending_forgotten = set()
 
     def _damaged(self, position: int) -> DirectoryDamaged:
         return DirectoryDamaged(
@@ -412,7 +375,7 @@ class Journal:
             self._has_durable_mark = True
             if self._log.size:
                 self._append(b"durable %d" % self._log.size)
-        self._log.append(b"%s %s\n" % (text, checksum(text).encode()))
+        self._log.append(_as_line(text))
 
     def begin_anew(self, program: ProgramCalls) -> None:
         """Record that a changed program makes its calls anew, and that they are those of *program*.
@@ -468,3 +431,14 @@ class Journal:
 def checksum(data: bytes) -> str:
     """Return the CRC-32 of *data* as eight hexadecimal digits."""
     return f"{_crc32(data):08x}"
+
+
+def _as_line(text: bytes) -> bytes:
+    """Return *text* as a line of a log, with its CRC-32."""
+    return b"%s %08x\n" % (text, _crc32(text))
+
+
+def _is_whole(line: bytes) -> bool:
+    """Return whether a line of a log, without its line feed, ends with the right CRC-32."""
+    text, _, crc = line.rpartition(b" ")
+    return b"%08x" % _crc32(text) == crc

@@ -13,7 +13,7 @@ A program calls the two functions in ``functions.py``.  ``master.py`` tells the 
   stops a batch that is hopeless.
 
 What the user reads is written by ``progress.py``, ``notes.py``, ``doubled_results.py`` and
-``failures_text.py``.  ``next_command.py`` builds the commands that he is told to type.
+``failures_text.py``.  ``next_command.py`` builds the commands that messages name.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The batch of a job directory while a process works for it: what programs and pools share.
+"""Makes the jobs of a batch and handles their outcomes, for programs and for pools.
 
-That process may be killed at any moment, because :meth:`Batch.commit` keeps this order:
+The process may be killed at any moment, because :meth:`Batch.commit` keeps this order:
 
 1. write the calls that handlers have made to the disk;
 2. write the journal, which counts these calls;
@@ -61,7 +61,7 @@ OutcomeHandler = Callable[[OutcomeFile, Any], object]
 
 
 class BatchOwner(Protocol):
-    """What works for a batch, on behalf of a program or of a pool."""
+    """The master of a program or of a pool, which drives a batch."""
 
     def handled_and_total(self) -> tuple[int, int]:
         """Return how many calls are handled, and how many there are."""
@@ -134,7 +134,7 @@ class Batch:
         directory, settings, run = self.directory, self.settings, self.caller.run
         fresh = settings.fresh and _runs_with_fresh.get(directory.path) is not run
         opening = BatchOpening(
-            directory, settings, self.calls, self.caller.program, compares_slaves
+            directory, settings, self.calls, self.display, self.caller.program, compares_slaves
         )
         self.backend = opening.open(fresh)
         if fresh:
@@ -231,12 +231,12 @@ class Batch:
         duplicates = [outcome.file for outcome in arrivals if outcome.sequence in self.handled]
         if duplicates:
             self.directory.quarantine("a second outcome of a job already handled", *duplicates)
-        phase = self.directory.program.phase_of
+        phase_of = self.directory.program.phase_of
         self.uncalled.keep_in_old(arrivals)
         due = [
             outcome
             for outcome in arrivals
-            if outcome.sequence not in self.handled and phase(outcome.sequence) == self.phase
+            if outcome.sequence not in self.handled and phase_of(outcome.sequence) == self.phase
         ]
         # A changed program gets them in the order of before, because sums of floats depend on it.
         earlier_order = self.directory.journal.earlier
@@ -347,8 +347,8 @@ class Batch:
         if self.interrupts.is_stop_requested or self.must_stop:
             raise KeyboardInterrupt
 
-    def tell(self, note: str) -> None:
-        """Write a line for the user, unless *note* is empty."""
+    def tell(self, note: str | None) -> None:
+        """Write a line for the user, if there is a *note*."""
         if note:
             self.display.note(note)
 

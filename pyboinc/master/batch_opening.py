@@ -17,7 +17,7 @@ from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, PyboincError
 from pyboinc.faults.draws import new_seed
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.run_record import RunRecord
-from pyboinc.log import log, say
+from pyboinc.log import say
 from pyboinc.master.caller import relative_program_name
 from pyboinc.master.calls import Calls
 from pyboinc.master.changed_slaves import apply_replacements, check_slaves
@@ -28,6 +28,8 @@ from pyboinc.master.next_command import (
     directory_suffix,
     master_command,
 )
+from pyboinc.master.progress import Display
+from pyboinc.printed import pluralize
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,7 @@ class BatchOpening:
     directory: JobDirectory
     settings: Settings
     calls: Calls
+    display: Display
     program: Path | None
     compares_slaves: bool
 
@@ -53,7 +56,7 @@ class BatchOpening:
         """
         directory, settings = self.directory, self.settings
         for note in settings.notes:
-            self._print_note(note)
+            self.display.note(note)
         open_backend = find_backend(settings.backend)
         directory.lock()
         has_no_calls = False
@@ -85,13 +88,6 @@ class BatchOpening:
             apply_replacements(directory, backend)
         return backend
 
-    def _print_note(self, text: str) -> None:
-        """Print a note, unless the user wants to see only errors (``--quiet``)."""
-        if self.settings.quiet:
-            log.info("does not say: %s", text)
-        else:
-            say(f"pyboinc: {text}")
-
     def _check_settings(self) -> None:
         """Raise if a new batch could not begin here, before the earlier results are set aside."""
         path, settings = self.directory.path, self.settings
@@ -113,7 +109,7 @@ class BatchOpening:
         backup_folder = directory.set_batch_aside()
         if backup_folder is not None:
             clean_command = f"pyboinc clean{directory_suffix(directory.path)}"
-            self._print_note(
+            self.display.note(
                 f"the earlier batch is kept in {backup_folder} ({clean_command} removes it)"
             )
 
@@ -172,9 +168,9 @@ class BatchOpening:
         if self.compares_slaves and (
             note := check_slaves(directory, calls, settings, self.program, phase=1)
         ):
-            self._print_note(note)
+            self.display.note(note)
         if record.directory != str(directory.path):
-            self._print_note(f"this job directory was {record.directory} before; going on here")
+            self.display.note(f"this job directory was {record.directory} before; going on here")
         record.directory, record.place = str(directory.path), copies.identity_of(directory.state)
         record.program = relative_program_name(self.program, directory.path) or record.program
         record.seed = record.seed if settings.seed is None else settings.seed
@@ -212,9 +208,9 @@ class BatchOpening:
         """Return the line that says what this run begins with."""
         directory, record = self.directory, self.directory.run_record
         total, handled = len(directory.program), directory.journal.handled
-        state = f"resume: {len(handled)} of {total} handled" if total else "a new batch"
+        state = f"resume: {len(handled):,} of {total:,} handled" if total else "a new batch"
         if total and not self.compares_slaves:  # a job of a pool has many calls
-            state = f"resume: earlier calls, in {total} job{'s' if total > 1 else ''}"
+            state = f"resume: earlier calls, in {pluralize(total, 'job')}"
         if self.compares_slaves and handled.failures:
             rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
             state += f", {handled.failures} of them failed (to try these again: {rerun})"

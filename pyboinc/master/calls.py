@@ -35,7 +35,7 @@ MODULES_OF_INPUTS = {
 """What a slave has to import to read an input that has these bytes in it."""
 
 _recording: list[Calls] = []
-"""What records the calls that the program makes now is the last of these."""
+"""A stack; the last one records the calls that the program makes now."""
 
 
 def current_calls() -> Calls | None:
@@ -74,26 +74,31 @@ class Calls:
         if self._show_count is not None:
             self._show_count(self.position)
         data = self.classes.encode(value, f"the input of call {self.position}")
-        self._note_modules_of_input(data)
+        self._record_modules_of_input(data)
         spool, program = self._directory.spool, self._directory.program
         if self.position < len(program):
-            recorded = spool.call(program.job_of(self.position))
-            if difference := self._difference(recorded, bundle.slave, limits, data):
-                if (other := self._find_repeated(bundle.slave, limits, data)) is None:
-                    raise ReplayMismatch(
-                        f"call {recorded.sequence} differs from the recorded one: {difference}. A "
-                        "restarted master must make the same calls again: seed random numbers, and "
-                        "do not read the clock in handle_result. Mend that, or start anew with "
-                        "--fresh"
-                    )
-                program.swap(self.position, other)
-            self.position += 1
-            return self.position - 1
+            return self._repeat_call(bundle.slave, limits, data)
         has_other_jobs = len(program) < len(spool)
         job = self._find_earlier_job(bundle, data, limits) if has_other_jobs else None
         if job is None:
             job = spool.append(bundle.slave, bundle.digest, self.phase, limits, data)
         return self.assign_job(job)
+
+    def _repeat_call(self, slave: str, limits: Mapping[str, Any], data: bytes) -> int:
+        """Check that a call is one that was recorded here; return its number."""
+        program = self._directory.program
+        recorded = self._directory.spool.call(program.job_of(self.position))
+        if difference := self._difference(recorded, slave, limits, data):
+            other = self._find_repeated(slave, limits, data)
+            if other is None:
+                raise ReplayMismatch(
+                    f"call {recorded.sequence} differs from the recorded one: {difference}. A "
+                    "restarted master must make the same calls again: seed random numbers, and do "
+                    "not read the clock in handle_result. Mend that, or start anew with --fresh"
+                )
+            program.swap(self.position, other)
+        self.position += 1
+        return self.position - 1
 
     def continue_at(self, phase: int, position: int, repeated: int = 0) -> None:
         """Let the next call be number *position*, made in *phase*.
@@ -168,7 +173,7 @@ class Calls:
 
     def record_function_call(self, bundle: Bundle, data: bytes, limits: Mapping[str, float]) -> int:
         """Record a call of a function's archive with the input *data*; return its number."""
-        self._note_modules_of_input(data)
+        self._record_modules_of_input(data)
         spool = self._directory.spool
         return self.assign_job(spool.append(bundle.slave, bundle.digest, self.phase, limits, data))
 
@@ -223,14 +228,11 @@ class Calls:
         of_inputs = {name for names in MODULES_OF_INPUTS.values() for name in names}
         self._modules_of_inputs |= dict.fromkeys(name for name in modules if name in of_inputs)
 
-    def _note_modules_of_input(self, data: bytes) -> None:
-        """Take note of the packages that a slave needs to read an input."""
+    def _record_modules_of_input(self, data: bytes) -> None:
+        """Record the packages that a slave needs to read an input."""
         for name, modules in MODULES_OF_INPUTS.items():
-            if (
-                modules[0] in sys.modules
-                and modules[0] not in self._modules_of_inputs
-                and name in data
-            ):
+            package = modules[0]
+            if package in sys.modules and package not in self._modules_of_inputs and name in data:
                 self._modules_of_inputs |= dict.fromkeys(modules)
 
     def commit(self, anew: bool = False) -> None:
@@ -269,8 +271,9 @@ class Calls:
             return f"it called {recorded.slave} then, and {slave} now"
         if recorded.limits != limits:
             return f"its limits were {recorded.limits} then, and are {limits} now"
-        if not self._same_input(self._directory.spool.data(recorded), data):
-            return self._input_difference(self._directory.spool.data(recorded), data)
+        recorded_data = self._directory.spool.data(recorded)
+        if recorded_data != data and not self.classes.same(recorded_data, data):
+            return self._input_difference(recorded_data, data)
         return None
 
     def _find_repeated(self, slave: str, limits: Mapping[str, Any], data: bytes) -> int | None:
@@ -291,29 +294,26 @@ class Calls:
     def describe_first_difference(self, before: ProgramCalls) -> str:
         """Say in what the first call differs from that of *before*, if people can't see it."""
         spool, program = self._directory.spool, self._directory.program
-        then, now = spool.call(before.job_of(0)), spool.call(program.job_of(0))
-        inputs = spool.data(then), spool.data(now)
+        old, new = spool.call(before.job_of(0)), spool.call(program.job_of(0))
+        inputs = spool.data(old), spool.data(new)
         try:
-            is_equal = then.slave == now.slave and bool(operator.eq(*map(self.decode, inputs)))
+            is_equal = old.slave == new.slave and bool(operator.eq(*map(self.decode, inputs)))
         except Exception:  # noqa: BLE001  # the user's __eq__ may raise anything, and arrays do
             return ""
         difference = self._input_difference(*inputs).partition(": ")[2] if is_equal else ""
         return f" (the first call's {difference})" if difference else ""
 
-    def _input_difference(self, recorded: bytes, now: bytes) -> str:
+    def _input_difference(self, old: bytes, new: bytes) -> str:
         """Return a text that says which part of an input has another value now."""
         from pyboinc.app.differences import describe_difference
 
         try:
-            difference = describe_difference(self.decode(recorded), self.decode(now), "input")
+            difference = describe_difference(self.decode(old), self.decode(new), "input")
         except RejectedResult:  # the classes are others now
             difference = None
         return f"its input has another value now{f': {difference}' if difference else ''}"
 
-    def _same_input(self, recorded: bytes, now: bytes) -> bool:
-        return recorded == now or self.classes.same(recorded, now)
-
 
 def _content_key(slave: str, limits: Mapping[str, Any], data: bytes) -> bytes:
-    """Return what is the same for equal calls."""
+    """Return a hash that is the same for equal calls."""
     return sha256(f"{slave} {sorted(limits.items())} ".encode() + data).digest()

@@ -1,4 +1,4 @@
-"""Notes on files and databases of the program that may have results twice.
+"""Warns of files and databases of the program that may have results twice.
 
 A master that is run again gives the earlier results to its handlers again.  Some handlers append
 them to a file, insert them into a table, or add them to a sum in one of these.  Such a program
@@ -7,13 +7,15 @@ should begin with an empty file or table.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import atexit
+from collections.abc import Callable
 from pathlib import Path
 
 from pyboinc.app.file_contents import key_of_content
 from pyboinc.master.next_command import path_from_here
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.database_rows import Rows, committed_rows
+from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.users_files import LOG_FILE_NAME
 
@@ -21,74 +23,95 @@ _MAX_FILES_SHOWN = 3
 """How many files are named, because a handler may have a file for each result."""
 
 
-class NotesOnFiles:
-    """Notes on the files that handlers append to, where an earlier run has written something."""
+class DoubledResults:
+    """Finds files and databases that have results twice, and calls *warn* for them.
 
-    def __init__(self) -> None:
-        self._files_noted = 0
+    With *checks_at_exit* databases are checked once more then, because a program may commit last.
+    """
 
-    def take_notes(self) -> Iterator[str]:
-        """Yield a note for each file that was opened since the last call, but only for a few."""
-        while PROGRAM_READS.earlier.appended_files:
-            name = path_from_here(Path(PROGRAM_READS.earlier.appended_files.pop()))
+    def __init__(self, warn: Callable[[str], None], checks_at_exit: bool) -> None:
+        self._warn = warn
+        self._checks_at_exit = checks_at_exit
+        self._has_replayed = False  # since the last check
+        self._appended_count = 0
+
+    def before_earlier_result(self) -> None:
+        """Record that a handler gets a result which an earlier run has handled."""
+        self._has_replayed = True
+
+    def before_new_result(self) -> None:
+        """Check for the last time what earlier results did: a new one may well add rows."""
+        self.check_replay()
+        PROGRAM_READS.earlier.rows = None
+
+    def check_replay(self) -> None:
+        """Warn of files and tables that were changed just by handling earlier results again.
+
+        If handlers only replace results, these are the same as before.  If they add, they are not.
+        """
+        if not self._has_replayed:
+            return
+        self._has_replayed = False
+        self._check_rewritten_files()
+        self._check_databases()
+        if self._checks_at_exit:
+            atexit.unregister(self._check_databases)
+            atexit.register(self._check_databases)
+
+    def check_appended_files(self) -> None:
+        """Warn of the first few files of earlier runs that handlers have opened to append."""
+        appended = PROGRAM_READS.earlier.appended_files
+        while appended:
+            name = path_from_here(Path(appended.pop()))
             if LOG_FILE_NAME.search(name):
                 continue
-            self._files_noted += 1
-            if self._files_noted <= _MAX_FILES_SHOWN:
-                yield (
+            self._appended_count += 1
+            if self._appended_count <= _MAX_FILES_SHOWN:
+                self._warn(
                     f"{name} may have results twice now: it is appended to, and a master that is "
                     "run again gets the earlier results again. Write the file anew in each run, or "
                     "when all is handled"
                 )
-            elif self._files_noted == _MAX_FILES_SHOWN + 1:
-                yield "more files may have results twice now, for the same reason"
+            elif self._appended_count == _MAX_FILES_SHOWN + 1:
+                self._warn("more files may have results twice now, for the same reason")
 
+    def _check_rewritten_files(self) -> None:
+        earlier = PROGRAM_READS.earlier
+        rewritten, earlier.rewritten_files = earlier.rewritten_files, {}
+        changed = [
+            name
+            for name, key in rewritten.items()
+            if not LOG_FILE_NAME.search(path_from_here(Path(name)))
+            and key_of_content(name) not in (key, None)
+        ]
+        self._warn_of(
+            changed,
+            "adds them to what it reads there. Keep the sum in a variable that begins anew in each "
+            "run, and write that",
+        )
 
-def note_on_rewritten_files() -> str:
-    """Return a note on the files that handlers have read and changed, if there are any.
+    def _check_databases(self) -> None:
+        earlier = PROGRAM_READS.earlier.rows or {}
+        with LISTENER.paused():
+            changed = [name for name, rows in earlier.items() if _has_other_rows(name, rows)]
+            for name in changed:
+                earlier[name] = {}  # warn once
+            self._warn_of(
+                changed,
+                "adds them. Give the table a key, and write 'insert or replace', or empty it in "
+                "the beginning",
+            )
 
-    It must be called when just the earlier results were handled again.  If the handlers have only
-    replaced these results in a file, it is then the same as before.  If they have added the results
-    to what was there, it is not.
-    """
-    rewritten, PROGRAM_READS.earlier.rewritten_files = PROGRAM_READS.earlier.rewritten_files, {}
-    changed = [
-        path_from_here(Path(name))
-        for name, key in rewritten.items()
-        if not LOG_FILE_NAME.search(path_from_here(Path(name)))
-        and key_of_content(name) not in (key, None)
-    ]
-    if not changed:
-        return ""
-    return (
-        f"{shorten_list(changed, _MAX_FILES_SHOWN)} may have results twice now: a master that is "
-        "run again gets the earlier results again, and adds them to what it reads there. Keep the "
-        "sum in a variable that begins anew in each run, and write that"
-    )
-
-
-def note_on_databases() -> str:
-    """Return a note on the databases in which a table has rows that it had not, if there are any.
-
-    It must be called when no other results than the earlier ones were handled.  If the program has
-    only replaced these, or has emptied the table first, it is then the same as before.
-    """
-    earlier = PROGRAM_READS.earlier.rows or {}
-    changed = [name for name, rows in earlier.items() if rows and _has_other_rows(name, rows)]
-    if not changed:
-        return ""
-    for name in changed:
-        earlier[name] = {}  # it is said once
-    names = [path_from_here(Path(name)) for name in changed]
-    return (
-        f"{shorten_list(names, _MAX_FILES_SHOWN)} may have results twice now: a master that is "
-        "run again gets the earlier results again, and adds them. Give the table a key, and write "
-        "'insert or replace', or empty it in the beginning"
-    )
+    def _warn_of(self, files: list[str], explanation: str) -> None:
+        if names := [path_from_here(Path(file)) for file in files]:
+            self._warn(
+                f"{shorten_list(names, _MAX_FILES_SHOWN)} may have results twice now: a master "
+                f"that is run again gets the earlier results again, and {explanation}"
+            )
 
 
 def _has_other_rows(database: str, earlier: Rows) -> bool:
-    return any(
+    return bool(earlier) and any(
         rows - earlier[table]
         for table, rows in committed_rows(database).items()
         if table in earlier and not LOG_FILE_NAME.search(table)

@@ -1,6 +1,6 @@
 """How a master ends: by ^C, or by an error that is shown as a message and an exit code.
 
-If the program does not catch an error of PyBOINC, the user sees its message and the line of his
+If the program does not catch an error of PyBOINC, the user sees its message and the line of the
 program that it came from, but no traceback through this package.  The program ends with the exit
 code of the error's class (:mod:`pyboinc.errors`).  At Python's prompt and in a notebook the program
 does not end, so that all variables are kept.
@@ -67,9 +67,6 @@ class Interrupts:
             self._stops_at_once = False
 
 
-_ERRORS_OF_PROGRAM = (ConfigurationError, EncodeError, ReplayMismatch)
-"""Errors that are shown with the line of the program that they came from."""
-
 _earlier_hook: list[Any] = []
 """The excepthook that was there before ours; empty until ours is installed."""
 
@@ -80,7 +77,7 @@ _IPYTHON_METHOD = "_render_traceback_"
 def show_errors_briefly() -> None:
     """Install an excepthook that shows errors of PyBOINC without a traceback (see above)."""
     if not _earlier_hook:
-        setattr(PyboincError, _IPYTHON_METHOD, lines_for_a_notebook)
+        setattr(PyboincError, _IPYTHON_METHOD, _render_for_ipython)
         _earlier_hook.append(sys.excepthook)
         sys.excepthook = _show_error
 
@@ -89,21 +86,20 @@ def _show_error(
     kind: type[BaseException], error: BaseException, trace: TracebackType | None
 ) -> None:
     if not isinstance(error, PyboincError):
-        _leave_out_our_frames(trace)
+        _hide_own_frames(trace)
         _earlier_hook[0](kind, error, trace)
         return
     with suppress(AttributeError, OSError, ValueError):  # closed, or its reader is gone
         sys.stdout.flush()
     say(f"pyboinc: {error}")
-    frame = _users_frame(trace) if isinstance(error, _ERRORS_OF_PROGRAM) else None
-    if frame is not None:
+    if frame := _frame_at_fault(error, trace):
         say(f"  at {frame.filename}, line {frame.lineno}, in {frame.name}")
     is_at_prompt = hasattr(sys, "ps1") or sys.flags.inspect
     if not is_at_prompt:
         sys.exit(error.exit_code)
 
 
-def _leave_out_our_frames(trace: TracebackType | None) -> None:
+def _hide_own_frames(trace: TracebackType | None) -> None:
     """Take this package out of the traceback of an error in a function of the program.
 
     An error in this package's own code keeps its traceback.  But what a future raises comes from a
@@ -127,15 +123,6 @@ def _is_in_this_package(file: str) -> bool:
     return _PACKAGE_FOLDER in Path(file).parents
 
 
-def explain_wrong_arguments(error: BaseException) -> None:
-    """Replace Python's *error* for a call with several inputs by one with advice."""
-    if isinstance(error, TypeError) and str(error).startswith("pyboinc_call() "):
-        raise ConfigurationError(
-            "pyboinc_call takes a slave and one input: put several values into a tuple, as in "
-            'pyboinc_call("app_slave.py", (a, b))'
-        ).with_traceback(error.__traceback__) from None
-
-
 def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
     """Replace an ``OSError`` in PyBOINC's own code by an error with advice.
 
@@ -156,16 +143,19 @@ def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
             return
 
 
-def lines_for_a_notebook(error: PyboincError) -> list[str]:
+def _render_for_ipython(error: PyboincError) -> list[str]:
     """Return what a notebook shows of *error*: its message, and the line of the cell with it."""
-    frame = _users_frame(error.__traceback__) if isinstance(error, _ERRORS_OF_PROGRAM) else None
+    frame = _frame_at_fault(error, error.__traceback__)
     place = [f"  at line {frame.lineno}: {frame.line}"] if frame is not None else []
     return [f"{type(error).__name__}: {error}", *place]
 
 
-def _users_frame(trace: TracebackType | None) -> traceback.FrameSummary | None:
-    """Return the innermost frame outside this package and the standard library."""
-    for frame in reversed(traceback.extract_tb(trace)):
-        if not _is_in_this_package(frame.filename) and not is_of_python(frame.filename):
-            return frame
+def _frame_at_fault(
+    error: PyboincError, trace: TracebackType | None
+) -> traceback.FrameSummary | None:
+    """Return the program's innermost frame, if *error* is of a kind that programs cause."""
+    if isinstance(error, ConfigurationError | EncodeError | ReplayMismatch):
+        for frame in reversed(traceback.extract_tb(trace)):
+            if not _is_in_this_package(frame.filename) and not is_of_python(frame.filename):
+                return frame
     return None

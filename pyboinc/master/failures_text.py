@@ -21,16 +21,15 @@ from typing import Any, NamedTuple
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.causes import LIMIT_REACHED, Kinds
 from pyboinc.backends.jobs import INCONCLUSIVE
-from pyboinc.printed import excerpt, excerpt_line, shorten_list
+from pyboinc.printed import excerpt, excerpt_line, pluralize, shorten_list
 
 _MAX_LINES_SHOWN = 30
 _MAX_NAMES_SHOWN = 12
 _MAX_EXAMPLES_SHOWN = 3
 _OUTCOMES_WITHOUT_ERROR = ("success", "in progress", "not needed", WITHDRAWN, INCONCLUSIVE)
 
-# These are compiled on their first use, because every master imports this module and few jobs fail.
-_FRAME_LINE = r' *(?:\| )?  File "([^"]*)", line ([0-9]{1,9})(?:, in (.*))?'
-_FRAME_LINE_OUTSIDE_SLAVE = r'^ *(?:\| )?  File "[/<]'
+_FRAME_LINE = re.compile(r' *(?:\| )?  File "([^"]*)", line ([0-9]{1,9})(?:, in (.*))?')
+_FRAME_LINE_OUTSIDE_SLAVE = re.compile(r'^ *(?:\| )?  File "[/<]', re.MULTILINE)
 
 
 class Frame(NamedTuple):
@@ -80,11 +79,11 @@ def own_frames(stderr: str) -> list[Frame]:
     starts = [n for n, line in enumerate(lines) if line.startswith("Traceback (most recent")]
     frames = []
     for number in range(starts[-1] if starts else 0, len(lines)):
-        match = re.fullmatch(_FRAME_LINE, lines[number])
+        match = _FRAME_LINE.fullmatch(lines[number])
         if match and not match[1].startswith(("/", "<")):
             code = lines[number + 1].strip() if number + 1 < len(lines) else ""
-            texts = [excerpt_line(text or "") for text in (match[1], match[3], code)]
-            frames.append(Frame(texts[0], int(match[2]), *texts[1:]))
+            file, function, code = map(excerpt_line, (match[1], match[3] or "", code))
+            frames.append(Frame(file, int(match[2]), function, code))
     return frames
 
 
@@ -150,16 +149,13 @@ _ADVICE_TO_INCLUDE = re.compile(r" \(a slave has the files that are sent with it
 """What a slave adds to its error if a file was not sent.  It is enough to print that once."""
 
 
-def describe_cause(cause: Cause, directory: str = "") -> str:
-    """Return a paragraph about one cause: where it is, the traceback, which jobs, how to replay.
-
-    *directory* is put behind the command that replays a job.
-    """
+def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
+    """Return a paragraph about one cause: where it is, the traceback, which jobs, how to replay."""
     first = cause.failures[0]
     lines = [f"{len(cause.failures)} x {cause.text}"]
     stderr = _explaining_stderr(first)
     # The slave's own frames are shown by themselves only if the traceback has others, too.
-    if re.search(_FRAME_LINE_OUTSIDE_SLAVE, stderr, re.MULTILINE):
+    if _FRAME_LINE_OUTSIDE_SLAVE.search(stderr):
         for frame in reversed(own_frames(stderr)):
             lines += [f"  at {frame}", f"       {frame.code}"]
     lines += ["    | " + line for line in _last_lines(stderr)]
@@ -170,7 +166,7 @@ def describe_cause(cause: Cause, directory: str = "") -> str:
         "jobs": shorten_list([str(index) for index in cause.jobs], _MAX_NAMES_SHOWN),
         "last": excerpt_line(_last_ending(first)),
         "where": _hosts_text(cause.failures),
-        "replay": f"{first.replay}{directory}",
+        "replay": f"{first.replay}{directory_suffix}",
     }
     lines += [f"  {name + ':':<9}{fact}" for name, fact in facts.items() if fact]
     return "\n".join(lines)
@@ -198,10 +194,7 @@ def _hosts_text(failures: Sequence[Failure]) -> str:
     attempts_by_job: Counter[str] = Counter()  # one job may have several failures
     for failure in failures:
         attempts_by_job[failure.name] += len(failure.attempts)
-    max_attempts = max(attempts_by_job.values())
-    attempts_text = (
-        f"at most {max_attempts} {'attempt' if max_attempts == 1 else 'attempts'} at a job"
-    )
+    attempts_text = f"at most {pluralize(max(attempts_by_job.values()), 'attempt')} at a job"
     return "; ".join([shorten_list(hosts, 4), *versions[:3], attempts_text])
 
 
@@ -211,23 +204,17 @@ def _system_text(attempt: Attempt) -> str:
 
 
 def describe_failures(
-    failures: Sequence[Failure], total: int, advice: str, directory: str = ""
+    failures: Sequence[Failure], total: int, advice: str, directory_suffix: str = ""
 ) -> str:
-    """Return the message of :class:`JobsFailed`: each distinct cause once, and then *advice*.
-
-    *directory* is put behind the command that replays a job.
-    """
+    """Return the message of :class:`JobsFailed`: each distinct cause once, and then *advice*."""
     note_on_others = "; the other results were handled" if len(failures) < total else ""
     head = f"{len(failures)} of {total} jobs can not be done{note_on_others}."
-    paragraphs = [describe_cause(cause, directory) for cause in group_by_cause(failures)]
+    paragraphs = [describe_cause(cause, directory_suffix) for cause in group_by_cause(failures)]
     return "\n\n".join([head, *paragraphs, advice])
 
 
-def cause_as_data(cause: Cause, directory: str = "") -> Mapping[str, Any]:
-    """Return one cause as ``pyboinc errors --json`` prints it (docs/command_line.md).
-
-    *directory* is put behind the command that replays a job.
-    """
+def cause_as_data(cause: Cause, directory_suffix: str = "") -> Mapping[str, Any]:
+    """Return one cause as ``pyboinc errors --json`` prints it (docs/command_line.md)."""
     first = cause.failures[0]
     attempts = [attempt for failure in cause.failures for attempt in failure.attempts]
     return {
@@ -243,7 +230,7 @@ def cause_as_data(cause: Cause, directory: str = "") -> Mapping[str, Any]:
         "platforms": sorted({attempt.platform for attempt in attempts} - {""}),
         "pythons": sorted({attempt.python for attempt in attempts} - {""}),
         "attempts": len(attempts),
-        "replay": f"{first.replay}{directory}",
+        "replay": f"{first.replay}{directory_suffix}",
     }
 
 

@@ -56,8 +56,7 @@ class FirstJobs:
         self._retries_before = counts.retries
         was_stopped_before = directory.run_record.hopeless == self._archives
         self._is_watching = counts.done == 0 and not was_stopped_before
-        #: the number of failed instances at which causes are compared again
-        self._next_check = MIN_FAILED_JOBS
+        self._next_check = MIN_FAILED_JOBS  # after so many failed instances
         # Instances of earlier runs don't count: they may have had another slave or other limits.
         self._instances_before: dict[str, int] = {}
         if self._is_watching and directory.run_record.starts:
@@ -78,7 +77,7 @@ class FirstJobs:
             self._is_watching = not counts.done
             return
         self._next_check = failed_instances * 5 // 4 + 1
-        failures = [*given_up, *self._failures_tried_again()]
+        failures = [*given_up, *self._retried_failures()]
         causes = group_by_cause(self._failures_of_this_run(failures))
         self._is_watching = len(causes) < 2
         if len(causes) == 1 and len(causes[0].jobs) >= MIN_FAILED_JOBS:
@@ -88,7 +87,7 @@ class FirstJobs:
     def _hopeless_error(self, cause: Cause) -> FirstJobsFailed:
         """Return the error that names the *cause*, and says what to do."""
         settings = settings_to_mend(cause.failures, self._directory)
-        advice = advice_before_command(cause.failures, self._directory)
+        advice = advice_before_command(cause.failures)
         command = with_settings(master_command(self._directory), settings)
         suffix = directory_suffix(self._directory.path)
         failed, total = len(cause.jobs), len(self._directory.program)
@@ -102,7 +101,7 @@ class FirstJobs:
             cause.failures,
         )
 
-    def _failures_tried_again(self) -> Iterator[Failure]:
+    def _retried_failures(self) -> Iterator[Failure]:
         """Yield a failure for each of the first jobs that is tried again after an error."""
         for name, attempts in islice(self._backend.retried(), _MAX_JOBS_COMPARED):
             index = self._directory.program.call_of(int(name.rpartition("_")[2]))

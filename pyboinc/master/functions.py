@@ -12,10 +12,9 @@ from typing import Any
 from pyboinc.app.partial_import import check_master_may_start
 from pyboinc.backends import Failure
 from pyboinc.errors import ConfigurationError, JobsFailed
-from pyboinc.master import exits
 from pyboinc.master.caller import Caller, absolute_path, find_caller
 from pyboinc.master.calls import current_calls
-from pyboinc.master.exits import show_errors_briefly
+from pyboinc.master.exits import explain_disk_error, show_errors_briefly
 from pyboinc.master.handlers import check_functions
 from pyboinc.master.master import Handler, Master
 from pyboinc.reuse.listener import LISTENER
@@ -77,37 +76,30 @@ def pyboinc_master(
     """
     check_master_may_start()
     with LISTENER.paused():
-        _run(make_calls, handle_result, handle_error, directory, settings)
+        show_errors_briefly()
+        _refuse_nested_master()
+        check_functions(make_calls, handle_result, handle_error)
+        caller = find_caller()
+        if caller.program is None:
+            PROGRAM_READS.forget()
+        path = _job_directory(directory, caller)
+        master = _open_master(path, settings, caller)
+        try:
+            master.run(make_calls, handle_result, handle_error)
+        except JobsFailed:
+            raise  # all other results are handled, so a program that catches this may go on
+        except BaseException as error:
+            with closing(_masters.pop(path).directory) as job_directory:
+                explain_disk_error(error, job_directory)
+            raise
 
 
-def _run(
-    make_calls: Callable[[], object],
-    handle_result: Handler,
-    handle_error: Callable[[Failure], object] | None,
-    directory: str | os.PathLike[str] | None,
-    settings: Mapping[str, Any],
-) -> None:
-    show_errors_briefly()
+def _refuse_nested_master() -> None:
     if current_calls() is not None:
         raise ConfigurationError(
             "pyboinc_master was called inside make_calls or a handler of another one; call it "
             "when that has returned, as the next phase"
         )
-    check_functions(make_calls, handle_result, handle_error)
-    caller = find_caller()
-    if caller.program is None:
-        PROGRAM_READS.forget()
-    path = _job_directory(directory, caller)
-    master = _open_master(path, settings, caller)
-    try:
-        master.run(make_calls, handle_result, handle_error)
-    except JobsFailed:
-        raise  # all other results are handled, so a program that catches this may go on
-    except BaseException as error:
-        with closing(_masters.pop(path).directory) as job_directory:
-            exits.explain_disk_error(error, job_directory)
-            exits.explain_wrong_arguments(error)
-        raise
 
 
 def _job_directory(directory: str | os.PathLike[str] | None, caller: Caller) -> Path:

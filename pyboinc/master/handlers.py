@@ -1,4 +1,4 @@
-"""The functions that a program gives to pyboinc_master: whether they fit, and what if they fail."""
+"""Checks the functions that a program gives to pyboinc_master, and annotates their errors."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.jobdir import ERROR, OutcomeFile
+from pyboinc.printed import pluralize
 
 
 def check_functions(
@@ -58,13 +59,13 @@ def _check_function(name: str, function: object, arguments: int) -> None:
         signature.bind(*[None] * arguments)
     except TypeError as error:
         raise ConfigurationError(
-            f"{name}{signature} can not be called with {arguments} argument"
-            f"{'s' * (arguments != 1)}: {error}; "
-            "it is make_calls(), handle_result(output) or (output, job), handle_error(failure)"
+            f"{name}{signature} can not be called with {pluralize(arguments, 'argument')}: "
+            f"{error}; it is make_calls(), handle_result(output) or (output, job), "
+            "handle_error(failure)"
         ) from error
 
 
-def note_which_job(
+def add_job_note(
     error: BaseException, outcome: OutcomeFile, call: int | None, is_new: bool
 ) -> None:
     """Add a note to an *error* of a handler: which job it was about, and that nothing is lost.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,11 +25,7 @@ from pyboinc.master.caller import (
     program_arguments,
     relative_program_name,
 )
-from pyboinc.master.files_to_include import (
-    MISSED_FILE_MESSAGE,
-    is_safe_relative_path,
-    patterns_to_include,
-)
+from pyboinc.master.files_to_include import patterns_to_include
 from pyboinc.master.program_runner import needs_public_names
 from pyboinc.printed import shell_quote
 
@@ -52,12 +48,11 @@ _LIMIT_ADVICE = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
 """The advice at the end of a failure's cause, if a higher limit would help."""
 
 
-def settings_to_mend(failures: Iterable[Failure], directory: JobDirectory) -> dict[str, object]:
+def settings_to_mend(failures: Sequence[Failure], directory: JobDirectory) -> dict[str, object]:
     """Return the settings that would mend the *failures*: higher limits, files to be included.
 
     ``include`` has the earlier files too, because a new value replaces the old one.
     """
-    failures = list(failures)
     settings: dict[str, object] = {}
     for cause in {failure.cause for failure in failures}:
         for flag, value in re.findall(_LIMIT_ADVICE, cause):
@@ -85,9 +80,10 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
         return MASTERS_COMMAND
     file = absolute_path(directory.path / name)
     if not is_running_program(name):  # this process is a test runner, for example
-        return command_to_run(file, (), "")
+        return shell_quote(*words_to_run(file, (), package=""))
     package = sys.modules["__main__"].__package__ or ""
-    return command_to_run(file, [*program_arguments(), *_typed_place_flags()], package)
+    arguments = [*program_arguments(), *_typed_place_flags()]
+    return shell_quote(*words_to_run(file, arguments, package))
 
 
 def _typed_place_flags() -> list[str]:
@@ -102,11 +98,6 @@ def _typed_place_flags() -> list[str]:
         for setting, text in typed
         if setting.name in names
     ]
-
-
-def command_to_run(program: Path, arguments: Iterable[str], package: str | None = None) -> str:
-    """Return the command that runs the file *program*, when it is typed here."""
-    return shell_quote(*words_to_run(program, arguments, package))
 
 
 def words_to_run(program: Path, arguments: Iterable[str], package: str | None = None) -> list[str]:
@@ -130,7 +121,9 @@ def _start_directory() -> str:
     """Return the directory in which the program was started; it may have changed to another one."""
     program = getattr(sys.modules["__main__"], "__file__", None) or ""
     typed = os.sep + os.path.normpath(sys.argv[0])
-    return program.removesuffix(typed) or os.sep if program.endswith(typed) else os.getcwd()
+    if program.endswith(typed):
+        return program.removesuffix(typed) or os.sep
+    return os.getcwd()
 
 
 def directory_suffix(directory: Path) -> str:
@@ -139,25 +132,11 @@ def directory_suffix(directory: Path) -> str:
     return "" if name == os.curdir else f" {shell_quote(name)}"
 
 
-def advice_before_command(failures: Iterable[Failure], directory: JobDirectory) -> str:
-    """Return the words that come before the next command and say what to do first.
-
-    If slaves have missed a file that the job directory lacks, too, the user has to put it there.
-    """
-    causes = {failure.cause for failure in failures if not failure.cancelled}
-    if not causes:  # the user has cancelled them
+def advice_before_command(failures: Iterable[Failure]) -> str:
+    """Return the words that come before the next command and say what to do first."""
+    if all(failure.cancelled for failure in failures):
         return "To have them done after all:"
-    missing_files: dict[str, None] = {}
-    for cause in causes:
-        names = [
-            name for name in re.findall(MISSED_FILE_MESSAGE, cause) if is_safe_relative_path(name)
-        ]
-        if not names or any((directory.path / name).exists() for name in names):
-            return "Mend the cause, then:"
-        missing_files.update(dict.fromkeys(names))
-    if len(missing_files) != 1:
-        return "Mend the cause, then:"
-    return f"Put {shell_quote(*missing_files)} into {directory.path}, then:"
+    return "Mend the cause, then:"
 
 
 def with_settings(command: str, settings: Mapping[str, object]) -> str:
@@ -202,14 +181,13 @@ def command_accepting_copy(command: str) -> str:
 
 
 def advice_after_failures(
-    command: str, failures: Iterable[Failure], directory: JobDirectory
+    command: str, failures: Sequence[Failure], directory: JobDirectory
 ) -> str:
     """Return the last lines of a message about jobs that can not be done: what to type."""
-    failures = list(failures)
     settings = settings_to_mend(failures, directory)
     rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
     if not settings:
-        return f"{advice_before_command(failures, directory)} {rerun}"
+        return f"{advice_before_command(failures)} {rerun}"
     # A slave that gets another file counts as changed.
     if "include" in settings and command != RUN_CELL_AGAIN:
         settings["accept_changes"] = True

@@ -21,10 +21,7 @@ _WRITING_STEPS = frozenset({"make directory", "write", "append", "fsync"})
 
 
 class MasterFaults:
-    """Is called at each crash point, and fails there if *plan* says so.
-
-    First it calls *earlier_hook*, which was called at each crash point before.
-    """
+    """A hook for crash points: calls *earlier_hook*, then fails if *plan* says so."""
 
     def __init__(
         self, plan: FaultPlan, start: int, earlier_hook: Callable[[str, str], None]

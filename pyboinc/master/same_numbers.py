@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from contextlib import suppress
-from functools import reduce
 from pathlib import Path
 
 from pyboinc import disk
@@ -30,19 +29,18 @@ class SeedComparison:
         self._seeds_file = seeds
         self._handled_when_comparable = handled + _MIN_JOBS_COMPARED
 
-    def note_on_seeds(self, handled: int) -> str:
+    def check(self, handled: int) -> str | None:
         """Return a note, once, if jobs have the same seed; *handled* is how many have ended."""
         if self._seeds_file is None or handled < self._handled_when_comparable:
-            return ""
+            return None
         file, self._seeds_file = self._seeds_file, None
         seeds: dict[bytes, set[bytes]] = defaultdict(set)
         with suppress(FileNotFoundError, RejectedResult, ValueError):
-            for job, seed in map(
-                bytes.split, disk.read_bounded(file, _MAX_FILE_BYTES).splitlines()
-            ):
+            for line in disk.read_bounded(file, _MAX_FILE_BYTES).splitlines():
+                job, seed = line.split()
                 seeds[job].add(seed)
-        if len(seeds) < _MIN_JOBS_COMPARED or not reduce(set.intersection, seeds.values()):
-            return ""
+        if len(seeds) < _MIN_JOBS_COMPARED or not set.intersection(*seeds.values()):
+            return None
         return (
             "jobs draw the same random numbers, as their slave seeds them with a constant. If they "
             "are to be independent, let the seed depend on the input: default_rng([1, work.number])"

@@ -26,18 +26,29 @@ class StallWatch:
         self._handled_before = self._handled = handled
         self._has_checked = False
 
-    def note_on_stall(self, directory: JobDirectory, backend: Backend, handled: int) -> str:
+    def check(self, directory: JobDirectory, backend: Backend, handled: int) -> str | None:
         """Return a note, once, if a job holds up the others and *backend* knows which one it is."""
         if self._has_checked or not self.is_late(backend.counts(), handled):
-            return ""
+            return None
         self._has_checked = True
         running = backend.longest_running()
-        if not running:
-            return ""
+        if running is None:
+            return None
         job, suffix = directory.program.call_of(running[0]), directory_suffix(directory.path)
-        if backend.is_at_client(running[0]):
-            return self.note_on_client(job, suffix)
-        return self.note(job, suffix)
+        stall = (
+            f"no result for {span_text(self._clock() - self._last_result_at)}, while all before "
+            f"took {span_text(self._last_result_at - self._started_at)}: job {job} may never end"
+        )
+        if backend.is_at_client(running[0]):  # its time limit can't be changed any more
+            return (
+                f"{stall}, or the computer that has it is gone (pyboinc output {job}{suffix} names "
+                "it). To have it done by another one, stop this master, and type: "
+                f"pyboinc cancel{suffix} && pyboinc rerun --failed{suffix}"
+            )
+        return (
+            f"{stall} (--delay-bound 10min ends such jobs). What it was given, and prints: "
+            f"pyboinc output {job}{suffix}"
+        )
 
     def is_late(self, counts: Counts, handled: int) -> bool:
         """Whether the running jobs are late, and their slaves don't say how far they are."""
@@ -49,26 +60,3 @@ class StallWatch:
         earlier_results_took = self._last_result_at - self._started_at
         limit = max(_MIN_STALL_SECONDS, _STALL_RATIO * earlier_results_took)
         return now - self._last_result_at > limit
-
-    def note(self, job: int | None, suffix: str) -> str:
-        """Return a line on *job*, which has run longest.
-
-        *suffix* is what names the job directory behind a verb.
-        """
-        return (
-            f"{self._waiting()}: job {job} may never end (--delay-bound 10min ends such jobs). "
-            f"What it was given, and prints: pyboinc output {job}{suffix}"
-        )
-
-    def note_on_client(self, job: int | None, suffix: str) -> str:
-        """Return such a line for a job at a BOINC client, whose time limit can't be changed now."""
-        return (
-            f"{self._waiting()}: job {job} may never end, or the computer that has it is gone "
-            f"(pyboinc output {job}{suffix} names it). To have it done by another one, stop this "
-            f"master, and type: pyboinc cancel{suffix} && pyboinc rerun --failed{suffix}"
-        )
-
-    def _waiting(self) -> str:
-        waited = span_text(self._clock() - self._last_result_at)
-        earlier_results_took = span_text(self._last_result_at - self._started_at)
-        return f"no result for {waited}, while all before took {earlier_results_took}"

@@ -78,26 +78,26 @@ class UncalledJobs:
 
         The outcome of a withdrawn job is the report that it was cancelled.
         """
-        record = self._directory.record
-        if record is None or not record.withdrawn:
+        record = self._directory.run_record
+        if not record.withdrawn:
             return list(arrivals)
         withdrawn = set(jobs_in(record.withdrawn))
-        again = {
+        reports = {
             outcome
             for outcome in arrivals
             if outcome.kind == ERROR
             and outcome.sequence in withdrawn
             and not self._is_uncalled(outcome.sequence)
         }
-        if again:
-            jobs = sorted(outcome.sequence for outcome in again)
-            self._directory.discard(again)
+        if reports:
+            jobs = sorted(outcome.sequence for outcome in reports)
+            self._directory.discard(reports)
             self._backend.begin_batch(record.token)
-            redo_jobs(self._backend, jobs)
+            _redo_jobs(self._backend, jobs)
             self._backend.start()
             record.withdrawn = as_ranges(sorted(withdrawn.difference(jobs)))
             self._directory.save(record)
-        return [outcome for outcome in arrivals if outcome not in again]
+        return [outcome for outcome in arrivals if outcome not in reports]
 
     def without_uncalled(self, counts: Counts) -> Counts:
         """Return the *counts* of a project without its uncalled jobs."""
@@ -122,7 +122,7 @@ def withdraw_jobs(directory: JobDirectory, backend: Backend, jobs: Sequence[int]
     backend.withdraw(jobs)
 
 
-def redo_jobs(backend: Backend, jobs: Sequence[int]) -> None:
+def _redo_jobs(backend: Backend, jobs: Sequence[int]) -> None:
     """Let these finished jobs be done again, with the limits that hold now."""
     if jobs:
         backend.reissue(jobs)
@@ -139,7 +139,7 @@ def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
         directory.journal.forget(jobs)
     # The project may have delivered their old outcomes once more.
     directory.discard(outcome for outcome in directory.outcomes() if outcome.sequence in jobs)
-    redo_jobs(backend, sorted(jobs))
+    _redo_jobs(backend, sorted(jobs))
     record.again = {}
     directory.save(record)
 
