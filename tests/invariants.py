@@ -40,7 +40,7 @@ OWN = (
     r"create_work|large_files\.json|previous(/.*)?|quarantine(/.*)?",
     r"variables(/[0-9a-f]{64})?",
     r"bundles(/[0-9a-f]{64}\.(zip|signed|imports)|/[0-9a-f]{64}(/.*)?)?",
-    r"local/(address|incoming|keys(/code_sign|/upload|/archive\.(pem|public))?)",
+    r"local/(address|page\.html|incoming|keys(/code_sign|/upload|/archive\.(pem|public))?)",
     r"local/apps(/pyb_slave_[0-9a-f]{32}\.zip|/pyboinc_[0-9a-f]{32}|/sealed_[0-9a-f]{32})?",
     r"local/apps/built(/pyboinc_[0-9.]{3,7}_[a-z0-9_-]{8,64}([.]exe)?([.]signature)?)?",
     r"local/clients(/.*)?",

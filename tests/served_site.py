@@ -83,7 +83,7 @@ class Site:
         loop: Any = SimpleNamespace(
             _web=self.web, _calls=self.calls, _commit=self.bench.emulator.commit
         )
-        ServedServer._stop_services(loop)
+        ServedServer._stop_web_server(loop)
 
 
 def rest(sock: socket.socket) -> bytes:

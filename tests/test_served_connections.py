@@ -73,7 +73,7 @@ def test_who_sends_half_of_a_file_sends_the_rest_later(site: Site) -> None:
 
 def test_who_drips_is_let_go(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers: a byte now and then is no silence; a request has an end all the same."""
-    monkeypatch.setattr(connections, "MAX_REQUEST_SECONDS", 1.0)
+    monkeypatch.setattr(connections, "MAX_REQUEST_SECONDS", 0.5)
     sock = site.connect(site.head("POST", "cgi", "Content-Length: 100000"))
     sock.settimeout(0.02)
     going_on = True

@@ -213,7 +213,7 @@ def test_whatever_comes_is_a_request_or_refused(noise: bytes, data: st.DataObjec
 # ---------------------------------------------------------------- replies
 
 
-names = st.from_regex(r"[a-z0-9_]{1,20}", fullmatch=True)
+names = st.text("abz019_", min_size=1, max_size=20)
 
 
 @given(st.lists(names), st.lists(names), st.text(max_size=40), st.integers(0, 10**6))

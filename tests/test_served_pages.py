@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 from served_bench import ServedBench, at_once, output
 
@@ -80,7 +81,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
     bench.create(2, max_errors=1)
     good, bad = bench.client(1, cpus=2), bench.client(2)
     good.ask()
-    good.finish("1_0_0", output(42))
+    good.finish("1_0_0", output(np.int64(42)))
     for name in [one for one in good.tasks if one != "1_0_0"]:
         good.trickles[1] = name, f"said: {HOSTILE}"
         good.fail(name, stderr=f"Traceback\nValueError: {HOSTILE}")
@@ -172,9 +173,9 @@ def test_inputs_and_results_are_shown_as_values(site: Site) -> None:
 def test_calls_of_a_function_are_shown_in_the_list(site: Site) -> None:
     """Pages: of a job that an executor has made, the first call and its result."""
     store, path = site.bench.emulator.store, site.bench.path
-    calls = codec.encode([[1.0, 2.0]])
+    calls = codec.encode([[np.float64(1.0), 2.0]])
     (path / ".pyboinc/spool").write_bytes(calls)
-    (path / "new/1_0.out").write_bytes(codec.encode(([0.5, 0.7], {})))
+    (path / "new/1_0.out").write_bytes(codec.encode(([np.float64(0.5), 0.7], {})))
     store.execute("update workunit set slave = 'fit.model.call.py', size = ?", (len(calls),))
 
     first, second = site.json("jobs?most=2")["jobs"]
@@ -211,6 +212,20 @@ def test_results_are_counted_over_time(site: Site) -> None:
     """Pages: each good result is in one part of the time since the first."""
     results = site.now()["results"]
     assert sum(results["counts"]) == 1 and results["seconds"] >= 1.0
+
+
+def test_the_bars_of_a_finished_batch_fill_the_chart(site: Site) -> None:
+    """Pages: the chart ends with the last result, however long ago that was."""
+    client = site.bench.client(1, cpus=4)
+    client.ask()
+    for name in list(client.tasks):
+        client.finish(name, output(7))
+    client.ask(seconds=0)
+    site.bench.emulator.store.execute(
+        "update result set received_time = 1000 + 100 * (workunit % 10)"
+    )
+    counts = site.now()["results"]["counts"]
+    assert sum(counts) == 4 and counts[0] > 0 and counts[-1] > 0
 
 
 def test_a_look_is_shared(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -369,6 +384,21 @@ def test_what_strangers_wrote_is_text_on_the_page(site: Site, browser: Any) -> N
     assert f"said: {shown}" in text(browser, ".said")
     assert browser.title.startswith("Job 1")
     assert browser.execute_script("return document.querySelectorAll('main script').length") == 0
+
+
+def test_the_saved_page_needs_no_server(site: Site, browser: Any, tmp_path: Path) -> None:
+    """Pages: the last state is one file, without a key, in which strangers' markup is text."""
+    html = site.web.pages.render_snapshot()
+    assert not any(key in html for key in site.bench.keys)
+    (tmp_path / "page.html").write_text(html, "utf-8")
+    browser.get((tmp_path / "page.html").as_uri())
+    until(browser, lambda page: "2 of 5 jobs finished" in text(page, "#summary"))
+    assert "Saved when the server ended" in text(browser, "#summary")
+    assert browser.execute_script("return performance.getEntriesByType('resource')") == []
+    click(browser, "link text", "failed")
+    until(browser, lambda page: len(page.find_elements("css selector", ".jobs tbody tr")) == 1)
+    assert "<script>document.title" in text(browser, ".jobs")
+    assert "taken over" not in browser.title
 
 
 def test_the_page_fits_a_phone(site: Site, browser: Any) -> None:

@@ -74,6 +74,7 @@ def test_all_that_clients_are_told_leads_through_the_proxy(tmp_path: Path) -> No
         run = finish(master)
     place.check(run, "The answer is 140\n")
     assert f"--project_attach {public.url} {public.keys[0]}" in run.stderr
+    assert f"page is in {place.path}/.pyboinc/local/page.html" in run.stderr
 
 
 def test_clients_that_are_started_here_go_past_the_proxy(tmp_path: Path) -> None:

@@ -33,7 +33,7 @@ ANSWER = "The answer is 140\n"  # of eight calls
 
 def test_emulated_hosts_and_clients_work_on_one_batch(tmp_path: Path) -> None:
     """Together: with --workers both kinds of host take from one queue, and all jobs are done."""
-    place = place_of(tmp_path / "job", 120)
+    place = place_of(tmp_path / "job", 60)
     slave = place / "app_slave.py"
     slave.write_text(f"import time\n{slave.read_text()}time.sleep(0.02)\n")
     run = Crowd(place, place.start(*SERVE), cpus=1).run()

@@ -115,6 +115,8 @@ def test_masters_come_and_go_while_the_server_stands(tmp_path: Path) -> None:
     ended = stop(server)
     assert (ended.code, ended.stdout) == (0, ""), ended
     assert ended.stderr.count(f"boinccmd --project_attach {address.url} {address.keys[0]}") == 1
+    page = place / ".pyboinc/local/page.html"
+    assert f"page is in {page}\n" in ended.stderr and '"done": 8' in page.read_text()
     place.check(third, ANSWER)
 
 

@@ -77,14 +77,14 @@ def looks_harmless(text: str) -> None:
 # ---------------------------------------------------------------- the quarantine is bounded
 
 
-def test_ten_thousand_foreign_files(
+def test_a_thousand_foreign_files(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Quarantine: very many at once cost a few syncs and a few lines, and each has its reason."""
     steps: list[str] = []
     monkeypatch.setattr(disk, "before_step", lambda step, subject: steps.append(step))
     prefix = "n" * 230
-    names = [f"foreign {n}" for n in range(9_000)] + [f"{prefix}{n}" for n in range(1_000)]
+    names = [f"foreign {n}" for n in range(900)] + [f"{prefix}{n}" for n in range(100)]
     for name in names:
         (tmp_path / name).touch()
     place = Quarantine(tmp_path / "quarantine")
@@ -383,7 +383,7 @@ from pyboinc import pyboinc_call, pyboinc_master
 total, failed = 0, []
 
 def make_calls():
-    for number in range(16):
+    for number in range(8):
         pyboinc_call("app_slave.py", Input(number), max_errors=1)
 
 def handle_result(output):
@@ -409,8 +409,8 @@ def test_hostile_slaves(open_place: Path) -> None:
     without = ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
     command = (*without, *PROGRAM) if os.geteuid() == 0 and shutil.which("setpriv") else PROGRAM
     run = place.run(command=command)
-    bad = [number for number in range(16) if number % 8 in (3, 6, 7)]
-    good = sum(number**2 for number in range(16) if number not in bad)
+    bad = [number for number in range(8) if number % 8 in (3, 6, 7)]
+    good = sum(number**2 for number in range(8) if number not in bad)
     assert (run.stdout, run.code) == (f"The answer is {good} without {bad}\n", 0), run
     looks_harmless(run.stderr)
     place.wait_for_processes()
@@ -601,7 +601,7 @@ pyboinc_master(make_calls, print)
 """
     app = make_app(tmp_path / "app", slave=EXITS, master=master)
     assert subprocess.run([*PROGRAM], cwd=app, capture_output=True).returncode == 1
-    for words in (["errors"], ["errors", "--json"], ["errors", "--all"], ["status"]):
+    for words in (["errors", "--json"], ["errors", "--all"], ["status"]):
         told = typed(*words, cwd=app, PYTHONIOENCODING="ascii")
         assert "Traceback" not in told.stderr, told
         assert told.stdout

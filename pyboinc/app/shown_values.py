@@ -6,6 +6,7 @@ of a class as it stands in the bytes, as in ``Output(square=49)``, and import no
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from reprlib import recursive_repr
@@ -139,9 +140,18 @@ def _decode_or_describe(data: bytes) -> Any:
         return _NamedObject(f"<{len(data):,} bytes, which only the program itself can read>")
 
 
+def _plain_repr(value: object) -> str:
+    """Return ``repr(value)``, with NumPy's numbers as ``0.5`` and not ``np.float64(0.5)``."""
+    numpy = sys.modules.get("numpy")  # decoding has imported it if the value needs it
+    if numpy is None or numpy.__version__.startswith("1."):
+        return repr(value)
+    with numpy.printoptions(legacy="1.25"):
+        return repr(value)
+
+
 def _arguments_text(arguments: Sequence[Any], keywords: dict[str, Any]) -> str:
-    keyword_texts = (f"{name}={value!r}" for name, value in keywords.items())
-    return ", ".join([*map(repr, arguments), *keyword_texts])
+    keyword_texts = (f"{name}={_plain_repr(value)}" for name, value in keywords.items())
+    return ", ".join([*map(_plain_repr, arguments), *keyword_texts])
 
 
 class JobTexts(NamedTuple):
@@ -224,7 +234,7 @@ def _results_of_ends(ends: Sequence[Any]) -> _CallResults:
 
 def _text_of_value(data: bytes) -> str:
     try:
-        text = repr(_decode(data))
+        text = _plain_repr(_decode(data))
     except RejectedResult:
         return f"{len(data):,} bytes, which only the program itself can read"
     if len(text) > MAX_CHARACTERS:
@@ -240,7 +250,7 @@ def _texts_of_calls(slave: str, calls: Sequence[Any], results: _CallResults | No
     result_texts = [""] * len(call_texts)
     if results is not None:
         for number, result in enumerate(results.returned[:MAX_CALLS]):
-            result_texts[number] = f"= {result!r}"
+            result_texts[number] = f"= {_plain_repr(result)}"
         for number in results.raised.keys() & {*range(MAX_CALLS)}:
             last_line = results.raised[number].strip().rpartition("\n")[2]
             result_texts[number] = f"raised {last_line}"

@@ -25,9 +25,13 @@ from pyboinc.backends.served.certificate import certificate_files
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
+from pyboinc.log import say
 from pyboinc.worker import processes
 
 _NEEDED_PACKAGES = ("aiohttp", "cryptography")
+
+SNAPSHOT = "local/page.html"
+"""The file in ``.pyboinc`` in which a server that ends saves the last state of its page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,10 +110,10 @@ class ServedBackend(LocalBackend):
 
     def _handle_message(self, message: dict[str, Any]) -> None:
         if "serving" in message:
-            self.note_address(message["serving"])
+            self.set_address(message["serving"])
         super()._handle_message(message)
 
-    def note_address(self, address: dict[str, Any]) -> None:
+    def set_address(self, address: dict[str, Any]) -> None:
         """Remember where the server is; if it has moved, start the clients again."""
         has_moved = self._client_keeper is not None and self._server_address != address
         self._server_address = address
@@ -169,7 +173,16 @@ class ServedBackend(LocalBackend):
     def close(self) -> None:
         """Stop the clients and the project; the batch can be continued later."""
         self.stop_clients()
+        had_own_server = self._server is not None and not self._server.is_shared
         super().close()
+        if had_own_server:
+            self.print_snapshot_path()
+
+    def print_snapshot_path(self) -> None:
+        """Print where the server has saved its page, if the page's address was printed."""
+        path = self._directory.state / SNAPSHOT
+        if self._has_printed_address and path.exists():
+            say(f"pyboinc: the last state of the project's page is in {path}")
 
 
 _FOLDERS_HIDDEN_FROM_SERVICES = {Path("/home"), Path("/root"), Path("/run/user")}

@@ -14,9 +14,8 @@ host or person that comes back after that is a new one.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import astuple, dataclass, fields
-from operator import attrgetter
 
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import upsert
@@ -83,7 +82,6 @@ _SCHEMA = (
     "create table if not exists served (name text primary key, value)",
 )
 
-_host_values = attrgetter(*_HOST_COLUMNS)  # ``dataclasses.astuple`` takes ten times as long
 _UPSERT_ACCOUNT, _UPSERT_HOST = upsert("account", _ACCOUNT_COLUMNS), upsert("host", _HOST_COLUMNS)
 _UPSERT_VALUE = upsert("served", ["name", "value"])
 
@@ -102,8 +100,6 @@ class Registry:
         self.accounts = {row[0]: Account(*row) for row in accounts}
         self.hosts = {row[0]: Host(*row) for row in hosts}
         self._accounts_by_key = {account.key: account for account in self.accounts.values()}
-        self._hosts_by_cpid = {(host.account, host.cpid): host for host in self.hosts.values()}
-        self._last_host_id = max(self.hosts, default=0)
 
     # Values of the project itself.
 
@@ -201,31 +197,26 @@ class Registry:
         """
         host = self.hosts.get(request.hostid)
         if host is None or host.account != account.id:
-            return self._hosts_by_cpid.get((account.id, request.cpid)) if request.cpid else None
+            newest_first = reversed(self.hosts_of_account(account) if request.cpid else [])
+            return next((other for other in newest_first if other.cpid == request.cpid), None)
         is_same = request.rpc_seqno >= host.rpc_seqno or request.cpid == host.cpid
         return host if is_same else None
 
     def _add_host(self, account: Account, has_work: Callable[[Host], bool]) -> Host | None:
         if len(self.hosts) >= MAX_HOSTS and not self._forget_host(has_work):
             return None
-        self._last_host_id += 1
-        host = Host(self._last_host_id, account.id)
+        host = Host(max(self.hosts, default=0) + 1, account.id)
         self.hosts[host.id] = host
         return host
 
     def _forget_host(self, has_work: Callable[[Host], bool]) -> bool:
         """Forget the host without work that has been silent the longest; False if there is none."""
-        idle = [
-            host
-            for host in self.hosts.values()
-            # The last host stays, so that no other one gets its ID after a restart.
-            if host.id != self._last_host_id and not has_work(host)
-        ]
+        newest_id = max(self.hosts)  # this host stays, so that no other one gets its ID
+        idle = [host for host in self.hosts.values() if host.id != newest_id and not has_work(host)]
         if not idle:
             return False
         host = min(idle, key=lambda host: host.last_rpc)
         del self.hosts[host.id]
-        self._hosts_by_cpid.pop((host.account, host.cpid), None)
         self._delete_row("host", host.id)
         return True
 
@@ -235,23 +226,15 @@ class Registry:
 
     def _store_description(self, host: Host, request: Request) -> None:
         """Store how *host* describes itself in *request*."""
-        self._hosts_by_cpid.pop((host.account, host.cpid), None)
         host.cpid, host.rpc_seqno = request.cpid, request.rpc_seqno
-        self._hosts_by_cpid[host.account, host.cpid] = host
         host.last_rpc = self._emulator.now()
         host.cpus, host.system = request.cpus, request.system
         host.platform = request.platforms[0] if request.platforms else ""
         host.version = request.version
-        self._emulator.add_to_commit(("host", host.id), _UPSERT_HOST, _host_values(host))
+        self._emulator.add_to_commit(("host", host.id), _UPSERT_HOST, astuple(host))
 
     def host_named(self, name: str | None) -> Host | None:
         """Return the host with this *name*; None if there is none."""
         number = (name or "").removeprefix(HOST_PREFIX)
         host = self.hosts.get(int(number)) if number.isdecimal() and number.isascii() else None
         return host if host is not None and host.name == name else None
-
-    def hosts_of_stopped_clients(self, clients: int) -> Iterator[Host]:
-        """Yield the hosts of clients that were started earlier, but not among the *clients* now."""
-        for host in self.hosts.values():
-            if self.accounts[host.account].client > clients:
-                yield host

@@ -47,7 +47,7 @@ def built_versions(directory: Path, app: str) -> dict[Path, AppVersion]:
     The files are not signed yet.  Raises ``ConfigurationError`` if any version is bad.
     """
     newest_versions: dict[str, tuple[Path, AppVersion]] = {}
-    for version in sorted(versions_in(directory / "apps" / app), key=lambda each: each.number):
+    for version in sorted(versions_in(directory / "apps" / app), key=lambda built: built.number):
         folder = directory / "apps" / app / str(version)
         newest_versions[version.platform] = folder, _read_version(app, version, folder)
     return dict(newest_versions.values())

@@ -29,14 +29,14 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from pyboinc.config.table import count_cores
 from pyboinc.worker.processes import become_subreaper, die_with, kill_children
 
-_TIME_TO_END_SECONDS = 15.0
+_SHUTDOWN_SECONDS = 15.0
 """How long the clients may take to end; with running tasks they need seven seconds."""
 
 _POLL_SECONDS = 0.5
@@ -44,6 +44,8 @@ _POLL_SECONDS = 0.5
 
 _MAX_DEATHS = 5
 """A client that dies more often than this is not started again."""
+
+_PATH = "/usr/local/bin:/usr/bin:/bin"
 
 _QUICK_OPTIONS = (
     *("--sched_retry_delay_min", "1", "--sched_retry_delay_max", "2"),
@@ -134,10 +136,10 @@ class Client:
 
     def prepare(self, url: str, key: str, cpus: int, version: Sequence[str]) -> None:
         """Make the client's directory, or use that of an earlier run with the same project."""
-        kept = self.directory / "attached"
-        if not kept.exists() or kept.read_text() != f"{url}\n{key}\n":
+        marker = self.directory / "attached"
+        if not marker.exists() or marker.read_text() != f"{url}\n{key}\n":
             self._make_directory(url, key, version)
-            kept.write_text(f"{url}\n{key}\n")
+            marker.write_text(f"{url}\n{key}\n")
         docker = _NO_DOCKER if not version or int(version[0]) >= 8 else ""
         configuration = _CONFIGURATION_FILE.format(cpus=cpus, docker=docker)
         (self.directory / "cc_config.xml").write_text(configuration)
@@ -147,7 +149,7 @@ class Client:
         self.directory.mkdir(parents=True)
         files = {
             "global_prefs_override.xml": _PREFERENCES_FILE,
-            f"account_{_file_name_part(url)}.xml": _ACCOUNT_FILE.format(url=url, key=key),
+            f"account_{_url_to_file_name(url)}.xml": _ACCOUNT_FILE.format(url=url, key=key),
         }
         if len(version) == 3:
             files["client_state.xml"] = _STATE_FILE.format(*version, url=url)
@@ -168,7 +170,7 @@ class Client:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
-            env=_environment(self.directory),
+            env={"PATH": _PATH, "HOME": str(self.directory), "LANG": "C.UTF-8"},
             start_new_session=True,
             preexec_fn=lambda: die_with(keeper, signal.SIGTERM),
         )
@@ -188,13 +190,9 @@ class Client:
         self.start()
 
 
-def _file_name_part(url: str) -> str:
+def _url_to_file_name(url: str) -> str:
     """Return *url* in the form that it has in the names of a client's files."""
     return re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
-
-
-def _environment(home: Path) -> Mapping[str, str]:
-    return {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": str(home), "LANG": "C.UTF-8"}
 
 
 def _free_port() -> int:
@@ -231,10 +229,10 @@ def _stop_clients(running: Sequence[subprocess.Popen[bytes]]) -> None:
     """Stop the clients, wait until they have ended, and leave no process behind."""
     for process in running:
         process.terminate()
-    end = time.monotonic() + _TIME_TO_END_SECONDS
+    deadline = time.monotonic() + _SHUTDOWN_SECONDS
     for process in running:
         try:
-            process.wait(max(0.0, end - time.monotonic()))
+            process.wait(max(0.0, deadline - time.monotonic()))
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

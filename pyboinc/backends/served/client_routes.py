@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import partial
 from xml.sax.saxutils import escape
 
 from aiohttp import web
@@ -67,17 +68,15 @@ class ClientRoutes:
 
     def routes(self, path: str) -> list[Route]:
         """Return the routes for clients, whose paths begin with *path*."""
+        clients = Audience.CLIENTS
         return [
-            Route(method, f"{path}{name}", handler, Audience.CLIENTS)
-            for method, name, handler in (
-                ("POST", "cgi", self._answer_scheduler_request),
-                ("POST", "file_upload_handler", self._take_upload),
-                ("GET", "download/{name}", self._download),
-                ("GET", "download/{secret}/{name}", self._download_input),
-                ("GET", "get_project_config.php", self._send_configuration),
-                ("GET", "lookup_account.php", self._look_up_account),
-                ("GET", "create_account.php", self._create_account),
-            )
+            Route("POST", f"{path}cgi", self._answer_scheduler_request, clients),
+            Route("POST", f"{path}file_upload_handler", self._take_upload, clients),
+            Route("GET", path + "download/{name}", self._download, clients),
+            Route("GET", path + "download/{secret}/{name}", self._download_input, clients),
+            Route("GET", f"{path}get_project_config.php", self._send_configuration, clients),
+            Route("GET", f"{path}lookup_account.php", self._look_up_account, clients),
+            Route("GET", f"{path}create_account.php", self._create_account, clients),
         ]
 
     async def _answer_scheduler_request(self, request: web.Request) -> web.StreamResponse:
@@ -113,16 +112,12 @@ class ClientRoutes:
         return _xml_response(configuration(self._project))
 
     async def _look_up_account(self, request: web.Request) -> web.StreamResponse:
-        query = dict(request.query)
-        return _xml_response(
-            await self._run_in_project(lambda: look_up_account(self._project.registry, query))
-        )
+        action = partial(look_up_account, self._project.registry, request.query)
+        return _xml_response(await self._run_in_project(action))
 
     async def _create_account(self, request: web.Request) -> web.StreamResponse:
-        query = dict(request.query)
-        return _xml_response(
-            await self._run_in_project(lambda: create_account(self._project, query))
-        )
+        action = partial(create_account, self._project, request.query)
+        return _xml_response(await self._run_in_project(action))
 
 
 def _xml_response(text: str) -> web.Response:

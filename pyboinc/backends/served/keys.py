@@ -30,7 +30,7 @@ from pyboinc.errors import DirectoryDamaged
 KEY_BITS = 1024
 _KEY_BYTES = KEY_BITS // 8
 _EXPONENT = 65537
-_DIGITS_PER_LINE = 64
+_BYTES_PER_LINE = 32
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,23 +47,16 @@ class Key:
 
     def sign(self, data: bytes) -> str:
         """Return the signature of *data* in its text form."""
-        return to_hex_lines(
-            pow(_padded_digest(data), self.secret_exponent, self.modulus).to_bytes(
-                _KEY_BYTES, "big"
-            )
-        )
+        signature = pow(_padded_digest(data), self.secret_exponent, self.modulus)
+        return to_hex_lines(signature.to_bytes(_KEY_BYTES, "big"))
 
 
 def has_signed(public: str, data: bytes, signature: str) -> bool:
     """Whether *signature* is that of *data*, made with the key whose text form is *public*."""
-    key_bytes, signature_bytes = (
-        from_hex_lines(public.partition("\n")[2]),
-        from_hex_lines(signature),
-    )
-    if len(key_bytes) != 2 * _KEY_BYTES or len(signature_bytes) != _KEY_BYTES:
+    numbers, signature_bytes = _parse_key(public), from_hex_lines(signature)
+    if numbers is None or len(signature_bytes) != _KEY_BYTES:
         return False
-    modulus = int.from_bytes(key_bytes[:_KEY_BYTES], "big")
-    exponent = int.from_bytes(key_bytes[_KEY_BYTES:], "big")
+    modulus, exponent = numbers
     number = int.from_bytes(signature_bytes, "big")
     return modulus > 1 and pow(number, exponent, modulus) == _padded_digest(data)
 
@@ -71,6 +64,15 @@ def has_signed(public: str, data: bytes, signature: str) -> bool:
 def _key_text(modulus: int, exponent: int) -> str:
     numbers = modulus.to_bytes(_KEY_BYTES, "big") + exponent.to_bytes(_KEY_BYTES, "big")
     return f"{KEY_BITS}\n{to_hex_lines(numbers)}"
+
+
+def _parse_key(text: str) -> tuple[int, int] | None:
+    """Return the modulus and the exponent of a key in text form; None if *text* is no key."""
+    bits, _, digits = text.partition("\n")
+    data = from_hex_lines(digits)
+    if bits.strip() != str(KEY_BITS) or len(data) != 2 * _KEY_BYTES:
+        return None
+    return int.from_bytes(data[:_KEY_BYTES], "big"), int.from_bytes(data[_KEY_BYTES:], "big")
 
 
 def _padded_digest(data: bytes) -> int:
@@ -82,16 +84,11 @@ def _padded_digest(data: bytes) -> int:
 
 def to_hex_lines(data: bytes) -> str:
     """Return *data* as lines of hexadecimal digits and a last line ``.``."""
-    digits = data.hex()
-    lines = [
-        digits[start : start + _DIGITS_PER_LINE]
-        for start in range(0, len(digits), _DIGITS_PER_LINE)
-    ]
-    return "".join(f"{row}\n" for row in [*lines, "."])
+    return data.hex("\n", -_BYTES_PER_LINE) + "\n.\n"
 
 
 def from_hex_lines(text: str) -> bytes:
-    """Return the bytes of which :func:`to_hex_lines` has made *text*; none if it did not."""
+    """Reverse :func:`to_hex_lines`; return no bytes if *text* is malformed."""
     digits = "".join(text.split()).removesuffix(".")
     if not re.fullmatch("(?:[0-9a-f]{2}){1,1024}", digits, re.ASCII):
         return b""
@@ -120,11 +117,8 @@ class UploadCertificates:
 
 
 def same_secret(text: str, secret: str) -> bool:
-    """Whether *text*, which may be any, is *secret*; the time that this takes reveals nothing."""
+    """Compare an untrusted *text* with *secret* in constant time."""
     return hmac.compare_digest(text.encode(errors="replace"), secret.encode())
-
-
-# ---------------------------------------------------------------- on disk
 
 
 def generate_key() -> Key:
@@ -166,13 +160,10 @@ def _write_private_file(path: Path, data: bytes) -> None:
 
 
 def _read_key(path: Path) -> Key:
-    bits, _, rest = path.read_text("ascii", "replace").partition("\n")
-    numbers = from_hex_lines(rest)
-    if bits != str(KEY_BITS) or len(numbers) != 2 * _KEY_BYTES:
+    numbers = _parse_key(path.read_text("ascii", "replace"))
+    if numbers is None:
         raise DirectoryDamaged(
             f"{path} is no key of this project; restore it from a backup, or remove it and the "
             "clients' directories beside it: a client that knows another key takes no new program"
         )
-    return Key(
-        int.from_bytes(numbers[:_KEY_BYTES], "big"), int.from_bytes(numbers[_KEY_BYTES:], "big")
-    )
+    return Key(*numbers)

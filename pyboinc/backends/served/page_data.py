@@ -11,6 +11,7 @@ import json
 import time
 from collections.abc import Sequence
 from contextlib import closing
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +37,7 @@ _RATE_SECONDS = 60.0
 """How much of the past counts for the rate."""
 
 _BAR_COUNT = 48
-"""How many bars the diagram of results has, each for an equal part of the time."""
+"""How many bars the diagram of results has, instance for an equal part of the time."""
 
 _MAX_RUNNING_JOBS = 24
 """How many running jobs the overview lists: those that are done the most."""
@@ -87,24 +88,28 @@ class BatchQueries:
         self._last_overview: dict[str, Any] = {}
         self._reuse_until = 0.0
 
-    def batch(self) -> dict[str, Any]:
-        """Return how far the batch is, its hosts, and what went wrong, by cause."""
+    def cached_overview(self) -> dict[str, Any]:
+        """Return :meth:`overview`, or the last one if that is recent."""
         began = time.monotonic()
         if began >= self._reuse_until:
-            with self._store() as store:
-                self._last_overview = self._overview(store)
+            self._last_overview = self.overview()
             ended = time.monotonic()
             self._reuse_until = ended + max(0.9, _REUSE_FACTOR * (ended - began))
         return self._last_overview
 
-    def jobs(self, state: str | None, first: int, limit: int) -> dict[str, Any]:
-        """Return up to *limit* jobs from sequence *first* on, in any state or in *state*.
+    def overview(self) -> dict[str, Any]:
+        """Return how far the batch is, its hosts, and what went wrong, by cause."""
+        with self._store() as store:
+            return self._overview(store)
+
+    def jobs(self, state: str, first: int, limit: int) -> dict[str, Any]:
+        """Return up to *limit* jobs from sequence *first* on; a *state* selects among them.
 
         ``next`` is the sequence of the following job, or None.
         """
         limit = max(1, min(limit, _MAX_JOBS))
         with self._store() as store:
-            running = {str(each.workunit) for each in self._running_instances(store)}
+            running = {str(instance.workunit) for instance in self._running_instances(store)}
             condition = STATES[state].replace("%s", ", ".join(running)) if state else "1"
             rows = store.execute(
                 "select w.id from workunit w where w.batch = ? and w.sequence >= ? "
@@ -117,7 +122,7 @@ class BatchQueries:
             return {"jobs": list(map(self._list_entry, jobs[:limit])), "next": following}
 
     def job(self, sequence: int) -> dict[str, Any] | None:
-        """Return all about one job, with the stderr and trickles of each instance.
+        """Return all about one job, with the stderr and trickles of instance instance.
 
         Return None if there is no such job.
         """
@@ -146,12 +151,10 @@ class BatchQueries:
         return closing(Store(self._path, read_only=True))
 
     def _overview(self, store: Store) -> dict[str, Any]:
-        at_hosts = self._running_instances(store)
-        at_work = running_progress.progress_of(at_hosts)
-        counts = running_progress.counts_of(store.tally(self._batch), at_work)
-        now = max(
-            time.time(), store.time_of_last_commit()
-        )  # the clock of the project never goes back
+        running = self._running_instances(store)
+        progress = running_progress.progress_of(running)
+        counts = running_progress.counts_of(store.tally(self._batch), progress)
+        now = max(time.time(), store.time_of_last_commit())  # the clock never goes back
         rate = self._rate(store, now) or counts.pace or None
         done = counts.done + counts.failed + min(counts.partial, counts.running)
         return {
@@ -163,8 +166,8 @@ class BatchQueries:
             "rate": rate,
             "time_left": time_left(counts.total - done, rate),
             "fraction_done": done / max(1, counts.total),
-            "at_work": self._at_work(store, at_hosts),
-            "results": self._results(store, now),
+            "at_work": self._running_jobs(store, running),
+            "results": self._histogram(store, now, counts.done + counts.failed == counts.total),
             "hosts": self._hosts(store),
             "errors": self._errors(store),
         }
@@ -185,50 +188,53 @@ class BatchQueries:
         sent = running_progress.sent_instances(store, self._batch, self._slots_folder)
         return list(filter(running_progress.is_running, sent))
 
-    def _at_work(
+    def _running_jobs(
         self, store: Store, sent: Sequence[running_progress.SentInstance]
     ) -> list[dict[str, Any]]:
         """Return the running jobs: those first that are done the most, or were sent first."""
         fractions: dict[int, float] = {}  # -1 if it is not known
-        for each in sorted(sent, key=lambda each: each.sent):
-            progress = running_progress.read_progress(each.slot)
+        for instance in sorted(sent, key=lambda instance: instance.sent):
+            progress = running_progress.read_progress(instance.slot)
             fraction = -1.0 if progress is None else progress.fraction
-            fractions[each.workunit] = max(fraction, fractions.get(each.workunit, -1.0))
+            fractions[instance.workunit] = max(fraction, fractions.get(instance.workunit, -1.0))
         furthest = sorted(fractions, key=lambda workunit: -fractions[workunit])
         return [
             {
                 **self._list_entry(job),
                 "fraction": max(0.0, fractions[job.workunit.id]),
-                "sent": min(each.sent for each in sent if each.workunit == job.workunit.id),
+                "sent": min(
+                    instance.sent for instance in sent if instance.workunit == job.workunit.id
+                ),
             }
             for job in store.load_jobs(furthest[:_MAX_RUNNING_JOBS])
         ]
 
-    def _results(self, store: Store, now: float) -> dict[str, Any]:
-        """Return how many good results came in each part of the time, one for each bar."""
+    def _histogram(self, store: Store, now: float, is_finished: bool) -> dict[str, Any]:
+        """Count good results in equal intervals until *now*, or until a finished batch ended."""
         good = (
             "from result r join workunit w on w.id = r.workunit "
             "where w.batch = ? and r.instance = w.canonical_instance"
         )
-        ((first,),) = store.execute(f"select min(r.received_time) {good}", (self._batch,))
+        ((first, last),) = store.execute(
+            f"select min(r.received_time), max(r.received_time) {good}", (self._batch,)
+        )
         if first is None:
-            return {"since": now, "seconds": 0.0, "counts": []}
-        seconds = max(1.0, (now - first) / _BAR_COUNT)
+            return {"since": now, "until": now, "seconds": 0.0, "counts": []}
+        end = last if is_finished else now
+        seconds = max(1.0, (end - first) / _BAR_COUNT)
         rows = store.execute(
             f"select cast((r.received_time - ?) / ? as integer) as part, count(*) {good} "
             "group by part",
             (first, seconds, self._batch),
         )
-        counts = [0] * min(_BAR_COUNT, int((now - first) / seconds) + 1)
+        counts = [0] * min(_BAR_COUNT, int((end - first) / seconds) + 1)
         for part, number in rows:
             counts[min(max(part, 0), len(counts) - 1)] += number
-        return {"since": first, "seconds": seconds, "counts": counts}
+        return {"since": first, "until": end, "seconds": seconds, "counts": counts}
 
     def _fraction_done(self, job: StoredJob) -> float:
         """Return how much of a job is done, as its slaves report it."""
-        slots = filter(
-            None, (find_running_slot(job, each, self._slots_folder) for each in job.results)
-        )
+        slots = [find_running_slot(job, result, self._slots_folder) for result in job.results]
         reports = filter(None, map(running_progress.read_progress, slots))
         return max((report.fraction for report in reports), default=0.0)
 
@@ -268,10 +274,11 @@ class BatchQueries:
         )
         names = ("name", "instances", "successes", "errors", "running", "last_report")
         hosts = [dict(zip(names, row, strict=True)) for row in rows]
-        real = _real_hosts(store)
-        return [
-            {**host, **real.get(host["name"], _kind_without_row(host["name"]))} for host in hosts
-        ]
+        clients = _real_hosts(store)
+        for host in hosts:
+            kind = "emulated" if is_emulated(host["name"]) else "forgotten"
+            host.update(clients.get(host["name"], {"kind": kind}))
+        return hosts
 
     def _errors(self, store: Store) -> list[dict[str, Any]]:
         """Return the causes of the latest failed instances, the most frequent first."""
@@ -334,11 +341,6 @@ def _cause(outcome: int, status: int, by_signal: bool, stderr: str) -> str:
     return f"exit status {status}, without a word"
 
 
-def _kind_without_row(name: str) -> dict[str, Any]:
-    """Return the kind of a host that the table of clients' hosts does not have."""
-    return {"kind": "emulated" if is_emulated(name) else "forgotten"}
-
-
 def _real_hosts(store: Store) -> dict[str, dict[str, Any]]:
     """Return how the clients' computers describe themselves, by the host's name."""
     rows = store.execute("select id, cpus, system, version from host")
@@ -355,18 +357,17 @@ def _state_of(job: StoredJob, sent: Sequence[Attempt]) -> str:
         return "done"
     if job.workunit.error_mask:
         return "failed"
-    return "running" if any(each.outcome == "in progress" for each in sent) else "queued"
+    return "running" if any(attempt.outcome == "in progress" for attempt in sent) else "queued"
 
 
 def _describe_instance(attempt: Attempt, trickles_of_job: list[Trickle]) -> dict[str, Any]:
     """Return all about one instance, with its own trickles."""
-    fields = {name: getattr(attempt, name) for name in attempt.__slots__}
     own = [
-        {"time": each.time, "variety": each.variety, "text": each.text}
-        for each in trickles_of_job
-        if each.instance == attempt.instance
+        {"time": trickle.time, "variety": trickle.variety, "text": trickle.text}
+        for trickle in trickles_of_job
+        if trickle.instance == attempt.instance
     ]
-    return {**fields, "trickles": own}
+    return {**asdict(attempt), "trickles": own}
 
 
 def _host_of(sent: Sequence[Attempt]) -> str:

@@ -14,6 +14,7 @@ key of an account, and keeps it in a cookie (:mod:`pyboinc.backends.served.acces
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Callable
 from html import escape
 from importlib.resources import files
@@ -26,6 +27,8 @@ from pyboinc.backends.served.access_control import COOKIE, Audience, Route, set_
 from pyboinc.backends.served.page_data import STATES, BatchQueries
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
+
+_JOBS_PER_PAGE = 50
 
 _MAX_FORM_SIZE = 1000
 """The largest login form, in bytes."""
@@ -52,7 +55,7 @@ class Pages:
         self._transfers = transfers
         self._query_lock = asyncio.Lock()
         folder = files("pyboinc.backends.served") / "static"
-        self._files = {name: (folder / name).read_bytes() for name in _CONTENT_TYPES}
+        self._files = {name: (folder / name).read_text("utf-8") for name in _CONTENT_TYPES}
         self._template = (folder / "index.html").read_text("utf-8")
 
     def routes(self, path: str) -> list[Route]:
@@ -72,21 +75,40 @@ class Pages:
     # The page contains no secret.  Clients read it, too, because it names the scheduler.
 
     async def _send_page(self, request: web.Request) -> web.Response:
-        values = {
-            "name": self._project.name,
-            "path": self._project.public_path,
-            "scheduler": f"{self._project.url}cgi",
-            "url": self._project.url,
-        }
-        text = self._template
-        for name, value in values.items():
-            text = text.replace("{{" + name + "}}", escape(value))
-        return web.Response(text=text, content_type="text/html", headers=SECURITY_HEADERS)
+        path = escape(self._project.public_path)
+        assets = (
+            f'<link rel="stylesheet" href="{path}page.css">\n'
+            f'<script src="{path}page.js" type="module"></script>'
+        )
+        html = self._render(assets)
+        return web.Response(text=html, content_type="text/html", headers=SECURITY_HEADERS)
+
+    def render_snapshot(self) -> str:
+        """Return the page as one file that needs no server: with its style, script and data."""
+        lists = {state: self.queries.jobs(state, 0, _JOBS_PER_PAGE) for state in ("", *STATES)}
+        # With "<" escaped, no text that a slave has written can end the element.
+        data = json.dumps({"batch": self.queries.overview(), "lists": lists}).replace(
+            "<", "\\u003c"
+        )
+        return self._render(
+            f"<style>{self._files['page.css']}</style>\n"
+            f'<script id="snapshot" type="application/json">{data}</script>\n'
+            f'<script type="module">{self._files["page.js"]}</script>'
+        )
+
+    def _render(self, assets: str) -> str:
+        project = self._project
+        return self._template.format(
+            name=escape(project.name),
+            path=escape(project.public_path),
+            url=escape(project.url),
+            assets=assets,
+        )
 
     async def _send_file(self, request: web.Request) -> web.Response:
         name = request.path.rpartition("/")[2]
         return web.Response(
-            body=self._files[name], content_type=_CONTENT_TYPES[name], headers=SECURITY_HEADERS
+            text=self._files[name], content_type=_CONTENT_TYPES[name], headers=SECURITY_HEADERS
         )
 
     async def _log_in(self, request: web.Request) -> web.Response:
@@ -108,13 +130,16 @@ class Pages:
         return web.json_response(data, headers=SECURITY_HEADERS)
 
     async def _send_batch(self, request: web.Request) -> web.Response:
-        return await self._answer_query(self.queries.batch)
+        return await self._answer_query(self.queries.cached_overview)
 
     async def _send_jobs(self, request: web.Request) -> web.Response:
-        state = request.query.get("state") or None
-        if state is not None and state not in STATES:
+        state = request.query.get("state", "")
+        if state and state not in STATES:
             raise web.HTTPBadRequest(text=f"state is one of {', '.join(STATES)}\n")
-        first, most = _whole_number(request, "first", 0), _whole_number(request, "most", 50)
+        first, most = (
+            _whole_number(request, "first", 0),
+            _whole_number(request, "most", _JOBS_PER_PAGE),
+        )
         return await self._answer_query(lambda: self.queries.jobs(state, first, most))
 
     async def _send_job(self, request: web.Request) -> web.Response:

@@ -16,7 +16,6 @@ import math
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from functools import cache
 
 from pyboinc.backends import client_stderr
 from pyboinc.errors import RejectedRequest
@@ -101,16 +100,13 @@ class Request:
     trickles: tuple[Trickle, ...] = ()
 
 
-# ---------------------------------------------------------------- reading
-
-
 def parse_request(body: bytes) -> Request:
     """Read a request; raises :class:`~pyboinc.errors.RejectedRequest` if *body* is none."""
     if len(body) > MAX_REQUEST_SIZE:
         raise RejectedRequest(
             f"a request of {len(body):,} bytes; {MAX_REQUEST_SIZE:,} are the most"
         )
-    text, stderr_texts = _cut_out_stderr(body.decode("utf-8", "replace"))
+    text, stderr_texts = _extract_stderr(body.decode("utf-8", "replace"))
     start = text.find("<scheduler_request>")
     if start < 0 or text.rfind("</scheduler_request>") < start:
         raise RejectedRequest("incomplete request: there is no whole <scheduler_request>")
@@ -149,13 +145,13 @@ def _make_request(
         cpus=min(max(1, to_integer(host.get("p_ncpus"), 1)), 100_000),
         share=min(max(0.0, to_number(fields.get("resource_share_fraction"), 1.0)), 1.0),
         system=clean_line(host.get("os_name")),
-        results=tuple(_read_result(text, stderr_texts) for text in lists["result"]),
+        results=tuple(_parse_result(text, stderr_texts) for text in lists["result"]),
         other_tasks=None if other_tasks is None else tuple(_task_names(other_tasks)),
-        trickles=tuple(_read_trickle(text) for text in lists["msg_from_host"]),
+        trickles=tuple(_parse_trickle(text) for text in lists["msg_from_host"]),
     )
 
 
-def _cut_out_stderr(text: str) -> tuple[str, list[str]]:
+def _extract_stderr(text: str) -> tuple[str, list[str]]:
     """Replace each task's stderr in *text* with a number; return that text, and all stderrs.
 
     A task may write ``]]>`` itself, so its stderr ends only where the client closes the element.
@@ -178,11 +174,6 @@ def _cut_out_stderr(text: str) -> tuple[str, list[str]]:
     return "".join([*parts, text[position:]]), stderr_texts
 
 
-@cache
-def _opening_tags(names: str) -> re.Pattern[str]:
-    return re.compile(f"<({names})>")
-
-
 def elements(text: str, names: str, start: int = 0) -> Iterator[tuple[str, str]]:
     """Yield the name and the content of each element that has one of the *names* ("a|b").
 
@@ -190,7 +181,7 @@ def elements(text: str, names: str, start: int = 0) -> Iterator[tuple[str, str]]
     the end of this element is not searched any more.  Otherwise a request full of them would take a
     time that grows with the square of its length.
     """
-    tags = _opening_tags(names)
+    tags = re.compile(f"<({names})>")
     unclosed: set[str] = set()
     position = start
     while tag := tags.search(text, position):
@@ -220,7 +211,7 @@ def _task_names(text: str) -> Iterator[str]:
         yield clean_line(content)
 
 
-def _read_result(text: str, stderr_texts: list[str]) -> ReportedResult:
+def _parse_result(text: str, stderr_texts: list[str]) -> ReportedResult:
     fields: dict[str, str] = {}
     files: dict[str, str] = {}
     for name, content in elements(text, _RESULT_ELEMENTS):
@@ -229,8 +220,8 @@ def _read_result(text: str, stderr_texts: list[str]) -> ReportedResult:
             files.setdefault(clean_line(file.get("name")), clean_line(file.get("md5_cksum")))
         fields.setdefault(name, content)
     report = client_stderr.read_task_report(_find_stderr(fields, stderr_texts))
-    status = _in_column_range(to_integer(fields.get("exit_status"), 0))
-    state = _in_column_range(to_integer(fields.get("state")))
+    status = _clamp_to_int32(to_integer(fields.get("exit_status"), 0))
+    state = _clamp_to_int32(to_integer(fields.get("state")))
     if state == ClientState.FILES_UPLOADED and not files:
         # The slave has failed, and its client does not know: see Task.tell_end in pyboinc.slave.
         status, state = 1, ClientState.COMPUTE_ERROR
@@ -247,7 +238,7 @@ def _read_result(text: str, stderr_texts: list[str]) -> ReportedResult:
 
 
 def _find_stderr(fields: Mapping[str, str], stderr_texts: list[str]) -> str:
-    """Return the stderr that :func:`_cut_out_stderr` has replaced with a number."""
+    """Return the stderr that :func:`_extract_stderr` has replaced with a number."""
     number = re.search("\0([0-9]{1,6})\0", fields.get("stderr_out", ""))
     if number is None or int(number[1]) >= len(stderr_texts):
         return ""
@@ -263,12 +254,12 @@ def _readable_stderr(report: client_stderr.TaskReport) -> str:
     return "".join(f"{part}\n" for part in (text[-_MAX_TEXT_LENGTH:], message[:4096]) if part)
 
 
-def _in_column_range(value: int) -> int:
+def _clamp_to_int32(value: int) -> int:
     """Return the value that is nearest to *value* and fits into a column of BOINC's database."""
     return min(max(value, -(2**31)), 2**31 - 1)
 
 
-def _read_trickle(text: str) -> Trickle:
+def _parse_trickle(text: str) -> Trickle:
     head, _, rest = text.partition("</time>")
     fields = first_contents(f"{head}</time>", "result_name|time")
     sent = max(0.0, to_number(fields.get("time"), 0.0))

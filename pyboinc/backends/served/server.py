@@ -25,7 +25,7 @@ from pathlib import Path
 from pyboinc import disk
 from pyboinc.backends.local.connection import ServerOptions
 from pyboinc.backends.local.server import Server, main
-from pyboinc.backends.served import ServedOptions
+from pyboinc.backends.served import SNAPSHOT, ServedOptions
 from pyboinc.backends.served.addresses import Address, listen_for_clients
 from pyboinc.backends.served.certificate import Certificate
 from pyboinc.backends.served.dispatcher import Dispatcher
@@ -50,7 +50,7 @@ class ServedServer(Server):
         self._served = options
         self._calls = ProjectThreadCalls()
         self._must_end = False
-        self._told_quorums: set[int] = set()
+        self._reported_quorums: set[int] = set()
         """The quorums that need more hosts, if people were told so already."""
 
     def _start_services(self) -> None:
@@ -65,8 +65,9 @@ class ServedServer(Server):
         certificate = Certificate(*map(Path, options.tls_files)) if options.tls_files else None
         project = self._open_project(sock.getsockname()[1])
         self._dispatcher = Dispatcher(project, options.clients, self._validator.tolerates_rounding)
-        for host in project.registry.hosts_of_stopped_clients(options.clients):
-            self._dispatcher.detach(host)
+        for host in project.registry.hosts.values():
+            if project.registry.accounts[host.account].client > options.clients:
+                self._dispatcher.detach(host)  # an earlier run has started its client, not this one
         keys = [
             project.registry.find_or_add_client_account(client).key
             for client in range(options.clients + 1)
@@ -102,6 +103,18 @@ class ServedServer(Server):
         self._runner.call_later(1.0, self._pass_deadlines)
 
     def _stop_services(self) -> None:
+        self._stop_web_server()
+        self._save_page()
+
+    def _save_page(self) -> None:
+        """Save the last state of the page; a failure must not keep the server from ending."""
+        try:
+            html = self._web.pages.render_snapshot()
+            disk.publish(self._directory / ".pyboinc" / SNAPSHOT, html.encode())
+        except Exception as error:  # noqa: BLE001  # it shows values that strangers have sent
+            log.warning("the page was not saved: %s", error)
+
+    def _stop_web_server(self) -> None:
         """Stop the web server when it has answered the requests that have come so far."""
         self._web.stop()
         while not self._web.has_ended:
@@ -113,14 +126,14 @@ class ServedServer(Server):
     def _other_sources(self) -> Mapping[int, Callable[[], None]]:
         sources: dict[int, Callable[[], None]] = {self._calls.fileno(): self._calls.run_waiting}
         if self._outlives_masters:
-            sources[self._served.lifeline] = self._note_end_of_lifeline
+            sources[self._served.lifeline] = self._handle_closed_lifeline
         return sources
 
     @property
     def _outlives_masters(self) -> bool:
         return self._served.lifeline >= 0
 
-    def _note_end_of_lifeline(self) -> None:
+    def _handle_closed_lifeline(self) -> None:
         self._must_end = True
 
     def _handle_next(self) -> bool:
@@ -152,10 +165,10 @@ class ServedServer(Server):
         """
         served = self._served
         hosts = served.clients + (served.hosts if served.workers else 0)
-        if not hosts or quorum <= hosts or quorum in self._told_quorums:
+        if not hosts or quorum <= hosts or quorum in self._reported_quorums:
             return
         if served.is_open or self._outlives_masters:
-            self._told_quorums.add(quorum)
+            self._reported_quorums.add(quorum)
             say(
                 f"pyboinc: a quorum of {quorum} needs as many hosts, and there are {hosts}; "
                 f"its jobs wait for {quorum - hosts} more to attach"

@@ -51,10 +51,10 @@ _FIRST_MESSAGE_SECONDS = 1.0
 _RECONNECT_SECONDS = 0.5
 """How long a master may take to connect again if the project's process has died."""
 
-_TIME_TO_END_SECONDS = 30.0
+_SHUTDOWN_SECONDS = 30.0
 """How long the project's process may take to end.  Nothing is lost if it is killed then."""
 
-_OPTIONS_OF_MASTERS = ("batch", "seed", "preload", "modules", "archives")
+_MASTER_OPTIONS = ("batch", "seed", "preload", "modules", "archives")
 """Each master chooses these options; the others are settings of the server."""
 
 
@@ -70,11 +70,11 @@ class SharedServer:
         self._stopped = False
         self._process: subprocess.Popen[bytes] | None = None
         self._lifeline: socket.socket | None = None
-        self._channel_without_master: Channel | None = None
+        self._own_channel: Channel | None = None
         """Leads to the project's process, if that was started without a master."""
-        self._next_start_without_master = 0.0
+        self._restart_time = 0.0
         """No process without a master is started before this time."""
-        self._last_master = 0
+        self._last_master_pid = 0
         """The process number of the master that has connected last."""
         self._deaths = 0
         """How often the project's process has died since then."""
@@ -90,8 +90,8 @@ class SharedServer:
         os.close(wait_for_lock(self._local_folder / "lock"))
         options, address = self._options, self._local_folder / "address"
         self._listener = listen_for_clients(address, options.host, options.port)
-        self._listener_for_masters = finding_shared_server.listen(self._local_folder)
-        with self._wake_on_signals() as wakeup:
+        self._master_listener = finding_shared_server.listen(self._local_folder)
+        with self._signal_wakeup() as wakeup:
             try:
                 while not self._stopped:
                     self._handle_next(wakeup)
@@ -126,14 +126,14 @@ class SharedServer:
         )
 
     @contextmanager
-    def _wake_on_signals(self) -> Iterator[int]:
+    def _signal_wakeup(self) -> Iterator[int]:
         """Provide a descriptor that is readable after a signal.
 
         The signals tell this process to stop, or that a child process has ended.
         """
         reader, writer = processes.wakeup_pipe()
         earlier_handlers = {
-            number: signal.signal(number, self._note_signal)
+            number: signal.signal(number, self._handle_signal)
             for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGCHLD)
             if signal.getsignal(number) != signal.SIG_IGN or number == signal.SIGCHLD
         }
@@ -147,7 +147,7 @@ class SharedServer:
             for descriptor in (reader, writer):
                 os.close(descriptor)
 
-    def _note_signal(self, number: int, frame: object) -> None:
+    def _handle_signal(self, number: int, frame: object) -> None:
         if number != signal.SIGCHLD:
             self._stopped = True
 
@@ -155,18 +155,18 @@ class SharedServer:
 
     def _handle_next(self, wakeup: int) -> None:
         """Wait for a signal, a master, or news, and handle what has come."""
-        sources: list[Any] = [wakeup, self._listener_for_masters]
-        if self._channel_without_master is not None:
-            sources.append(self._channel_without_master)
+        sources: list[Any] = [wakeup, self._master_listener]
+        if self._own_channel is not None:
+            sources.append(self._own_channel)
         timeout = None
         if self._process is None:
-            timeout = max(0.0, self._next_start_without_master - time.monotonic())
+            timeout = max(0.0, self._restart_time - time.monotonic())
         ready, _, _ = select.select(sources, [], [], timeout)
         if wakeup in ready:
             os.read(wakeup, 1000)
-        if self._channel_without_master in ready:
+        if self._own_channel in ready:
             self._read_news()
-        if self._listener_for_masters in ready:
+        if self._master_listener in ready:
             self._accept_master()
         if not self._stopped:
             self._replace_dead_process()
@@ -176,7 +176,7 @@ class SharedServer:
 
         What follows the first message is left for the project's process.
         """
-        master, _ = self._listener_for_masters.accept()
+        master, _ = self._master_listener.accept()
         receiver = Receiver()
         messages: list[Any] = []
         with master:
@@ -195,10 +195,10 @@ class SharedServer:
             news = {"refused": str(refusal), "kind": type(refusal).__name__}
             master.sendall(pack(news))
             return
-        if first_message["master"] != self._last_master:
-            self._last_master, self._deaths = first_message["master"], 0
-        options_of_master = {name: first_message["options"][name] for name in _OPTIONS_OF_MASTERS}
-        log.info("master %d comes", self._last_master)
+        if first_message["master"] != self._last_master_pid:
+            self._last_master_pid, self._deaths = first_message["master"], 0
+        options_of_master = {name: first_message["options"][name] for name in _MASTER_OPTIONS}
+        log.info("master %d comes", self._last_master_pid)
         self._stop_process()
         self._start_process(replace(self._options, **options_of_master), master)
 
@@ -244,17 +244,17 @@ class SharedServer:
 
     def _start_process_without_master(self) -> None:
         """Start the project's process without a master, for the jobs that there are already."""
-        self._channel_without_master, channel_end = open_channel()
+        self._own_channel, channel_end = open_channel()
         with channel_end:
             self._start_process(self._options_without_master(), channel_end)
-        self._channel_without_master.send({"start": True})
+        self._own_channel.send({"start": True})
 
     def _read_news(self) -> None:
         """Read the messages of the project's process, if no master does that."""
-        assert self._channel_without_master is not None
-        for news in self._channel_without_master.receive() or ():
+        assert self._own_channel is not None
+        for news in self._own_channel.receive() or ():
             if "serving" in news:
-                self._backend.note_address(news["serving"])
+                self._backend.set_address(news["serving"])
                 self._backend.print_address()
                 self._backend.start_clients()
             if "refused" in news:
@@ -267,16 +267,16 @@ class SharedServer:
         then needs a new process anyway.
         """
         if self._process is None:
-            if time.monotonic() >= self._next_start_without_master:
+            if time.monotonic() >= self._restart_time:
                 self._start_process_without_master()
         elif self._process.poll() is not None:
-            had_master = self._channel_without_master is None
+            had_master = self._own_channel is None
             status = self._stop_process()
             self._deaths += 1
             log_death_or_raise(self._deaths, status)
-            self._next_start_without_master = time.monotonic()
+            self._restart_time = time.monotonic()
             if had_master:
-                self._next_start_without_master += _RECONNECT_SECONDS
+                self._restart_time += _RECONNECT_SECONDS
 
     def _stop_process(self) -> int | None:
         """Let the project's process end, and read its last messages; return its exit status."""
@@ -286,23 +286,24 @@ class SharedServer:
         if process is None:
             return None
         try:
-            status = process.wait(_TIME_TO_END_SECONDS)
+            status = process.wait(_SHUTDOWN_SECONDS)
         except subprocess.TimeoutExpired:
             process.kill()
             status = process.wait()
-        if self._channel_without_master is not None:
-            with closing(self._channel_without_master):
+        if self._own_channel is not None:
+            with closing(self._own_channel):
                 self._read_news()
-            self._channel_without_master = None
+            self._own_channel = None
         return status
 
     def _close(self) -> None:
         """Stop listening, the clients, and the project."""
         disk.remove(self._local_folder / "channel")
-        self._listener_for_masters.close()
+        self._master_listener.close()
         self._backend.stop_clients()
         try:
             self._stop_process()
+            self._backend.print_snapshot_path()
         finally:
             self._listener.close()
             os.close(self._lock)

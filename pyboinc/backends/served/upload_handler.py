@@ -38,7 +38,7 @@ TRANSIENT_ERROR, PERMANENT_ERROR = 1, -1
 
 
 @dataclass(frozen=True, slots=True)
-class SizeQuestion:
+class SizeQuery:
     """A question of a client: how many bytes of the file *name* has the server already?"""
 
     name: str
@@ -59,11 +59,11 @@ class Upload:
     offset: int
 
 
-def parse_header(text: str) -> SizeQuestion | Upload | None:
+def parse_header(text: str) -> SizeQuery | Upload | None:
     """Return what a client wants; None if *text* is no request."""
     fields = first_contents(text, "get_file_size")
     if "get_file_size" in fields:
-        return SizeQuestion(clean_line(fields["get_file_size"]))
+        return SizeQuery(clean_line(fields["get_file_size"]))
     if "<file_upload>" not in text:
         return None
     fields = first_contents(text, _UPLOAD_ELEMENTS)
@@ -99,15 +99,15 @@ class IncomingUploads:
         self.max_file_size = max_file_size
         self.lock = Lock()
         """Held while a piece is written, and while a file is taken or removed."""
-        self._full_sizes = {name: self.size(name) for name in disk.listing(directory)}
+        self._reserved_sizes = {name: self.size(name) for name in disk.listing(directory)}
         """How many bytes each file has, or will have when its present upload is complete."""
 
-    def expect(self, name: str, size: int) -> bool:
+    def reserve(self, name: str, size: int) -> bool:
         """Reserve room for *name*, which will have *size* bytes; return False if there is none."""
-        others = sum(self._full_sizes.values()) - self._full_sizes.get(name, 0)
+        others = sum(self._reserved_sizes.values()) - self._reserved_sizes.get(name, 0)
         if not has_room(self._path, others + size):
             return False
-        self._full_sizes[name] = size
+        self._reserved_sizes[name] = size
         return True
 
     def path(self, name: str) -> str:
@@ -122,10 +122,6 @@ class IncomingUploads:
             return 0
         return status.st_size if stat.S_ISREG(status.st_mode) else 0
 
-    def holds(self, name: str, digest: str) -> bool:
-        """Whether the file *name* is here, and its MD5 is *digest*."""
-        return has_md5(self.path(name), digest, self.max_file_size)
-
     def write(self, name: str, offset: int, data: bytes) -> bool:
         """Write *data* into *name* at *offset*; return False if bytes before that are missing.
 
@@ -134,28 +130,26 @@ class IncomingUploads:
         """
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         with self.lock:
-            if name not in self._full_sizes:
+            if name not in self._reserved_sizes:
                 return False
             descriptor = os.open(self.path(name), flags, 0o666)
-            with open(descriptor, "wb", buffering=0) as file:
+            with open(descriptor, "wb") as file:
                 if os.fstat(descriptor).st_size < offset:
                     return False
                 file.truncate(offset)
                 file.seek(offset)
-                left = memoryview(data)
-                while left:
-                    left = left[file.write(left) :]
+                file.write(data)
         return True
 
     def remove(self, name: str) -> None:
         """Remove the file *name*, if it is here, and do not expect it any more."""
         with self.lock:
             disk.remove_tree(Path(self.path(name)))
-            self._full_sizes.pop(name, None)
+            self._reserved_sizes.pop(name, None)
 
     def names(self) -> list[str]:
         """Return the names of the files that are here or are expected."""
-        return list(self._full_sizes)
+        return list(self._reserved_sizes)
 
 
 def has_room(directory: str, size: int) -> bool:
@@ -176,7 +170,7 @@ class UploadHandler:
         )
         self._project = project
         self._run_in_project = run_in_project
-        self._being_written: set[str] = set()
+        self._in_progress: set[str] = set()
         self._remove_unneeded()
 
     # These methods run in the project's thread.
@@ -206,9 +200,9 @@ class UploadHandler:
         if not may_be_reported(job_result.result):
             # The result was reported.  After a broken connection, a client sends its file again.
             return make_reply(0)
-        if not self.incoming.expect(name, size):
+        if not self.incoming.reserve(name, size):
             self._remove_unneeded(finished_too=True)
-            if not self.incoming.expect(name, size):
+            if not self.incoming.reserve(name, size):
                 cause = "its output waits for room on the server's disk"
                 self._project.first_errors.note(job_result.result.name, cause)
                 return make_reply(TRANSIENT_ERROR, "there is no room for it now")
@@ -218,16 +212,16 @@ class UploadHandler:
 
     async def receive(self, chunks: AsyncIterator[bytes]) -> bytes:
         """Read one request from its *chunks*, and return the answer."""
-        beginning = b""
+        head = b""
         async for chunk in chunks:
-            beginning += chunk
-            if _DATA_TAG in beginning or len(beginning) > MAX_HEADER_SIZE:
+            head += chunk
+            if _DATA_TAG in head or len(head) > MAX_HEADER_SIZE:
                 break
-        header, data_tag, data = beginning.partition(_DATA_TAG)
+        header, data_tag, data = head.partition(_DATA_TAG)
         if len(header) > MAX_HEADER_SIZE:
             return make_reply(PERMANENT_ERROR, "no request: too much before the data")
         request = parse_header(header.decode("utf-8", "replace"))
-        if isinstance(request, SizeQuestion):
+        if isinstance(request, SizeQuery):
             is_output = _OUTPUT_NAME.fullmatch(request.name)
             return make_reply(0, size=self.incoming.size(request.name) if is_output else 0)
         if request is None or not data_tag:
@@ -236,17 +230,17 @@ class UploadHandler:
 
     async def _upload(self, upload: Upload, data: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Take an upload that begins with *data*, if it is allowed, and return the answer."""
-        mistake = self._find_mistake(upload)
-        if mistake:
-            return make_reply(PERMANENT_ERROR, mistake)
+        problem = self._validate(upload)
+        if problem:
+            return make_reply(PERMANENT_ERROR, problem)
         answer = await self._run_in_project(
             lambda: self._answer_without_data(upload.name, upload.size)
         )
         if answer is not None:
             return answer
-        if upload.name in self._being_written:
+        if upload.name in self._in_progress:
             return make_reply(TRANSIENT_ERROR, "it is being uploaded already")
-        self._being_written.add(upload.name)
+        self._in_progress.add(upload.name)
         try:
             return await self._write(upload, data, chunks)
         except TimeoutError:
@@ -254,9 +248,9 @@ class UploadHandler:
         except OSError as error:
             return make_reply(TRANSIENT_ERROR, f"can not be written: {error.strerror}")
         finally:
-            self._being_written.discard(upload.name)
+            self._in_progress.discard(upload.name)
 
-    def _find_mistake(self, upload: Upload) -> str | None:
+    def _validate(self, upload: Upload) -> str | None:
         """Return what is wrong with the request itself; None if nothing is."""
         if not _OUTPUT_NAME.fullmatch(upload.name):
             return "no name of an output"
@@ -286,7 +280,7 @@ class UploadHandler:
         if len(chunk) > len(piece):
             self.incoming.remove(upload.name)
             return make_reply(PERMANENT_ERROR, "more bytes than were said")
-        if upload.md5 and not self.incoming.holds(upload.name, upload.md5):
+        if upload.md5 and not has_md5(self.incoming.path(upload.name), upload.md5, upload.size):
             self.incoming.remove(upload.name)
             return make_reply(TRANSIENT_ERROR, "other bytes than were said (MD5)")
         return make_reply(0)

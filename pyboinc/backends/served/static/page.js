@@ -1,13 +1,14 @@
 // The page for people. It asks for JSON and puts texts on the page as texts, never as HTML: what
 // is shown was written by strangers.
-"use strict";
 
 const path = document.body.dataset.path;
 const main = document.getElementById("main");
 const summary = document.getElementById("summary");
 const login = document.getElementById("login");
+// The saved page has its data in it, and no server to ask.
+const snapshot = JSON.parse(document.getElementById("snapshot")?.textContent ?? "null");
 const STATES = ["done", "running", "queued", "failed"];
-const PERIOD = 1000; // milliseconds between two looks
+const PERIOD = 1000; // milliseconds between two refreshes
 let shown = ""; // what the page shows, as JSON: nothing is drawn twice
 let state = new URLSearchParams(location.search).get("state") || "";
 let first = 0;
@@ -20,12 +21,12 @@ function printable(text) {
 }
 
 function element(name, attributes, ...children) {
-  const made = document.createElement(name);
+  const node = document.createElement(name);
   for (const [key, value] of Object.entries(attributes || {})) {
-    if (value !== null) made.setAttribute(key, value);
+    if (value !== null) node.setAttribute(key, value);
   }
-  made.append(...children.map((child) => child instanceof Node ? child : printable(child)));
-  return made;
+  node.append(...children.map((child) => child instanceof Node ? child : printable(child)));
+  return node;
 }
 
 // On a phone each cell stands on a line of its own, behind the name of its column.
@@ -64,16 +65,20 @@ function percent(part) {
 }
 
 function part(name, fraction, title) {
-  const made = element("span", { class: name, title: title || null });
-  made.style.width = `${100 * fraction}%`;
-  return made;
+  const node = element("span", { class: name, title: title || null });
+  node.style.width = `${100 * fraction}%`;
+  return node;
+}
+
+function jobUrl(number) {
+  return snapshot ? null : `${path}jobs/${number}`;
 }
 
 function jobLink(number) {
-  return element("a", { href: `${path}jobs/${number}` }, String(number));
+  return element("a", { href: jobUrl(number) }, String(number));
 }
 
-async function ask(what) {
+async function fetchJson(what) {
   const answer = await fetch(path + what, { credentials: "same-origin" });
   if (answer.status === 401) {
     login.hidden = false;
@@ -110,85 +115,88 @@ function drawBatch(batch, list) {
     part("done", jobs.done / total, `${jobs.done} done`),
     part("failed", jobs.failed / total, `${jobs.failed} failed`),
     part("running", jobs.total ? running : 0, "done of running jobs"));
-  const tiles = element("ul", { class: "tiles" }, ...STATES.map((one) =>
-    element("li", { id: `jobs-${one}` }, element("b", {}, jobs[one]),
-      element("i", { class: one }), one)),
+  const tiles = element("ul", { class: "tiles" }, ...STATES.map((item) =>
+    element("li", { id: `jobs-${item}` }, element("b", {}, jobs[item]),
+      element("i", { class: item }), item)),
     element("li", { id: "retries" }, element("b", {}, batch.retries), "tried again"));
   const head = element("div", { class: "far" }, element("strong", { id: "far" }, far), bar);
-  main.replaceChildren(head, tiles, ...drawAtWork(batch), ...drawErrors(batch.errors),
-    ...drawResults(batch.results, all), ...drawJobs(list), ...drawHosts(batch.hosts));
+  main.replaceChildren(head, tiles, ...drawRunningJobs(batch), ...drawErrors(batch.errors),
+    ...drawResults(batch.results), ...drawJobs(list), ...drawHosts(batch.hosts));
 }
 
-function drawAtWork(batch) {
+function drawRunningJobs(batch) {
   if (!batch.at_work.length) return [];
   const left = batch.jobs.running - batch.at_work.length;
   return [element("h2", {}, "Running now"),
-    element("ol", { class: "at-work" }, ...batch.at_work.map((one) => {
-      const known = one.fraction > 0;
+    element("ol", { class: "at-work" }, ...batch.at_work.map((item) => {
+      const known = item.fraction > 0;
       return element("li", {},
-        element("a", { href: `${path}jobs/${one.index}` }, element("b", {}, `Job ${one.index}`),
-          element("code", {}, one.input)),
-        element("span", { class: "where" }, `${one.host}, for ${span(Math.max(0, batch.time - one.sent))}`),
-        element("span", { class: "much" }, known ? percent(one.fraction) : ""),
-        ...(known ? [element("span", { class: "bar" }, part("running", one.fraction))] : []));
+        element("a", { href: jobUrl(item.index) }, element("b", {}, `Job ${item.index}`),
+          element("code", {}, item.input)),
+        element("span", { class: "where" }, `${item.host}, for ${span(Math.max(0, batch.time - item.sent))}`),
+        element("span", { class: "much" }, known ? percent(item.fraction) : ""),
+        ...(known ? [element("span", { class: "bar" }, part("running", item.fraction))] : []));
     })),
     ...(left > 0 ? [element("p", { class: "soft" }, `and ${left} more`)] : [])];
 }
 
 // Good results over time, a bar for each part of it.
-function drawResults(results, all) {
+function drawResults(results) {
   const counts = results.counts, most = Math.max(...counts, 1);
   if (counts.length < 4) return [];
   const svg = (name, attributes, ...children) => {
-    const made = document.createElementNS("http://www.w3.org/2000/svg", name);
-    for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-    made.append(...children);
-    return made;
+    const node = document.createElementNS("http://www.w3.org/2000/svg", name);
+    for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
+    node.append(...children);
+    return node;
   };
-  const each = rate(most / results.seconds);
+  const peak = rate(most / results.seconds);
   const chart = svg("svg", { viewBox: `0 0 ${counts.length * 10} 100`, preserveAspectRatio: "none",
-    role: "img", "aria-label": `Results over time, at most ${each}` },
+    role: "img", "aria-label": `Results over time, at most ${peak}` },
     ...counts.map((count, n) => svg("rect", { x: n * 10 + 1, width: 8,
       y: 100 - 100 * count / most, height: 100 * count / most }, svg("title", {}, String(count)))));
   return [element("h2", {}, "Results over time"),
-    element("figure", {}, element("figcaption", { class: "most" }, each), chart,
+    element("figure", {}, element("figcaption", { class: "most" }, `at most ${peak}`), chart,
       element("figcaption", {}, element("span", {}, moment(results.since)),
-        element("span", {}, all ? "" : "now")))];
+        element("span", {}, moment(results.until))))];
 }
 
 function drawErrors(errors) {
   if (!errors.length) return [];
   return [element("h2", {}, "What went wrong"), table(
     [["Cause", "text"], ["Instances", "number"], ["See job", "number"]],
-    errors.map((one) => [one.cause, one.instances, jobLink(one.job)]))];
+    errors.map((item) => [item.cause, item.instances, jobLink(item.job)]))];
 }
 
 function drawJobs(list) {
-  const links = ["", ...STATES].map((one) => {
-    const link = element("a", { href: one ? `?state=${one}` : "?",
-      "aria-current": one === state ? "page" : null }, one || "all");
+  const links = ["", ...STATES].map((item) => {
+    const link = element("a", { href: item ? `?state=${item}` : "?",
+      "aria-current": item === state ? "page" : null }, item || "all");
     link.addEventListener("click", (event) => {
       event.preventDefault();
       history.replaceState(null, "", link.getAttribute("href"));
-      [state, first] = [one, 0];
-      look();
+      [state, first] = [item, 0];
+      refresh();
     });
     return link;
   });
   const more = [];
   if (first > 0) more.push(step("from the first", 0));
-  if (list.next !== null) more.push(step(`from job ${list.next} on`, list.next));
+  if (list.next !== null) {
+    more.push(snapshot ? `Jobs from ${list.next} on were not saved.`
+      : step(`from job ${list.next} on`, list.next));
+  }
   return [element("h2", {}, "Jobs"), element("nav", { "aria-label": "Jobs by state" }, ...links),
     table([["Job"], ["State"], ["Input", "value"], ["Result", "value"], ["Host"]],
-      list.jobs.map((one) => [jobLink(one.index),
-        element("span", { class: `state ${one.state}` }, one.state), one.input,
-        one.output || one.reason, one.host]), "jobs"),
+      list.jobs.map((item) => [jobLink(item.index),
+        element("span", { class: `state ${item.state}` }, item.state), item.input,
+        item.output || item.reason, item.host]), "jobs"),
     element("nav", { "aria-label": "More jobs" }, ...more)];
 }
 
 function step(text, number) {
   const button = element("button", { type: "button" }, text);
-  button.addEventListener("click", () => { first = number; look(); });
+  button.addEventListener("click", () => { first = number; refresh(); });
   return button;
 }
 
@@ -197,9 +205,9 @@ function drawHosts(hosts) {
   return [element("h2", {}, "Hosts"), table(
     [["Host"], ["What"], ["Good", "number"], ["Errors", "number"], ["Running", "number"],
       ["Last report"]],
-    hosts.map((one) => [one.name,
-      one.kind === "client" ? `BOINC ${one.client}, ${one.cpus} CPUs, ${one.system}` : one.kind,
-      one.successes, one.errors, one.running, moment(one.last_report)]))];
+    hosts.map((item) => [item.name,
+      item.kind === "client" ? `BOINC ${item.client}, ${item.cpus} CPUs, ${item.system}` : item.kind,
+      item.successes, item.errors, item.running, moment(item.last_report)]))];
 }
 
 // ------------------------------------------------------------ one job
@@ -212,14 +220,14 @@ function drawJob(job) {
   const values = [["Input", job.input], ["Calls", job.calls], ["Result", job.output],
     ["Why it failed", job.reason]].filter(([, text]) => text).flatMap(([name, text]) =>
     [element("h2", {}, name), element("pre", { class: "value" }, text)]);
-  const instances = job.instances.flatMap((one) => [
-    element("h2", {}, `On ${one.host}: ${one.outcome}`),
-    element("p", { class: "soft" }, one.outcome === "in progress" ? `since ${moment(one.sent)}` :
-      `${moment(one.sent)} to ${moment(one.received)}, ${span(one.elapsed)} of computing, ` +
-      (one.signal ? `ended by signal ${one.exit_status}` : `exit status ${one.exit_status}`)),
-    ...one.trickles.map((said) =>
+  const instances = job.instances.flatMap((item) => [
+    element("h2", {}, `On ${item.host}: ${item.outcome}`),
+    element("p", { class: "soft" }, item.outcome === "in progress" ? `since ${moment(item.sent)}` :
+      `${moment(item.sent)} to ${moment(item.received)}, ${span(item.elapsed)} of computing, ` +
+      (item.signal ? `ended by signal ${item.exit_status}` : `exit status ${item.exit_status}`)),
+    ...item.trickles.map((said) =>
       element("p", { class: "said" }, `${moment(said.time)}: ${said.text}`)),
-    element("pre", { class: "printed" }, one.stderr || (one.outcome === "in progress" ?
+    element("pre", { class: "printed" }, item.stderr || (item.outcome === "in progress" ?
       "It printed nothing so far. BOINC's clients send it when the job has ended." :
       "It printed nothing.")),
   ]);
@@ -229,21 +237,24 @@ function drawJob(job) {
     ...values, ...instances);
 }
 
-// ------------------------------------------------------------ again and again
+// ------------------------------------------------------------ polling
 
 const number = location.pathname.match(/jobs\/([0-9]+)$/);
 
-async function look() {
+async function refresh() {
   try {
-    if (number) {
-      const job = await ask(`api/jobs/${number[1]}`);
+    if (snapshot) {
+      drawBatch(snapshot.batch, snapshot.lists[state]);
+      summary.append(`. Saved when the server ended, ${moment(snapshot.batch.time)}.`);
+    } else if (number) {
+      const job = await fetchJson(`api/jobs/${number[1]}`);
       if (job && JSON.stringify(job) !== shown) {
         shown = JSON.stringify(job);
         drawJob(job);
       }
     } else {
-      const batch = await ask("api/batch");
-      const list = batch && await ask(`api/jobs?state=${encodeURIComponent(state)}&first=${first}`);
+      const batch = await fetchJson("api/batch");
+      const list = batch && await fetchJson(`api/jobs?state=${encodeURIComponent(state)}&first=${first}`);
       const now = batch && JSON.stringify([{ ...batch, time: 0 }, list, state, first]);
       if (list && now !== shown) {
         shown = now;
@@ -263,12 +274,16 @@ login.addEventListener("submit", async (event) => {
   event.preventDefault();
   const answer = await fetch(`${path}login`, { method: "POST", body: new URLSearchParams(new FormData(login)) });
   document.getElementById("refused").textContent = answer.ok ? "" : "This is no account key of the project.";
-  if (answer.ok) { login.reset(); look(); }
+  if (answer.ok) { login.reset(); refresh(); }
 });
 
-(async () => {
+if (snapshot) {
+  document.querySelector("footer").remove();
+  document.getElementById("title").removeAttribute("href");
+  refresh();
+} else {
   for (;;) {
-    if (!document.hidden) await look();
-    await new Promise((wake) => setTimeout(wake, PERIOD));
+    if (!document.hidden) await refresh();
+    await new Promise((resolve) => setTimeout(resolve, PERIOD));
   }
-})();
+}
