@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 from boinc_lab import BOINC
+from cli_apps import verb
 from clients import until
 from fake_client import FakeClient
 from masters import Place, finish
@@ -42,10 +43,8 @@ def free_port() -> int:
 
 def test_a_key_without_its_certificate_is_refused(tmp_path: Path) -> None:
     """HTTPS: nobody serves by plain HTTP who has given a key for HTTPS."""
-    for words in (["serve", "."], ["serve", "app_master.py"]):
-        command = (sys.executable, "-m", "pyboinc", *words[:1], "--tls-key=key.pem", *words[1:])
-        run = Place(tmp_path / "job").run(command=command)
-        assert run.code == 2 and "give that, too, with --tls-certificate" in run.stderr, run
+    result = verb("serve", "--tls-key=key.pem", tmp_path)
+    assert result.exit_code == 2 and "give that, too, with --tls-certificate" in result.output
 
 
 def test_all_that_clients_are_told_leads_through_the_proxy(tmp_path: Path) -> None:

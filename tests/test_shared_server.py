@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cli_apps import verb
 from fake_client import FakeClient
 from masters import Place, finish
 from served_masters import Address, Crowd, pause, place_of, serve, square, stop
@@ -273,12 +274,14 @@ def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> Non
     for flags, words in (
         (["--quorum=2"], "--quorum is for masters"),
         (["--backend=boinc"], "the backend is 'boinc'"),
-        (["nowhere"], "there is no program"),
         ([".", "more"], "takes flags only, not more"),
         ([".", "--fresh"], "--fresh is for masters"),
     ):
-        run = place.run("serve", *flags, command=VERB)
-        assert run.code == 2 and words in run.stderr, run
+        with chdir(place.path):
+            result = verb("serve", *flags)
+        assert result.exit_code == 2 and words in result.output, result.output
+    run = place.run("serve", "nowhere", command=VERB)
+    assert run.code == 2 and "there is no program" in run.stderr, run
     assert place.names(".pyboinc/local") == {"keys"}
 
     server, _ = serve(place)

@@ -37,7 +37,7 @@ _RATE_SECONDS = 60.0
 """How much of the past counts for the rate."""
 
 _BAR_COUNT = 48
-"""How many bars the diagram of results has, instance for an equal part of the time."""
+"""How many bars the diagram of results has, each for an equal part of the time."""
 
 _MAX_RUNNING_JOBS = 24
 """How many running jobs the overview lists: those that are done the most."""
@@ -122,7 +122,7 @@ class BatchQueries:
             return {"jobs": list(map(self._list_entry, jobs[:limit])), "next": following}
 
     def job(self, sequence: int) -> dict[str, Any] | None:
-        """Return all about one job, with the stderr and trickles of instance instance.
+        """Return all about one job, with the stderr and trickles of each instance.
 
         Return None if there is no such job.
         """
