@@ -64,13 +64,13 @@ def test_the_mean_is_that_of_its_parameters(text: str) -> None:
     assert drawn == pytest.approx(mean(distribution), rel=2e-3)
 
 
-@each_distribution
-@given(one=UNIT, other=UNIT)
+@given(text=st.sampled_from(list(TEXTS)), one=UNIT, other=UNIT)
 def test_quantiles_are_finite_and_rise(text: str, one: float, other: float) -> None:
     """A larger draw is never a smaller value, and no draw is infinite."""
     distribution = parse(text)
     low, high = distribution.quantile(min(one, other)), distribution.quantile(max(one, other))
-    assert -math.inf < low <= high < math.inf
+    first, last = distribution.quantile(0), distribution.quantile(1 - 2**-53)
+    assert -math.inf < first <= low <= high <= last < math.inf
 
 
 def test_the_document_has_every_form() -> None:

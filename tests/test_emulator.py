@@ -262,31 +262,17 @@ def test_priorities(bench: Bench) -> None:
     assert [bench.send()[0].details.sequence for _ in range(4)] == [1, 3, 0, 2]
 
 
-def test_a_job_that_goes_first_is_sent_before_it_is_written(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Memory: so many others wait that it is not kept, and no commit has come since it was made."""
-    monkeypatch.setattr(emulator_module, "_MAX_JOBS_IN_MEMORY", 2)
+def test_only_running_jobs_stay_in_memory(bench: Bench) -> None:
+    """Memory: a job is read when its turn comes, and dropped when it is done."""
     bench.create(3)
-    call = SpooledCall(3, "s.py", "ab", 1, {}, 0, 0, "0")
-    bench.emulator.create_job(call, Limits(priority=1))
-    rows, instance = bench.send()
-    assert rows.workunit.name == "1_3"
+    job, instance = bench.send()
     bench.emulator.commit()
-    bench.answer(rows, instance, 9)
-    bench.emulator.commit()
-    assert bench.names("new") == ["1_3.out"]
-
-
-def test_rows_that_do_not_fit_into_memory(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Memory: rows beyond a number are read when their turn comes, and let go of afterwards."""
-    monkeypatch.setattr(emulator_module, "_MAX_JOBS_IN_MEMORY", 2)
-    bench.create(10)
-    assert len(bench.emulator._jobs) == 2
-    bench.do(*range(10))
-    assert len(bench.names("new")) == 10
+    assert list(bench.emulator._jobs) == [job.workunit.id]
+    bench.answer(job, instance, 0)
+    bench.do(1, 2)
+    assert len(bench.names("new")) == 3
     assert bench.emulator._jobs == {}
-    bench.emulator.forget_job(workunit_id(1, 3))
+    bench.emulator.forget_job(job.workunit.id)
 
 
 def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench) -> None:
@@ -541,10 +527,10 @@ def test_a_database_that_is_none(tmp_path: Path) -> None:
 def test_a_database_that_fails_later(bench: Bench) -> None:
     """Database: an error while rows are written is explained."""
     bench.create()
+    bench.send()
     with sqlite3.connect(bench.path / "db") as database:
         database.execute("drop table result")
     database.close()
-    bench.send()
     with pytest.raises(BackendError, match="can not be used: no such table: result; mend that"):
         bench.emulator.commit()
 

@@ -24,9 +24,9 @@ from pyboinc.faults import (
 )
 from pyboinc.faults.garbage import (
     EVIDENCE_FILE,
+    HOSTILE_SAMPLES,
     VARIANTS,
     choose_variant,
-    hostile_samples,
     make_garbage,
 )
 
@@ -242,7 +242,7 @@ def test_garbage_is_what_its_variant_says(sequence: int, attempt: int, output: b
         case "oversized":
             assert len(drawn) == 101
         case "hostile":
-            assert drawn in hostile_samples()
+            assert drawn in HOSTILE_SAMPLES
         case _:
             assert drawn == b""
 
@@ -252,7 +252,7 @@ def test_no_garbage_is_ever_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     monkeypatch.chdir(tmp_path)
     pieces = {make_garbage(1, i, 0, OUTPUT, max_output=1_000) for i in range(300)}
 
-    assert pieces >= set(hostile_samples())
+    assert pieces >= set(HOSTILE_SAMPLES)
     for piece in pieces:
         with pytest.raises(RejectedResult):
             decode(piece, Registry.from_modules([]))
@@ -261,5 +261,5 @@ def test_no_garbage_is_ever_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 def test_the_hostile_pickles_are_real_ones() -> None:
     """Those that call something are well-formed: pickle itself would have run them."""
-    for sample in hostile_samples()[:3]:
+    for sample in HOSTILE_SAMPLES[:3]:
         assert [opcode.name for opcode, _, _ in pickletools.genops(sample)][-1] == "STOP"

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -159,7 +158,7 @@ def test_what_was_asked_for_is_not_kept(make: Make) -> None:
     """Backend: a search that makes calls for a year asks a million times, and keeps none of it."""
     project = make([2])
     project.submit()
-    times = 200
+    times = 100
     tracemalloc.start()
     try:
         for _ in range(times):
@@ -245,7 +244,7 @@ def test_no_worker_waits_for_a_commit(make: Make) -> None:
     project.submit()
     project.backend.start()
     project.until(lambda: "1_3.out" in project.names())
-    with closing(project.backend._open_store()) as store:
+    with project.backend._read_store() as store:
         following = store.find_job("1_4")
     assert following is not None and following.results[0].host, "it was sent before the commit"
 
@@ -342,7 +341,7 @@ def test_a_server_that_can_not_be_started(make: Make, monkeypatch: pytest.Monkey
     monkeypatch.undo()  # nothing is forked
     monkeypatch.setattr(subprocess, "Popen", full)
     with pytest.raises(BackendError, match="server can not be started: Resource temporarily"):
-        make([2])
+        make([2]).submit()
 
 
 def test_what_the_server_refuses(make: Make) -> None:

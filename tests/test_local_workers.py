@@ -35,8 +35,8 @@ class Recorder:
         self.taken_back = 0
         self.ended: list[EndedInstance] = []
 
-    def start(self, *runs: Any) -> None:
-        self.waiting += [run.name for run in runs]
+    def start(self, request: Any) -> None:
+        self.waiting.append(request.name)
 
     def kill(self, name: str) -> None:
         self.killed.append(name)
@@ -58,7 +58,7 @@ class Desk:
     def __init__(self, path: Path, number: int) -> None:
         options = LocalBackend(JobDirectory(path), config.load(path, environ={})).options()
         self.workers = WorkerPool(replace(options, workers=number))
-        self.workers.boot()
+        self.workers.start()
         self.given = 0
 
     def fill(self) -> list[int]:
@@ -69,7 +69,7 @@ class Desk:
             self.workers.assign(computer, run)
             self.given += 1
             got.append(computer.number)
-        self.workers.update_queues()
+        self.workers.rebalance()
         return got
 
     def worker(self, number: int) -> Recorder:
@@ -119,18 +119,18 @@ def test_a_worker_is_held_up_when_it_is_late_and_another_one_idle(
     desk = Desk(tmp_path, 2)
     desk.fill()
     clock.now += QUEUE_SECONDS / 2
-    desk.workers.update_queues()
+    desk.workers.rebalance()
     assert desk.workers.seconds_to_next_check(1.0) == 1.0, "nobody is idle"
     for _ in range(4):
         desk.end(1, 0.001)
-    desk.workers.update_queues()
+    desk.workers.rebalance()
     assert desk.worker(0).taken_back == 0, "it is not late yet"
     assert desk.workers.seconds_to_next_check(1.0) == pytest.approx(QUEUE_SECONDS / 2)
     assert desk.workers.seconds_to_next_check(0.01) == 0.01
 
     clock.now += QUEUE_SECONDS
     for _ in range(2):
-        desk.workers.update_queues()
+        desk.workers.rebalance()
         assert (desk.worker(0).taken_back, desk.workers.seconds_to_next_check(1.0)) == (1, 1.0), (
             "it was asked"
         )
@@ -146,7 +146,7 @@ def test_there_is_nobody_else(clock: Clock, tmp_path: Path) -> None:
     desk = Desk(tmp_path, 1)
     desk.fill()
     clock.now += 2 * QUEUE_SECONDS
-    desk.workers.update_queues()
+    desk.workers.rebalance()
     assert desk.worker(0).taken_back == 0
 
 

@@ -11,7 +11,7 @@ from zipfile import ZipFile
 import pytest
 from masters import Place
 
-from pyboinc.app import data_files, file_contents, outside_files
+from pyboinc.app import content_key, data_files, outside_files
 from pyboinc.app.bundle import Bundle, pack
 
 MASTER = """
@@ -153,7 +153,7 @@ def test_very_large_files_go_by_size_and_date(
     shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A genome of 50 GB is not read at each start."""
-    monkeypatch.setattr(file_contents, "_MAX_BYTES_READ", 0)
+    monkeypatch.setattr(content_key, "_MAX_HASHED_BYTES", 0)
     os.utime(shared / "data.csv", ns=(7, 7))
 
     found = digests(packed(shared, "open('SHARED/data.csv')"), shared)

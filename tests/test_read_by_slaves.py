@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
 from masters import Place
 
 from pyboinc.app.file_contents import key_of_content
-from pyboinc.worker import read_recorder
 
 MASTER = """
 import os, pathlib, shutil
@@ -178,8 +176,3 @@ def test_only_digests_are_kept_where_nobody_else_can_read_them(data: Path) -> No
         f"{data}\0{key_of_content(str(data))}\0"
     ]
     assert folder.stat().st_mode & 0o077 == 0
-
-
-def test_slaves_and_master_have_the_same_key_for_a_large_file(data: Path) -> None:
-    os.truncate(data, 256_000_001)
-    assert read_recorder.key_of_content(str(data)) == key_of_content(str(data))

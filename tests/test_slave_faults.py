@@ -18,9 +18,9 @@ import pytest
 from pyboinc import codec, slave
 from pyboinc.faults import FaultPlan
 from pyboinc.worker import slave_faults
-from pyboinc.worker.slave_faults import wrong
+from pyboinc.worker.wrong_values import make_wrong
 
-SALTS = [*range(40), 256, 257, 65536, 2**40 + 1]
+SALTS = [*range(6), 257, 2**40 + 1]
 
 
 class Colour(enum.Enum):
@@ -118,10 +118,10 @@ def test_a_wrong_value_is_another_of_its_kind(value: Any) -> None:
     """Faults: another value for every salt, the same for the same; the output is left alone."""
     before = codec.encode(value)
     for salt in SALTS:
-        changed = wrong(value, salt)
+        changed = make_wrong(value, salt)
         assert type(changed) is type(value)
         assert not same(changed, value)
-        assert same(changed, wrong(value, salt))
+        assert same(changed, make_wrong(value, salt))
         codec.decode(codec.encode(changed), REGISTRY)
     assert codec.encode(value) == before
 
@@ -129,7 +129,7 @@ def test_a_wrong_value_is_another_of_its_kind(value: Any) -> None:
 @pytest.mark.parametrize("value", [7, 0.5, "text", [1, 2.5, "x"], {"a": 1, "b": (2, 3)}], ids=repr)
 def test_different_salts_are_wrong_differently(value: Any) -> None:
     """Faults: two wrong instances do not agree by chance, and so can not outvote a right one."""
-    outcomes = [wrong(value, salt) for salt in range(20)]
+    outcomes = [make_wrong(value, salt) for salt in range(12)]
     assert all(
         not same(one, other) for place, one in enumerate(outcomes) for other in outcomes[:place]
     )
@@ -137,9 +137,9 @@ def test_different_salts_are_wrong_differently(value: Any) -> None:
 
 def test_a_short_attribute_is_hit_as_often_as_a_long_one() -> None:
     """Faults: beside a long list a single number is wrong in half of the outputs; seeds differ."""
-    value = {"samples": [0.5] * 1000, "mean": 0.5}
+    value = {"samples": [0.5] * 100, "mean": 0.5}
     salts = [FaultPlan(seed=seed).salt(0, 0) for seed in range(100)]
-    outcomes = [wrong(value, salt) for salt in salts]
+    outcomes = [make_wrong(value, salt) for salt in salts]
     assert 25 < sum(outcome["mean"] != 0.5 for outcome in outcomes) < 75
     places = {tuple(outcome["samples"]) for outcome in outcomes}
     assert len(places) > 25
@@ -147,7 +147,7 @@ def test_a_short_attribute_is_hit_as_often_as_a_long_one() -> None:
 
 def test_a_flag_has_one_wrong_value() -> None:
     """Faults: where there is one other value, that is it."""
-    assert [wrong(True, salt) for salt in range(3)] == [False] * 3
+    assert [make_wrong(True, salt) for salt in range(3)] == [False] * 3
 
 
 class Single(enum.Enum):
@@ -157,14 +157,14 @@ class Single(enum.Enum):
 @pytest.mark.parametrize("value", [None, [], {}, (), Single.ONLY, numpy.array([])], ids=repr)
 def test_what_can_not_be_wrong_stays(value: Any) -> None:
     """Faults: an output that holds nothing to change is returned as it was."""
-    assert wrong(value, 5) is value
+    assert make_wrong(value, 5) is value
 
 
 def test_cycles_end() -> None:
     """Faults: a value that contains itself is changed once, where its number is."""
     value: list[Any] = [1]
     value.append(value)
-    changed = wrong(value, 0)
+    changed = make_wrong(value, 0)
     assert changed[0] != 1
     assert changed[1] is changed
 

@@ -26,7 +26,7 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.project import Outcome, ValidateState
 from pyboinc.worker import isolated_validator as judge_module
 from pyboinc.worker.isolated_validator import Validator
-from pyboinc.worker.slave_faults import wrong
+from pyboinc.worker.wrong_values import make_wrong
 
 MAX_OUTPUT = 10_000
 
@@ -377,7 +377,7 @@ def test_what_is_out_of_range_is_a_validate_error(tmp_path: Path) -> None:
         for instance in range(100):
             value = SimpleNamespace(value=job**2)
             if plan.draw(job, instance):
-                value = wrong(value, plan.salt(job, instance))
+                value = make_wrong(value, plan.salt(job, instance))
             valid = 0 <= value.value <= 49
             verdict = (Outcome.SUCCESS, ValidateState.VALID)
             refused = (Outcome.VALIDATE_ERROR, ValidateState.INVALID)

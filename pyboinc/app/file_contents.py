@@ -14,9 +14,7 @@ from hashlib import file_digest, sha256
 from pathlib import Path
 
 from pyboinc import disk
-
-_MAX_BYTES_READ = 256_000_000
-"""A larger file is not read: its size and date have to tell whether it has changed."""
+from pyboinc.app.content_key import content_key
 
 _MIN_BYTES_KEPT = 16_000_000
 """The digest of a smaller file is not kept, because it is computed quickly."""
@@ -41,16 +39,14 @@ def key_of_content(path: str) -> str | None:
     try:
         if not os.path.isfile(path):
             return None  # to read a pipe or a device could change it, or never end
-        status = os.stat(path)
-        if status.st_size > _MAX_BYTES_READ:
-            return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"
-        return _digest_of(path, status)
+        return content_key(path, _digest_of)
     except OSError:
         return None
 
 
-def _digest_of(path: str, status: os.stat_result) -> str:
+def _digest_of(path: str) -> str:
     """Return the digest of a file, from an earlier reading if the file was not changed since."""
+    status = os.stat(path)
     signature = [status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns]
     # This is decided before the file is read, because that may take long.
     is_cacheable = are_dates_reliable(status)

@@ -22,14 +22,15 @@ TRACEBACK_START = "Traceback (most recent call last)"
 PROGRAM_EXIT_STATUSES = range(1, 190)
 """Exit statuses that programs choose; if a BOINC client ends a program, it reports another one."""
 
-# It is compiled when it is first used: every master imports this module, but few jobs fail.
-_VARYING_PARTS = r"0x[0-9a-fA-F]+|'[^']*'|\"[^\"]*\"|[0-9]+(?:\.[0-9]+)?(?:e[+-]?[0-9]+)?"
+_VARYING_PARTS = re.compile(
+    r"0x[0-9a-fA-F]+|'[^']*'|\"[^\"]*\"|[0-9]+(?:\.[0-9]+)?(?:e[+-]?[0-9]+)?"
+)
 
 _MAX_KINDS_PER_LINE = 50
 """If a line of code has more kinds of message, they are one kind with names that vary."""
 
-_MAX_REMEMBERED, _MAX_REMEMBERED_LENGTH = 10_000, 400
-"""The most messages that are remembered, and characters of each; strangers may send more."""
+_MAX_COMPARED_LENGTH = 400
+"""How many characters of a message decide its kind; strangers may send more."""
 
 _MAX_SHOWN, _MAX_SHOWN_LENGTH = 20, 1000
 """The most errors that are shown while a batch goes on, and characters of each."""
@@ -56,14 +57,13 @@ def cause_of_end(stderr: str, exit_status: int, by_signal: bool) -> str:
 
 def without_numbers(text: str) -> str:
     """Return *text* with ``#`` for each part that varies among jobs: numbers and quoted names."""
-    return re.sub(_VARYING_PARTS, "#", text)
+    return _VARYING_PARTS.sub("#", text)
 
 
 class Kinds:
     """Groups error messages: those that differ only in names or numbers are one kind."""
 
     def __init__(self) -> None:
-        self._kind_of: dict[tuple[Hashable, str], str] = {}
         self._kinds: dict[Hashable, list[str]] = {}
 
     def __len__(self) -> int:
@@ -71,18 +71,10 @@ class Kinds:
 
     def of(self, message: str, line: Hashable = None) -> str:
         """Return the kind of *message*, which comes from this *line* of code, if that is known."""
-        pattern = without_numbers(message[:_MAX_REMEMBERED_LENGTH])
-        kind = self._kind_of.get((line, pattern))
-        if kind is None:
-            kind = self._find_kind(pattern, line)
-            if len(self._kind_of) < _MAX_REMEMBERED:
-                self._kind_of[line, pattern] = kind
-        return kind
-
-    def _find_kind(self, pattern: str, line: Hashable) -> str:
+        pattern = without_numbers(message[:_MAX_COMPARED_LENGTH])
         kinds = self._kinds.setdefault(line, [])
         for kind in kinds:
-            if _differ_in_a_name(kind, pattern):
+            if _are_similar(kind, pattern):
                 return kind
         if len(kinds) < _MAX_KINDS_PER_LINE:
             kinds.append(pattern)
@@ -123,10 +115,10 @@ class FirstErrors(list[str]):
         return new_errors
 
 
-def _differ_in_a_name(message: str, other: str) -> bool:
+def _are_similar(message: str, other: str) -> bool:
     """Whether two messages are the same, except perhaps for a name in the middle.
 
-    Then at least half of the words are a beginning and an end that both messages have.
+    They are if their common prefix and suffix have at least half of the words.
     """
     if message == other:
         return True
@@ -136,9 +128,9 @@ def _differ_in_a_name(message: str, other: str) -> bool:
     if words[0] != other_words[0] and ":" in words[0] + other_words[0]:
         return False  # they begin with the names of different exceptions
     shorter = min(len(words), len(other_words))
-    beginning = end = 0
-    while beginning < shorter and words[beginning] == other_words[beginning]:
-        beginning += 1
-    while end < shorter - beginning and words[-1 - end] == other_words[-1 - end]:
-        end += 1
-    return shorter > 1 and 2 * (beginning + end) >= shorter
+    prefix = suffix = 0
+    while prefix < shorter and words[prefix] == other_words[prefix]:
+        prefix += 1
+    while suffix < shorter - prefix and words[-1 - suffix] == other_words[-1 - suffix]:
+        suffix += 1
+    return shorter > 1 and 2 * (prefix + suffix) >= shorter

@@ -55,11 +55,11 @@ _BUILT_IN: dict[str, Opener] = {
 def find_backend(name: str) -> Opener:
     """Return the function that opens the backend *name*; raises :class:`ConfigurationError`."""
     if name in _BUILT_IN:
-        return partial(_open_and_complete, _BUILT_IN[name])
+        return partial(_open_with_defaults, _BUILT_IN[name])
     from importlib.metadata import entry_points  # slow to import
 
     for entry in entry_points(group="pyboinc.backends", name=name):
-        return partial(_open_and_complete, entry.load())
+        return partial(_open_with_defaults, entry.load())
     installed = (entry.name for entry in entry_points(group="pyboinc.backends"))
     names = sorted({*_BUILT_IN, *installed})
     similar_name = nearest(name, names)
@@ -67,7 +67,7 @@ def find_backend(name: str) -> Opener:
     raise ConfigurationError(f"there is no backend {name!r}{hint} (there is: {', '.join(names)})")
 
 
-def _open_and_complete(opener: Opener, directory: JobDirectory, settings: Settings) -> Backend:
+def _open_with_defaults(opener: Opener, directory: JobDirectory, settings: Settings) -> Backend:
     """Open a backend; if it was written for an earlier PyBOINC, add the methods that it lacks."""
     backend: Any = opener(directory, settings)
     if Backend not in type(backend).__mro__:

@@ -10,9 +10,10 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, fields, replace
 from enum import IntEnum
+from functools import cached_property
 from typing import Any
 
 from pyboinc.backends.causes import (
@@ -111,12 +112,12 @@ def is_program_at_fault(instances: Sequence[Attempt]) -> bool:
 
 def outputs_differ(instances: Sequence[Attempt]) -> bool:
     """Whether a job fails because its outputs don't agree, and not because of slaves' errors."""
-    inconclusive = sum(each.outcome == INCONCLUSIVE for each in instances)
+    inconclusive = sum(instance.outcome == INCONCLUSIVE for instance in instances)
     return inconclusive >= _MIN_INCONCLUSIVE and inconclusive > _count_own_errors(instances)
 
 
 def _count_own_errors(instances: Sequence[Attempt]) -> int:
-    return sum(_evidence_of(each) is _Evidence.OWN_ERROR for each in instances)
+    return sum(_evidence_of(instance) is _Evidence.OWN_ERROR for instance in instances)
 
 
 def mark_uncompared_as_success(instances: Sequence[Attempt], quorum: int) -> tuple[Attempt, ...]:
@@ -125,11 +126,11 @@ def mark_uncompared_as_success(instances: Sequence[Attempt], quorum: int) -> tup
     Outputs are compared only if there are as many as the *quorum*.  When BOINC gives up a job, it
     forgets whether it has compared them.
     """
-    if sum(each.outcome == INCONCLUSIVE for each in instances) >= quorum:
+    if sum(instance.outcome == INCONCLUSIVE for instance in instances) >= quorum:
         return tuple(instances)
     return tuple(
-        replace(each, outcome="success") if each.outcome == INCONCLUSIVE else each
-        for each in instances
+        replace(instance, outcome="success") if instance.outcome == INCONCLUSIVE else instance
+        for instance in instances
     )
 
 
@@ -166,7 +167,7 @@ class Failure:
     name: str
     reason: str
     error_mask: int = 0
-    attempts: tuple[Attempt, ...] = field(default=())
+    attempts: tuple[Attempt, ...] = ()
 
     @property
     def stderr(self) -> str:
@@ -208,30 +209,24 @@ def failure_to_bytes(failure: Failure) -> bytes:
 def failure_from_bytes(data: bytes) -> Failure:
     """Read an ``.error`` file; raises :class:`RejectedResult` if it is not one."""
     try:
-        fields = json.loads(data)
-        attempts = tuple(Attempt(**attempt) for attempt in fields.pop("attempts"))
-        failure = Failure(**fields, attempts=attempts)
-        _check_types(failure, _FAILURE_TYPES)
+        content = json.loads(data)
+        attempts = tuple(Attempt(**attempt) for attempt in content.pop("attempts"))
+        failure = Failure(**content, attempts=attempts)
+        _check_types(failure)
         for attempt in attempts:
-            _check_types(attempt, _ATTEMPT_TYPES)
+            _check_types(attempt)
         return failure
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise RejectedResult(f"not a failure report: {error}") from error
 
 
-_FAILURE_TYPES = {"index": int, "name": str, "reason": str, "error_mask": int}
-_ATTEMPT_TYPES: Mapping[str, type | tuple[type, ...]] = {
-    **dict.fromkeys(("instance", "exit_status"), int),
-    **dict.fromkeys(("host", "outcome", "stderr", "python", "platform"), str),
-    **dict.fromkeys(("elapsed", "sent", "received"), (int, float)),
-    "signal": bool,
-}
-
-
-def _check_types(value: object, types: Mapping[str, type | tuple[type, ...]]) -> None:
-    for name, kind in types.items():
-        if not isinstance(getattr(value, name), kind):
-            raise TypeError(f"{name} is {getattr(value, name)!r:.40}")
+def _check_types(record: Failure | Attempt) -> None:
+    """Raise ``TypeError`` if a field of *record* has another type than it is declared with."""
+    types: dict[object, Any] = {"int": int, "float": (int, float), "str": str, "bool": bool}
+    for field in fields(record):
+        value = getattr(record, field.name)
+        if not isinstance(value, types.get(field.type, object)):
+            raise TypeError(f"{field.name} is {value!r:.40}")
 
 
 class Job:
@@ -242,8 +237,6 @@ class Job:
     taken, and ``sent`` and ``received`` say when it got the job and when it answered (seconds since
     the epoch).  ``input`` is the input that was given to ``pyboinc_call``.
     """
-
-    __slots__ = ("_attempts", "_describe", "_load_input", "index", "name")
 
     def __init__(
         self,
@@ -256,14 +249,11 @@ class Job:
         self.name = name
         self._describe = describe
         self._load_input = load_input
-        self._attempts: tuple[Attempt, ...] | None = None
 
-    @property
+    @cached_property
     def attempts(self) -> tuple[Attempt, ...]:
         """Every instance of the job, in the order they were made."""
-        if self._attempts is None:
-            self._attempts = self._describe(self.name)
-        return self._attempts
+        return self._describe(self.name)
 
     @property
     def input(self) -> Any:
@@ -272,7 +262,7 @@ class Job:
 
     @property
     def _successful(self) -> Attempt | None:
-        return next((each for each in self.attempts if each.outcome == "success"), None)
+        return next((attempt for attempt in self.attempts if attempt.outcome == "success"), None)
 
     @property
     def host(self) -> str:

@@ -100,10 +100,14 @@ def rate_text(rate: float | None) -> str:
     """Return jobs per second, minute or hour, whichever reads best; ``-`` if not known."""
     if rate is None:
         return "- jobs/s"
-    unit, seconds = "h", 3600
-    if rate * 60 >= 1:
-        unit, seconds = ("s", 1) if rate >= 1 else ("min", 60)
-    return f"{rate * seconds:.{0 if rate * seconds >= 100 else 1}f} jobs/{unit}"
+    if rate >= 1:
+        unit, count = "s", rate
+    elif rate * 60 >= 1:
+        unit, count = "min", rate * 60
+    else:
+        unit, count = "h", rate * 3600
+    decimals = 0 if count >= 100 else 1
+    return f"{count:.{decimals}f} jobs/{unit}"
 
 
 _UNITS = ((86400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))

@@ -1,4 +1,4 @@
-"""The kinds of faults that can be injected, and which of them a seed brings about.
+"""The kinds of faults that can be injected, and which of them a seed selects.
 
 The local emulator injects these faults into real processes, the simulator into virtual
 ones.  Both ask here what goes wrong with which instance, so that a failure rate means
@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import cached_property
 from types import MappingProxyType
 
 from pyboinc.errors import ConfigurationError
@@ -22,7 +24,10 @@ from pyboinc.typed.spelling import suggest_name
 
 
 class FaultKind(StrEnum):
-    """A kind of fault; its value is the name used by ``--fault`` and ``pyboinc.toml``."""
+    """A kind of fault; its value is the name used by ``--fault`` and ``pyboinc.toml``.
+
+    ``CONTRIBUTING.md`` says how to add one.
+    """
 
     CRASH = "crash"
     ERROR = "error"
@@ -52,7 +57,8 @@ ENDING_KINDS = (
     FaultKind.LOST_UPLOAD,
 )
 
-#: What can happen to an instance on its way, whatever its end.
+#: What can happen to an instance on its way, whatever its end.  Recorded seeds depend on the order
+#: of both lists, so a new kind goes last.
 ACCOMPANYING_KINDS = (FaultKind.DUPLICATE, FaultKind.RESTART, FaultKind.SUSPEND)
 
 #: How ``--failure-rate`` is divided among the kinds, in percent.  ``wrong`` is not here, because a
@@ -71,6 +77,7 @@ FAILURE_MIX_PERCENT = {
 _KIND_BY_PERCENT = [kind for kind, percent in FAILURE_MIX_PERCENT.items() for _ in range(percent)]
 
 
+@dataclass(frozen=True, eq=False, repr=False)
 class FaultPlan:
     """Which faults strike: a failure rate, a probability for each kind, and a seed.
 
@@ -93,56 +100,15 @@ class FaultPlan:
     So the instances that fail at ``--failure-rate 0.1`` fail in the same way at 0.2.
     """
 
-    __slots__ = (
-        "_accompanying_draws",
-        "_ending_ranges",
-        "failure_rate",
-        "is_fault_free",
-        "probabilities",
-        "seed",
-    )
+    failure_rate: float = 0.0
+    probabilities: Mapping[FaultKind, float] = field(default_factory=dict)
+    seed: int = 0
 
-    failure_rate: float
-    probabilities: Mapping[FaultKind, float]
-    seed: int
-    #: Whether no fault can strike an instance.  Then draw() costs nothing.
-    is_fault_free: bool
-    _ending_ranges: tuple[tuple[float, FaultKind], ...]
-    _accompanying_draws: tuple[tuple[int, float, FaultKind], ...]
-
-    def __init__(
-        self,
-        failure_rate: float = 0.0,
-        probabilities: Mapping[FaultKind, float] | None = None,
-        seed: int = 0,
-    ) -> None:
-        probability_by_kind = {
-            FaultKind(kind): float(p) for kind, p in (probabilities or {}).items() if p != 0
-        }
-        check_probabilities(probability_by_kind, failure_rate)
-        ending_ranges, range_start = [], 1.0
-        for kind in ENDING_KINDS:
-            if kind in probability_by_kind:
-                range_start -= probability_by_kind[kind]
-                ending_ranges.append((range_start, kind))
-        accompanying_draws = tuple(
-            (i + 2, probability_by_kind[k], k)
-            for i, k in enumerate(ACCOMPANYING_KINDS)
-            if k in probability_by_kind
-        )
-        fields = {
-            "failure_rate": float(failure_rate),
-            "probabilities": MappingProxyType(probability_by_kind),
-            "seed": seed,
-            "is_fault_free": not (failure_rate or ending_ranges or accompanying_draws),
-            "_ending_ranges": tuple(ending_ranges),
-            "_accompanying_draws": accompanying_draws,
-        }
-        for name, value in fields.items():
-            object.__setattr__(self, name, value)
-
-    def __setattr__(self, name: str, value: object) -> None:
-        raise AttributeError(f"a FaultPlan can not be changed: {name}")
+    def __post_init__(self) -> None:
+        given = self.probabilities or {}
+        probabilities = {FaultKind(kind): float(p) for kind, p in given.items() if p != 0}
+        check_probabilities(probabilities, self.failure_rate)
+        object.__setattr__(self, "probabilities", MappingProxyType(probabilities))
 
     def __repr__(self) -> str:
         faults = format_faults(self.probabilities)
@@ -153,6 +119,11 @@ class FaultPlan:
         """Every kind that this plan can bring about."""
         mixed_kinds = FAILURE_MIX_PERCENT if self.failure_rate else ()
         return frozenset(mixed_kinds) | frozenset(self.probabilities)
+
+    @cached_property
+    def is_fault_free(self) -> bool:
+        """Whether no fault can strike an instance."""
+        return self.kinds.isdisjoint([*ENDING_KINDS, *ACCOMPANYING_KINDS])
 
     def require(self, supported: Collection[FaultKind], backend: str) -> None:
         """Raise ``ConfigurationError`` unless *backend* can bring about every kind asked for."""
@@ -171,18 +142,23 @@ class FaultPlan:
         if self.is_fault_free:
             return ()
         draws = uniforms(self.seed, "instance", sequence, attempt)
-        ending = self._ending(draws[0], draws[1])
-        if not self._accompanying_draws:
-            return ending
-        return ending + tuple(kind for i, p, kind in self._accompanying_draws if draws[i] < p)
+        ending = self._draw_ending(draws[0], draws[1])
+        accompanying = tuple(
+            kind
+            for kind, draw in zip(ACCOMPANYING_KINDS, draws[2:], strict=False)
+            if draw < self.probabilities.get(kind, 0.0)
+        )
+        return accompanying if ending is None else (ending, *accompanying)
 
-    def _ending(self, position: float, share: float) -> tuple[FaultKind, ...]:
-        if position < self.failure_rate:
-            return (_KIND_BY_PERCENT[int(100 * share)],)
-        for lower, kind in self._ending_ranges:
-            if position >= lower:
-                return (kind,)
-        return ()
+    def _draw_ending(self, draw: float, mix_draw: float) -> FaultKind | None:
+        if draw < self.failure_rate:
+            return _KIND_BY_PERCENT[int(100 * mix_draw)]
+        threshold = 1.0
+        for kind in ENDING_KINDS:
+            threshold -= self.probabilities.get(kind, 0.0)
+            if draw >= threshold:
+                return kind
+        return None
 
     def details(self, sequence: int, attempt: int) -> tuple[float, float, float]:
         """Three more numbers in [0, 1) for one instance, which do not depend on its faults.
@@ -208,21 +184,16 @@ class FaultPlan:
         return p > 0 and uniform(self.seed, kind, *key) < p
 
 
-def is_probability(value: float) -> bool:
-    """Whether *value* is a number from 0 to 1 (NaN is not)."""
-    return 0.0 <= value <= 1.0
-
-
 def check_probabilities(
     probabilities: Mapping[FaultKind, float], failure_rate: float = 0.0
 ) -> None:
     """Raise ``ConfigurationError`` unless these can be the probabilities of one plan."""
-    if not is_probability(failure_rate):
+    if not 0 <= failure_rate <= 1:
         raise ConfigurationError(
             f"failure_rate: {failure_rate!r} is not a probability; give a number from 0 to 1"
         )
     for kind, p in probabilities.items():
-        if not is_probability(p):
+        if not 0 <= p <= 1:
             raise ConfigurationError(
                 f"fault {kind}: {p!r} is not a probability; give a number from 0 to 1"
             )
@@ -237,7 +208,7 @@ def check_probabilities(
 
 
 def kind_named(name: str) -> FaultKind:
-    """The kind of fault called *name*; ``ConfigurationError`` that names near ones."""
+    """Return the kind of fault called *name*; raises ``ConfigurationError`` with suggestions."""
     try:
         return FaultKind(name.strip().lower().replace("-", "_"))
     except ValueError:
@@ -253,7 +224,7 @@ def parse_faults(text: str) -> dict[FaultKind, float]:
     that is not in 0..1, and ending kinds that sum to more than 1.
     """
     faults: dict[FaultKind, float] = {}
-    for item in filter(None, (part.strip(" ,;") for part in _BETWEEN_FAULTS.split(text))):
+    for item in filter(None, (part.strip(" ,;") for part in _FAULT_SEPARATOR.split(text))):
         name, equals, number = item.partition("=")
         kind = kind_named(name)
         if kind in faults:
@@ -264,22 +235,22 @@ def parse_faults(text: str) -> dict[FaultKind, float]:
 
 
 # A comma before a digit is a decimal comma: crash=0,1,late=0,05.
-_BETWEEN_FAULTS = re.compile(r"[,;](?!\s*\d)")
+_FAULT_SEPARATOR = re.compile(r"[,;](?!\s*\d)")
 
 
 def _read_probability(kind: FaultKind, number: str) -> float:
     try:
-        found = parse_number(number, SHARE)
+        probability = parse_number(number, SHARE)
     except ValueError as error:
         raise ConfigurationError(f"fault {kind}: {number!r} {error}") from None
-    if found is None:
+    if probability is None:
         raise ConfigurationError(
             f"fault {kind}: {number!r} is not a probability; write {kind}=P, P from 0 to 1"
         )
-    return float(found)
+    return float(probability)
 
 
 def format_faults(faults: Mapping[FaultKind, float]) -> str:
-    """The text that :func:`parse_faults` reads back as *faults*, in the order of the kinds."""
+    """Return the text that :func:`parse_faults` reads back as *faults*."""
     texts = (f"{kind}={float(faults[kind])!r}" for kind in FaultKind if kind in faults)
     return ",".join(text.removesuffix(".0") for text in texts)

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import os
 import struct
-from _blake2 import blake2b  # what hashlib.blake2b is; hashlib itself would load OpenSSL
+from hashlib import blake2b
 
 _PERSON = b"pyboinc.faults.1"
 _unpack_eight_words = struct.Struct(">8Q").unpack
@@ -34,21 +34,21 @@ def _bencode(part: int | str) -> bytes:
 
 
 def words(seed: int, *key: int | str) -> tuple[int, ...]:
-    """Eight unsigned 64-bit integers that depend on *seed* and *key* alone."""
+    """Return eight unsigned 64-bit integers that depend on *seed* and *key* alone."""
     message = b"l" + _bencode(seed) + b"".join(map(_bencode, key)) + b"e"
     return _unpack_eight_words(blake2b(message, digest_size=64, person=_PERSON).digest())
 
 
 def uniforms(seed: int, *key: int | str) -> tuple[float, ...]:
-    """Eight independent numbers in [0, 1) that depend on *seed* and *key* alone."""
-    return tuple([(word >> 11) * _UNIT_SCALE for word in words(seed, *key)])
+    """Return eight independent numbers in [0, 1) that depend on *seed* and *key* alone."""
+    return tuple((word >> 11) * _UNIT_SCALE for word in words(seed, *key))
 
 
 def uniform(seed: int, *key: int | str) -> float:
-    """One number in [0, 1) that depends on *seed* and *key* alone: the first of uniforms()."""
+    """Return the first of :func:`uniforms`."""
     return (words(seed, *key)[0] >> 11) * _UNIT_SCALE
 
 
 def new_seed() -> int:
-    """A seed for a run that was given none: at most six digits, so that people can type it."""
+    """Return a random seed of at most six digits, so that people can type it."""
     return int.from_bytes(os.urandom(8), "big") % _SEED_COUNT

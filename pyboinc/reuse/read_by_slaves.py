@@ -1,16 +1,16 @@
-"""Compares the files that slaves on this computer have read outside their slots.
+"""Finds out which files have changed that slaves on this computer read outside their slots.
 
-:mod:`pyboinc.worker.read_recorder` writes the record.  Here an entry may get more keys: those of
-changes that the user has accepted.
+:mod:`pyboinc.worker.read_recorder` writes the record, and describes it.  When the user accepts a
+change, the entry of that file gets another key, so that both contents count as unchanged.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from functools import cache
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.app.file_contents import key_of_content, load_digests
@@ -23,67 +23,110 @@ from pyboinc.slave import READ_BY_SLAVES
 from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
 
 _GONE = "is gone"
+"""The content key of a file that does not exist."""
 
 
-class _Difference(NamedTuple):
-    """A file that is not as slaves have read it; *is_own* if they or the program have done that."""
+@dataclass(frozen=True, slots=True)
+class _Entry:
+    """The entry at *path* in the record: the *name* of a file, and its accepted content *keys*."""
 
-    entry: Path
+    path: Path
     name: str
     keys: list[str]
-    key_now: str
+
+    @property
+    def is_write(self) -> bool:
+        """Whether slaves have written the file, or may have done so."""
+        return bool(self.path.suffix)
+
+
+@dataclass(frozen=True, slots=True)
+class _Change:
+    """A file with a new content key; *is_own* if the program or its slaves have changed it."""
+
+    entry: _Entry
+    new_key: str
     is_own: bool
 
 
 def find_changed_reads(directory: JobDirectory) -> set[str]:
     """Return a phrase for each file that slaves have read, and that somebody else has changed."""
     return {
-        f"{file.name} {_GONE if file.key_now == _GONE else 'changed'}"
-        for file in _differences(directory)
-        if not file.is_own
+        f"{change.entry.name} {'is gone' if change.new_key == _GONE else 'changed'}"
+        for change in _find_changes(directory)
+        if not change.is_own
     }
 
 
 def go_on_with_changed_reads(directory: JobDirectory, accept: bool) -> None:
-    """Record the files as they are now; if the user wants to *accept* that, also as they were."""
-    entries = {}
-    for file in _differences(directory):
-        fields = [file.name, *(file.keys if accept else ()), file.key_now, ""]
-        # What the program has changed is known only until its calls are made anew.
-        entry = file.entry.with_suffix(WRITTEN_SUFFIX) if file.is_own else file.entry
-        entries[entry] = os.fsencode("\0".join(fields))
-    disk.publish_all(entries)
+    """Record the new keys of changed files; with *accept*, keep the old ones as well."""
+    contents = {}
+    for change in _find_changes(directory):
+        entry = change.entry
+        keys = [*entry.keys, change.new_key] if accept else [change.new_key]
+        # What the program has written is known only until its calls are made anew, so mark it here.
+        path = entry.path.with_suffix(WRITTEN_SUFFIX) if change.is_own else entry.path
+        contents[path] = b"".join(os.fsencode(field) + b"\0" for field in (entry.name, *keys))
+    disk.publish_all(contents)
 
 
-def _differences(directory: JobDirectory) -> Iterator[_Difference]:
-    folder = directory.state / READ_BY_SLAVES
-    entries = [folder / name for name in disk.listing_if_any(folder)]
+def _find_changes(directory: JobDirectory) -> Iterator[_Change]:
+    entries = {entry.path: entry for entry in _read_entries(directory.state / READ_BY_SLAVES)}
     if not entries:
         return
     load_digests(directory.state)
-    path_keys, edition = PathKeys(directory.path), directory.journal.edition
-    fields = {entry: _fields_of(entry) for entry in entries if not entry.name.startswith(".")}
-    written = {path_keys.name_of(path) for path in PROGRAM_READS.written}
-    written.update(directory.run_record.origins.get(str(edition), {}).get("written", ()))
-    written.update(HandlerLog(directory.path, edition).existed_before)
-    written.update(name for entry in fields if entry.suffix for name in fields[entry][:1])
-    # Of a file that the program has moved, only the new name may be known.
-    keys_written = cache(lambda: {key_of_content(path_keys.path_of(name)) for name in written})
-    for entry, its_fields in fields.items():
-        if entry.suffix or len(its_fields) < 2 or entry.with_suffix(WRITTEN_SUFFIX) in fields:
+    path_keys = PathKeys(directory.path)
+    own_writes = _OwnWrites(directory, path_keys, entries.values())
+    for entry in entries.values():
+        if entry.is_write or entry.path.with_suffix(WRITTEN_SUFFIX) in entries:
             continue
-        name, *keys = its_fields
-        path = path_keys.path_of(name)
-        if may_be_data(path) and (key_now := key_of_content(path) or _GONE) not in keys:
-            gone_folders = [str(parent) for parent in Path(path).parents if not parent.exists()]
-            is_own = not written.isdisjoint(map(path_keys.name_of, [path, *gone_folders]))
-            is_own = is_own or (key_now == _GONE and not keys_written().isdisjoint(keys))
-            yield _Difference(entry, name, keys, key_now, is_own)
+        path = path_keys.path_of(entry.name)
+        if not may_be_data(path):
+            continue
+        key = key_of_content(path) or _GONE
+        if key not in entry.keys:
+            is_gone = key == _GONE
+            is_own = own_writes.has_path(path) or (is_gone and own_writes.has_content(entry.keys))
+            yield _Change(entry, key, is_own)
 
 
-def _fields_of(entry: Path) -> list[str]:
-    """Return the name and the keys in an entry; none if a running slave has just removed it."""
-    try:
-        return os.fsdecode(entry.read_bytes()).split("\0")[:-1]
-    except FileNotFoundError:
-        return []
+def _read_entries(folder: Path) -> Iterator[_Entry]:
+    """Yield the complete entries of the record in *folder*."""
+    for file_name in disk.listing_if_any(folder):
+        if file_name.startswith("."):  # a temporary file
+            continue
+        try:
+            fields = os.fsdecode((folder / file_name).read_bytes()).split("\0")[:-1]
+        except FileNotFoundError:  # a running slave has just removed it
+            continue
+        if len(fields) >= 2:
+            yield _Entry(folder / file_name, fields[0], fields[1:])
+
+
+class _OwnWrites:
+    """The files and folders that the program, its handlers or its slaves have written."""
+
+    def __init__(
+        self, directory: JobDirectory, path_keys: PathKeys, entries: Iterable[_Entry]
+    ) -> None:
+        edition = directory.journal.edition
+        self._path_keys = path_keys
+        self._names = {
+            *map(path_keys.name_of, PROGRAM_READS.written),
+            *directory.run_record.origins.get(str(edition), {}).get("written", ()),
+            *HandlerLog(directory.path, edition).existed_before,
+            *(entry.name for entry in entries if entry.is_write),
+        }
+
+    def has_path(self, path: str) -> bool:
+        """Whether *path* is among them, or a removed folder that contained it."""
+        removed_folders = [str(parent) for parent in Path(path).parents if not parent.exists()]
+        return not self._names.isdisjoint(map(self._path_keys.name_of, [path, *removed_folders]))
+
+    def has_content(self, keys: Iterable[str]) -> bool:
+        """Whether one of them has one of these *keys*: of a moved file only the target is known."""
+        return not self._content_keys.isdisjoint(keys)
+
+    @cached_property
+    def _content_keys(self) -> set[str | None]:
+        return {key_of_content(self._path_keys.path_of(name)) for name in self._names}

@@ -21,7 +21,6 @@ import os
 import signal
 import sys
 from functools import partial
-from os import _exit, closerange, fork, setpgid
 
 from pyboinc import slave
 from pyboinc.in_slave import IN_SLOT
@@ -31,7 +30,7 @@ from pyboinc.slave.stdout import send_to_stderr
 from pyboinc.worker import processes, slave_faults
 from pyboinc.worker.framing import Receiver, pack
 from pyboinc.worker.processes import LIFELINE
-from pyboinc.worker.read_recorder import SlaveReads
+from pyboinc.worker.read_recorder import ReadRecorder
 from pyboinc.worker.run_request import RunRequest
 
 TYPE_CHECKING = False
@@ -50,13 +49,7 @@ KEEPER_DIED_SIGNAL: int = signal.SIGRTMIN + 7 if processes.LINUX else 0
 """The signal that the fork server gets when the keeper dies.  No program sends or handles it."""
 
 
-def main(
-    orders: int,
-    pids: int,
-    endings: int,
-    isolation: str,
-    preload: Iterable[str],
-) -> None:
+def main(orders: int, pids: int, endings: int, isolation: str, preload: Iterable[str]) -> None:
     """Run the fork server until the keeper closes the pipe *orders*, or dies.
 
     The first message on the pipe *endings* is the isolation that slaves really get.  If the modules
@@ -133,46 +126,40 @@ class _ForkingStarter:
     def __init__(self, preloaded: set[str]) -> None:
         self._preloaded = preloaded
         self._hidden_modules: dict[str, ModuleType] = {}
-        processes.make_lifeline()
         self._programs: dict[tuple[str, str], Program] = {}
         self._installed: Program | None = None
         self._resets = _resets_after_fork()
+        processes.make_lifeline()
         send_to_stderr()
 
     def start(self, request: RunRequest) -> int:
         """Start a slave; return its process number."""
-        program = self._installed
-        if program is None or (program.directory, program.slave) != (
-            request.program_folder,
-            request.slave,
-        ):
-            program = self._install(request)
-        instance = slave.Instance(request.slot, program.classes)
-        instance.max_output = request.max_output
-        slave.begin(instance)
-        pid = fork()
+        program = self._install(request)
+        _begin_instance(program, request.slot, request.max_output)
+        pid = os.fork()
         if pid == 0:
-            _be_forked_slave(program, request, self._resets)
-        processes.tie_to_lifeline(pid)
+            _run_forked_slave(program, request, self._resets)
+        processes.kill_with_writers(LIFELINE, group=pid)
         return pid
 
     def _install(self, request: RunRequest) -> Program:
         """Make the program of *request* the one whose modules a fork of this process finds."""
+        key = request.program_folder, request.slave
         if self._installed is not None:
+            if self._programs.get(key) is self._installed:
+                return self._installed
             self._installed.uninstall()
             sys.modules.update(self._hidden_modules)
-        key = request.program_folder, request.slave
         is_new = key not in self._programs
         if is_new:
-            self._programs[key] = Program(request.program_folder, request.slave)
-        program = self._programs[key]
+            self._programs[key] = Program(*key)
+        program = self._installed = self._programs[key]
         self._hide_namesakes(program)
-        if _is_of_emulated_project(request.slot):
+        if _is_emulator_slot(request.slot):
             import pyboinc.slave.seeds  # noqa: F401  # otherwise each slave would import it
         if is_new:
             program.prepare()
         program.install()
-        self._installed = program
         # Keeps the slaves' garbage collectors away from what they share with this process.
         gc.collect()
         gc.freeze()
@@ -187,37 +174,42 @@ class _ForkingStarter:
         }
 
 
-def _be_forked_slave(
+def _begin_instance(program: Program, slot: str, max_output: int) -> None:
+    instance = slave.Instance(slot, program.classes)
+    instance.max_output = max_output
+    slave.begin(instance)
+
+
+def _run_forked_slave(
     program: Program, request: RunRequest, resets: Iterable[Callable[[], object]]
 ) -> NoReturn:
     """Run the slave in this process, which was forked for it, and end."""
     status = 1
     try:
-        setpgid(0, 0)
-        closerange(3, LIFELINE)
+        os.setpgid(0, 0)
+        os.closerange(3, LIFELINE)
         for reset in resets:
             reset()
         status = _run(program, request.fault, request.salt)
     except BaseException as error:  # noqa: BLE001  # nothing may return into the server
         sys.excepthook(type(error), error, error.__traceback__)
     finally:
-        _exit(status)
+        os._exit(status)
 
 
 def _run(program: Program, fault: str | None, salt: int) -> int:
     """Run the slave, with a *fault* if there is one, and record what it reads outside its slot."""
     instance = slave.current()
-    is_of_pool = program.slave.endswith(".call.py")  # pools hear for themselves what a call reads
-    is_heard = not is_of_pool and _is_of_emulated_project(instance.slot)
-    reads = SlaveReads(instance.slot) if is_heard else None
-    run = partial(run_slave, program)
-    status = slave_faults.run(run, fault, salt) if fault else run()
-    if reads is not None:
-        reads.finish(instance.input_if_read())
+    is_pool_call = program.slave.endswith(".call.py")  # a pool records the reads of its calls
+    records_reads = not is_pool_call and _is_emulator_slot(instance.slot)
+    recorder = ReadRecorder(instance.slot) if records_reads else None
+    status = slave_faults.run(partial(run_slave, program), fault, salt)
+    if recorder is not None:
+        recorder.finish(instance.input_if_read())
     return status
 
 
-def _is_of_emulated_project(slot: str) -> bool:
+def _is_emulator_slot(slot: str) -> bool:
     return os.path.exists(f"{slot}/../../{slave.SEED_NOTES}")
 
 
@@ -263,8 +255,6 @@ def run_spawned_slave(arguments: list[str]) -> int:
         processes.watch_parent(int(server))
     program = Program(directory, name)
     program.install()
-    instance = slave.Instance(slot, program.classes)
-    instance.max_output = int(max_output)
-    slave.begin(instance)
+    _begin_instance(program, slot, int(max_output))
     send_to_stderr()
     return _run(program, fault, int(salt))

@@ -1,6 +1,6 @@
-"""Finds out what a slave has in its modules, if no slave runs on this computer.
+"""Finds the variables that a slave's modules have, when no slave runs on this computer.
 
-A fresh process imports the modules from the slave's archive, and does not run the slave.
+A fresh process imports the modules from the slave's archive, without running the slave.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _MAX_SECONDS = 10.0
 
 @cache
 def variables_in_slave(directory: Path, archive: Path, slave: str, *modules: str) -> bytes:
-    """Return what *slave* would write down of these modules; nothing if that takes too long.
+    """Return the variables that *slave* would record of *modules*; empty if the probe fails.
 
     *directory* is the job directory.
     """

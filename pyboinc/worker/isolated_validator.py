@@ -1,8 +1,7 @@
-"""Judges outputs; the author's ``validate`` and ``compare`` can end or stop no other process.
+"""Runs the author's ``validate`` and ``compare`` in a fork, so that they can't crash or hang us.
 
-Each question to one of them is answered in a fork of this process.  If the author's code ends that,
-or takes too long, the output is invalid, or does not agree with the other one.  The emulated
-project's server, the simulator, and the script of a real project's validator all judge so.
+If the author's code ends the fork or takes too long, the output is invalid, or does not agree with
+the other one.  The emulated project, the simulator and a real project's validator script use this.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ MAX_VERDICT_SECONDS = 60.0
 _NEED_CHECK_SECONDS = 1.0
 """How long to wait between two checks whether the answer is still needed."""
 
-_END = "\0"
+_END_MARKER = "\0"
 """Comes after each answer: without it, the process was ended before it had one."""
 
 
@@ -63,18 +62,18 @@ def ask_apart(
     # processes call this, because either may be the first to run.
     os.setpgid(child, child)
     if child == 0:
-        _answer(question, writer)
+        _write_answer(question, writer)
     os.close(writer)
     answer, deadline = b"", time.monotonic() + seconds
     try:
-        while (left := deadline - time.monotonic()) > 0:
+        while (remaining := deadline - time.monotonic()) > 0:
             if not is_needed():
                 raise BackendError("the master has ended while an output was looked at")
-            if select.select([reader], [], [], min(left, _NEED_CHECK_SECONDS))[0]:
+            if select.select([reader], [], [], min(remaining, _NEED_CHECK_SECONDS))[0]:
                 data = os.read(reader, 1 << 16)
                 answer += data
-                if answer.endswith(_END.encode()):
-                    return answer.decode().removesuffix(_END)
+                if answer.endswith(_END_MARKER.encode()):
+                    return answer.decode().removesuffix(_END_MARKER)
                 if not data:
                     raise NoAnswer("ended its process", answer)
         raise NoAnswer(f"took longer than {seconds:g} s", answer)
@@ -84,12 +83,12 @@ def ask_apart(
         os.waitpid(child, 0)
 
 
-def _answer(question: Callable[[], Iterable[str]], writer: int) -> NoReturn:
+def _write_answer(question: Callable[[], Iterable[str]], writer: int) -> NoReturn:
     """Write the answer into a pipe, and end this process, which was forked for it."""
     try:
         empty_input = os.open(os.devnull, os.O_RDONLY)
         os.dup2(empty_input, 0)
-        for text in chain(question(), [_END]):
+        for text in chain(question(), [_END_MARKER]):
             answer = text.encode("utf-8", "replace")
             while answer:
                 answer = answer[os.write(writer, answer) :]

@@ -1,11 +1,14 @@
-"""Records which files outside its slot a slave on this computer reads, and what was in them.
+"""Records the files outside its slot that a slave on this computer reads, with their content keys.
 
-The record is a folder with an entry for each file, so that a slave finds out in one step whether
-another one has made the digest.  An entry has the file's name and its key, each ended by a zero
-byte.  An entry whose name has a suffix says that slaves write the file, or may have done so.
-:mod:`pyboinc.reuse.read_by_slaves` compares the files in the next run.
+The record is a folder with one entry per file, so a slave sees at once whether another one has
+hashed that file already.  :mod:`pyboinc.reuse.read_by_slaves` compares the files in the next run.
 
-Each job runs this code, so it imports only what slaves have anyway.
+    HASH            slaves have read the file
+    HASH.written    slaves have written it, so a change is their own
+    HASH.open-PID   a slave has it open as a database, and may write it; a killed slave leaves this
+
+HASH is a hash of the file's name.  An entry contains that name and the content key, each followed
+by a zero byte.  Every job runs this code, so it imports only what slaves have anyway.
 """
 
 from __future__ import annotations
@@ -14,9 +17,10 @@ import gc
 import os
 import sys
 import time
-from hashlib import blake2b, file_digest
+from hashlib import blake2b
 
 from pyboinc import slave
+from pyboinc.app.content_key import content_key
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,107 +29,117 @@ if TYPE_CHECKING:
 
 WRITTEN_SUFFIX = ".written"
 
-_MAX_BYTES_READ = 256_000_000
 _MAX_VALUES_SEARCHED = 1000
-_CLOCK_OF_FILES = 5 if sys.platform == "linux" else time.CLOCK_REALTIME  # CLOCK_REALTIME_COARSE
-_NOT_THE_USERS = ("/proc/", "/sys/", "/etc/", "/dev/null", f"{sys.prefix}/lib/", "/usr/lib/")
-"""Folders that are not worth an entry; the master leaves out the rest of the system's files."""
+"""How many values of a job's input are searched for paths."""
+
+_FILE_CLOCK = 5 if sys.platform == "linux" else time.CLOCK_REALTIME
+"""The clock by which files are dated; on Linux that is CLOCK_REALTIME_COARSE."""
+
+_SYSTEM_PATHS = ("/proc/", "/sys/", "/etc/", "/dev/null", f"{sys.prefix}/lib/", "/usr/lib/")
+"""Paths that are not worth an entry; the master leaves out the rest of the system's files."""
 
 
-class SlaveReads:
-    """Hears what the slave of this process reads and writes, in a *slot* of an emulated project."""
+class ReadRecorder:
+    """Records, by an audit hook, the file accesses of the slave that runs in *slot*."""
 
     def __init__(self, slot: str) -> None:
-        state = slot.rsplit("/", 3)[0]
-        real_slots = os.path.dirname(os.getcwd())  # without the links that *slot* may have
-        self._job_directory = os.path.dirname(state) + "/"
-        self._folder = f"{state}/{slave.READ_BY_SLAVES}"
-        self._ignored = (f"{state}/", f"{real_slots}/", *_NOT_THE_USERS)
-        self._began = time.clock_gettime_ns(_CLOCK_OF_FILES)
-        self._read: set[str] = set()
+        state_folder = slot.rsplit("/", 3)[0]  # a slot is STATE/local/slots/N
+        real_slots_folder = os.path.dirname(os.getcwd())  # without the links that *slot* may have
+        self._job_directory = os.path.dirname(state_folder) + "/"
+        self._record_folder = f"{state_folder}/{slave.READ_BY_SLAVES}"
+        self._ignored_prefixes = (f"{state_folder}/", f"{real_slots_folder}/", *_SYSTEM_PATHS)
+        self._start_time_ns = time.clock_gettime_ns(_FILE_CLOCK)
+        self._read_paths: set[str] = set()
         self._databases: set[str] = set()
         self._open_suffix = f".open-{os.getpid()}"
-        sys.addaudithook(self._hear)
+        sys.addaudithook(self._audit_hook)
 
     def finish(self, job_input: object) -> None:
-        """Record databases, and files that the input names, which a library in C may have used.
+        """Record the files that C libraries may have used: databases, and paths in the input.
 
-        Only now do their dates tell whether that has read or written them.
+        Python reports no access to them, so their dates have to tell whether they were written.
         """
-        named = {path for name in _names_in(job_input) for path in self._outside(name)}
-        for path in (named - self._read) | self._databases:
+        input_paths = set(filter(None, map(self._data_path, _find_paths(job_input))))
+        for path in (input_paths - self._read_paths) | self._databases:
             try:
-                self._note_use(path)
+                self._record_use(path)
                 if path in self._databases:
-                    os.unlink(self._entry(path) + self._open_suffix)
+                    os.unlink(self._entry_path(path, self._open_suffix))
             except (OSError, ValueError):
-                pass  # a text that is no name of a file, or a full disk
+                pass  # a text that is no file name, or a full disk
 
-    def _hear(self, event: str, arguments: tuple[Any, ...]) -> None:
+    def _audit_hook(self, event: str, arguments: tuple[Any, ...]) -> None:
         try:
             if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
-                for path in self._outside(arguments[0]) - self._read:
-                    self._read.add(path)
-                    if not self._is_recorded(path):
-                        self._note_use(path)
-            elif event in {"open", "os.remove", "os.rename", "os.truncate", "shutil.rmtree"}:
-                for name in arguments[: 2 if event == "os.rename" else 1]:
-                    for path in self._outside(name):
-                        self._write_entry(path, WRITTEN_SUFFIX)
+                self._on_read(arguments[0])
+            elif event in {"open", "os.remove", "os.truncate", "shutil.rmtree"}:
+                self._on_write(arguments[0])
+            elif event == "os.rename":
+                self._on_write(arguments[0])
+                self._on_write(arguments[1])
             elif event == "sqlite3.connect":
-                name = os.fsdecode(arguments[0]).removeprefix("file:").partition("?")[0]
-                for path in self._outside(name.replace("///", "/")):
-                    self._databases.add(path)
-                    self._write_entry(path, self._open_suffix)  # it stays if the slave is killed
+                self._on_connect(os.fsdecode(arguments[0]))
         except (OSError, TypeError, ValueError):
             pass  # the slave gets its own error, if there is any
 
-    def _outside(self, name: Any) -> set[str]:
-        """Return the absolute path for *name* if that may be data of the user's; else nothing."""
+    def _on_read(self, name: Any) -> None:
+        path = self._data_path(name)
+        if path is not None and path not in self._read_paths:
+            self._read_paths.add(path)
+            if not self._has_entry(path):
+                self._record_use(path)
+
+    def _on_write(self, name: Any) -> None:
+        if path := self._data_path(name):
+            self._write_entry(path, WRITTEN_SUFFIX)
+
+    def _on_connect(self, database: str) -> None:
+        name = database.removeprefix("file:").partition("?")[0].replace("///", "/")
+        if path := self._data_path(name):
+            self._databases.add(path)
+            self._write_entry(path, self._open_suffix)
+
+    def _data_path(self, name: Any) -> str | None:
+        """Return the absolute path of *name*; None for descriptors, code and ignored folders."""
         if isinstance(name, int):
-            return set()
+            return None
         path = os.path.abspath(os.fsdecode(name))
         is_code = path.endswith((".py", ".pyc")) or "/__pycache__/" in path
-        return set() if is_code or path.startswith(self._ignored) else {path}
+        return None if is_code or path.startswith(self._ignored_prefixes) else path
 
-    def _note_use(self, path: str) -> None:
-        """Record the key of a file, unless it was changed during this job, as by a subprocess."""
+    def _record_use(self, path: str) -> None:
+        """Record a file as read, or as written if it has changed during this job."""
         if not os.path.isfile(path):
             return
-        if self._began <= os.stat(path).st_ctime_ns <= time.time_ns():
-            self._write_entry(path, WRITTEN_SUFFIX)
-        elif not self._is_recorded(path):
-            self._read.add(path)
-            self._write_entry(path, "", key_of_content(path))
+        if self._start_time_ns <= os.stat(path).st_ctime_ns <= time.time_ns():
+            self._write_entry(path, WRITTEN_SUFFIX)  # by a subprocess, for example
+        elif not self._has_entry(path):
+            self._read_paths.add(path)  # so that the hook ignores our own read
+            self._write_entry(path, key=content_key(path))
 
-    def _is_recorded(self, path: str) -> bool:
-        entry = self._entry(path)
+    def _has_entry(self, path: str, suffix: str = "") -> bool:
+        entry = self._entry_path(path, suffix)
         return os.path.exists(entry) and os.path.getsize(entry) > 0  # a kill may leave it empty
 
-    def _entry(self, path: str) -> str:
-        name = path.removeprefix(self._job_directory)  # which may be moved
-        return f"{self._folder}/{blake2b(os.fsencode(name), digest_size=16).hexdigest()}"
+    def _write_entry(self, path: str, suffix: str = "", key: str = "") -> None:
+        if not self._has_entry(path, suffix):
+            os.makedirs(self._record_folder, 0o700, exist_ok=True)
+            content = os.fsencode(f"{self._stored_name(path)}\0{key}\0")
+            slave.write(self._entry_path(path, suffix), content)
 
-    def _write_entry(self, path: str, suffix: str, key: str = "") -> None:
-        entry = self._entry(path) + suffix
-        if not os.path.exists(entry) or not os.path.getsize(entry):
-            os.makedirs(self._folder, 0o700, exist_ok=True)
-            slave.write(entry, os.fsencode(f"{path.removeprefix(self._job_directory)}\0{key}\0"))
+    def _entry_path(self, path: str, suffix: str) -> str:
+        digest = blake2b(os.fsencode(self._stored_name(path)), digest_size=16).hexdigest()
+        return f"{self._record_folder}/{digest}{suffix}"
 
-
-def key_of_content(path: str) -> str:
-    """Return the same as :func:`pyboinc.app.file_contents.key_of_content`, with fewer imports."""
-    status = os.stat(path)
-    if status.st_size > _MAX_BYTES_READ:
-        return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"
-    with open(path, "rb") as file:
-        return file_digest(file, "sha256").hexdigest()
+    def _stored_name(self, path: str) -> str:
+        """Return *path*, relative if it is in the job directory, which may be moved."""
+        return path.removeprefix(self._job_directory)
 
 
-def _names_in(job_input: object) -> Iterator[str]:
-    """Yield the absolute paths among the first values of an input, which is searched by levels."""
+def _find_paths(job_input: object) -> Iterator[str]:
+    """Yield the absolute paths among the first values of an input, in a breadth-first search."""
     values = [job_input]
-    for value in values:
+    for value in values:  # the list grows meanwhile
         if isinstance(value, str | os.PathLike):
             if str(value).startswith("/"):
                 yield str(value)

@@ -12,8 +12,8 @@ class RunRequest:
 
     ``time_limit`` is in seconds of wall time; ``memory``, ``disk`` and ``max_output`` are in bytes.
 
-    ``fault`` is what the slave does wrong, if anything ("crash", "error", "hang" or "wrong"), and
-    ``salt`` chooses in which way.  A slave that is ``suspended`` stands still for a while.
+    ``fault`` is what the slave does wrong, if anything (``slave_faults.KINDS``), and ``salt``
+    chooses in which way.  A slave that is ``suspended`` stands still for a while.
 
     ``sent`` is the time at which the project sent the instance (s, by the project's clock).  The
     slot recognises the instance by it.

@@ -44,13 +44,11 @@ _REPLACED_FILES = (INPUT, OUTPUT, OUTPUT + ".tmp", OUTPUT_TOO_BIG)
 class Slot:
     """A slot directory.  The process that prepares it makes it its current directory.
 
-    ``is_new`` says that the directory is new because the old one could not be emptied.
     ``stderr_size`` is how many bytes the slave has written to stderr.
     """
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self.is_new = False
         self.stderr_size = 0
         self._stderr_end = b""
         self._stderr_file = -1
@@ -66,8 +64,9 @@ class Slot:
         except OSError:
             os.rename(self.path, f"{self.path}.spoilt-{time.time_ns()}")
             self._enter_and_empty(sent)
-            self.is_new = True
-        _write_input(input_data, sent)
+        with open(INPUT, "xb") as file:
+            file.write(input_data)
+        os.utime(INPUT, (sent, sent))
 
     def _enter_and_empty(self, sent: float) -> None:
         try:
@@ -87,12 +86,10 @@ class Slot:
         except FileNotFoundError:
             # Only the slot and the folder above it are made: if somebody has moved the job
             # directory away, it must not come back.
-            slots_folder = os.path.dirname(self.path)
-            if not os.path.isdir(slots_folder):
-                try:
-                    os.mkdir(slots_folder)
-                except FileExistsError:
-                    pass  # another keeper has made it in this moment
+            try:
+                os.mkdir(os.path.dirname(self.path))
+            except FileExistsError:
+                pass  # it was made for another slot
             os.mkdir(self.path)
             os.chdir(self.path)
         return os.listdir(".")
@@ -113,7 +110,7 @@ class Slot:
                 self._stderr_file = os.open(STDERR, flags, 0o666)
             os.write(self._stderr_file, data)
         except OSError:
-            pass  # the disk is full: the result is worth more than these words
+            pass  # the disk is full: the result matters more than its stderr
 
     def close_stderr(self) -> None:
         """Write what is kept of the end of stderr."""
@@ -188,13 +185,6 @@ def _remove(path: str) -> None:
         remove(path)
 
 
-def _write_input(data: bytes, sent: float) -> None:
-    """Write *data* into a new file, whose time becomes *sent*."""
-    with open(INPUT, "xb") as file:
-        file.write(data)
-    os.utime(INPUT, (sent, sent))
-
-
 def _blocks_of(entry: os.DirEntry[str]) -> int:
     try:
         return entry.stat(follow_symlinks=False).st_blocks
@@ -219,10 +209,8 @@ def read_stderr(slot: str) -> str:
     """Return what is kept of a slave's stderr; "" if it wrote nothing."""
     from pyboinc import disk  # here, because the keeper imports this file and does not need disk
 
-    path = f"{slot}/{STDERR}"
     try:
-        if not os.stat(path).st_size:  # most slaves write nothing, and this is quick to find out
-            return ""
-        return disk.read_bounded(path, _MAX_STDERR_FILE_BYTES).decode("utf-8", "replace")
+        data = disk.read_bounded(f"{slot}/{STDERR}", _MAX_STDERR_FILE_BYTES)
     except (OSError, RejectedResult):  # whatever a slave has made of its slot
         return ""
+    return data.decode("utf-8", "replace")

@@ -8,6 +8,7 @@ server (:mod:`pyboinc.worker.forkserver`) starts the slaves.  This side only sen
 
 from __future__ import annotations
 
+import signal
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -93,15 +94,13 @@ class Worker:
         """Return the descriptor that becomes readable when there are reports."""
         return self._channel.fileno()
 
-    def start(self, *requests: RunRequest) -> None:
-        """Run these instances one after the other, when the earlier ones have ended."""
-        for request in requests:
-            if request.archive not in self._unpacked:
-                slave_program.unpack(request.archive, request.program_folder)
-                self._unpacked.add(request.archive)
-            self._started[request.name] = request
-        # All at once, because each message by itself would wake the keeper.
-        self._channel.send(*(("run", vars(request)) for request in requests))
+    def start(self, request: RunRequest) -> None:
+        """Run an instance when the earlier ones have ended."""
+        if request.archive not in self._unpacked:
+            slave_program.unpack(request.archive, request.program_folder)
+            self._unpacked.add(request.archive)
+        self._started[request.name] = request
+        self._channel.send(("run", vars(request)))
 
     def kill(self, name: str) -> None:
         """End the instance *name*, also if it still waits; it is reported as "killed"."""
@@ -120,22 +119,28 @@ class Worker:
         """
         messages = self._channel.receive() if self.alive() else None
         if messages is None:
-            self.close()
+            return self._report_death()
         ended = []
-        for message in messages or ():
-            if message[0] == "isolation":
-                if message[1] != self.isolation:
+        for kind, content in messages:
+            if kind == "ended":
+                instance = EndedInstance(*content)
+                if self._started.pop(instance.name, None) is not None:
+                    ended.append(instance)
+            elif kind == "ready":
+                if content != self.isolation:
                     log.warning("slaves are started anew: what they import has begun threads")
-                self.isolation, self.is_ready = message[1], True
-            elif message[0] == "log":
-                log.warning("keeper[%d]: %s", self._keeper.pid, message[1])
-            elif self._started.pop(message[0], None) is not None:
-                ended.append(EndedInstance(*message))
-        if messages is None:
-            for number, name in enumerate(self._started):
-                reason = "taken back" if number else "worker died"
-                ended.append(EndedInstance(name, 9, True, reason, 0.0))
-            self._started.clear()
+                self.isolation, self.is_ready = content, True
+            else:
+                log.warning("keeper[%d]: %s", self._keeper.pid, content)
+        return ended
+
+    def _report_death(self) -> list[EndedInstance]:
+        self.close()
+        ended = []
+        for index, name in enumerate(self._started):
+            reason = "taken back" if index else "worker died"
+            ended.append(EndedInstance(name, int(signal.SIGKILL), True, reason, 0.0))
+        self._started.clear()
         return ended
 
     def wait(self, seconds: float) -> None:

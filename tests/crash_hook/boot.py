@@ -38,5 +38,5 @@ from pyboinc.worker import forkserver, keeper  # noqa: E402  # which needs what 
 
 keeper.main = asking("keeper", keeper.main)
 forkserver.main = asking("fork server", forkserver.main)
-forkserver._be_forked_slave = asking("slave", forkserver._be_forked_slave)
+forkserver._run_forked_slave = asking("slave", forkserver._run_forked_slave)
 exec(compile(begin + end, real, "exec"))

@@ -2,12 +2,12 @@
 
 This module is the master's end.  The project itself is a process of its own:
 
-    server.py      its main loop
-    emulator.py    its jobs, by the rules of :mod:`pyboinc.project`
-    store.py       its database
-    hosts.py       its hosts, which fail as often as the user wants
-    instances.py   what happens to each instance
-    worker_pool.py the processes that run the instances (:mod:`pyboinc.worker.worker`)
+    server.py        its main loop
+    emulator.py      its jobs, by the rules of :mod:`pyboinc.project`
+    store.py         its database
+    hosts.py         its hosts, which fail as often as the user wants
+    instances.py     what happens to each instance
+    worker_pool.py   the processes that run the instances (:mod:`pyboinc.worker.worker`)
 
 The master starts this process, and it ends with the master.  But if ``pyboinc serve`` runs already,
 the master uses that server (:mod:`~pyboinc.backends.local.finding_shared_server`).
@@ -21,19 +21,22 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from socket import socket
+from typing import Any, cast
 
 from pyboinc import disk, errors
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.local import finding_shared_server
+from pyboinc.backends.local import finding_shared_server, running_progress, trickles
+from pyboinc.backends.local.attempts import attempts_of
 from pyboinc.backends.local.connection import (
-    BATCH_SENT_LATER,
     ServerConnection,
     ServerOptions,
     ServerProcess,
     log_death_or_raise,
     start_server_process,
 )
+from pyboinc.backends.local.running_progress import SentInstance
+from pyboinc.backends.local.store import Store, sequence_of
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import format_faults
@@ -41,17 +44,10 @@ from pyboinc.jobdir import JobDirectory, copies, locks, ownership
 from pyboinc.log import say
 from pyboinc.slave import SEED_NOTES, VARIABLE_NOTES
 from pyboinc.worker.channel import open_channel
-
-if TYPE_CHECKING:
-    from socket import socket
-
-    from pyboinc.backends.local.store import Store
+from pyboinc.worker.worker import Isolation
 
 _SERVER_POLL_SECONDS = 0.1
 """How long to wait between two looks for a shared server that is starting or ending."""
-
-_JOBS_PER_QUERY = 500
-"""How many workunits are read from the database at a time."""
 
 
 class LocalBackend(Backend):
@@ -72,19 +68,16 @@ class LocalBackend(Backend):
         self._slots_folder = f"{self._local_folder}/slots"
         self._database_path = self._local_folder / "project.sqlite"
         self.seeds = self._local_folder / SEED_NOTES
-        standing_server = finding_shared_server.server_process(self._local_folder)
-        if standing_server is None and not settings.is_served:  # otherwise clients do the jobs
+        if not self._has_shared_server() and not settings.is_served:  # else clients do the jobs
             self.variables = self._local_folder / VARIABLE_NOTES
         self._batches: dict[str, int] = {}
         self._archives: Mapping[str, str] = {}
         self._server: ServerConnection | None = None
         self._awaits_shared_server = False
         """Whether the shared server has ended, and another one has to be started by its user."""
-        self._server_needs_batch = False
-        """Whether the server was started before the batch had a number, and has to be told it."""
-        self._unfinished_commands: list[dict[str, Any]] = []
+        self._pending_commands: list[dict[str, Any]] = []
         """The commands that the server has not carried out yet, as far as this master knows."""
-        self._hosts_may_work = False
+        self._is_started = False
         """Whether :meth:`start` was called."""
         self._server_deaths = 0
         self._has_news = False
@@ -96,7 +89,7 @@ class LocalBackend(Backend):
 
     def check_settings(self) -> None:
         self.options()
-        if finding_shared_server.server_process(self._local_folder) is not None:
+        if self._has_shared_server():
             self.withdraw([])  # this changes nothing, but a server with other settings refuses it
 
     def begin_batch(self, token: str) -> str:
@@ -104,14 +97,8 @@ class LocalBackend(Backend):
             disk.make_private_directory(self._local_folder)
             earlier_id = self._directory.batch_number or None
             taken_ids = () if earlier_id else ownership.batch_numbers_in_names(self._directory.path)
-            self._server_needs_batch = not earlier_id
-            if self._server_needs_batch:
-                self._find_or_start_server()  # at once, because its imports take a while
-            with closing(self._open_store(read_only=False)) as store:
+            with closing(Store(self._database_path)) as store:
                 self._batches[token] = store.begin_batch(token, earlier_id, taken_ids)
-            if self._server_needs_batch and self._server is not None:
-                self._server.channel.send(self._batches[token])
-            self._server_needs_batch = False
         return str(self._batches[token])
 
     def submit(self, first: int, last: int) -> None:
@@ -129,8 +116,7 @@ class LocalBackend(Backend):
 
     def platforms(self) -> tuple[list[str], bool]:
         """Return the platforms that have an app version; none if no clients can come."""
-        is_open = self._settings.serve is not None
-        if not is_open and finding_shared_server.server_process(self._local_folder) is None:
+        if self._settings.serve is None and not self._has_shared_server():
             return [], False
         from pyboinc.app.versions import built_for
 
@@ -138,8 +124,8 @@ class LocalBackend(Backend):
 
     def start(self) -> None:
         """Let the hosts begin."""
-        if not self._hosts_may_work:
-            self._hosts_may_work = True
+        if not self._is_started:
+            self._is_started = True
             self._run_on_server({"start": True})
 
     def start_early(self) -> None:
@@ -160,7 +146,7 @@ class LocalBackend(Backend):
         return self._count_failed() - failed_before
 
     def _count_failed(self) -> int:
-        with closing(self._open_store()) as store:
+        with self._read_store() as store:
             return store.tally(self._directory.batch_number).failed
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
@@ -169,15 +155,12 @@ class LocalBackend(Backend):
         server, self._server = self._server, None
         if server is not None:
             server.end()
-        elif self._has_shared_server_with_other_archives():
+        elif self._has_shared_server() and self._stored_archives() != self._archives:
             self._find_or_start_server()
 
-    def _has_shared_server_with_other_archives(self) -> bool:
-        """Whether a shared server runs that lets jobs run other archives than they should."""
-        if finding_shared_server.server_process(self._local_folder) is None:
-            return False
-        with closing(self._open_store(read_only=False)) as store:
-            return store.replaced_archives() != self._archives
+    def _stored_archives(self) -> dict[str, str]:
+        with closing(Store(self._database_path)) as store:
+            return store.replaced_archives()
 
     # What is known of the batch.
 
@@ -187,95 +170,67 @@ class LocalBackend(Backend):
             for message in self._server.channel.receive() or ():
                 self._has_news = True
                 self._handle_message(message)
-        if self._server is not None or self._awaits_shared_server:
+        if self._server or self._awaits_shared_server or not self._database_path.exists():
             return self._counts
-        if not self._database_path.exists():
-            return self._counts
-        from pyboinc.backends.local import running_progress
+        # Slaves end with their server, so without one no instance runs.
+        sent = self._sent_instances() if self._has_any_server() else []
+        with self._read_store() as store:
+            tally = store.tally(self._directory.batch_number)
+        return running_progress.counts_of(tally, running_progress.progress_of(sent))
 
-        batch = self._directory.batch_number
-        has_server = self._has_any_server()
-        with closing(self._open_store()) as store:
-            sent: list[running_progress.SentInstance] = []
-            if has_server:  # slaves end with their server, so without one no instance runs
-                sent = running_progress.sent_instances(store, batch, self._slots_folder)
-            progress = running_progress.progress_of(sent)
-            return running_progress.counts_of(store.tally(batch), progress)
+    def describe(self, name: str) -> tuple[Attempt, ...]:
+        with self._read_store() as store:
+            job = store.find_job(name)
+        return attempts_of(job, self._slots_folder) if job else ()
+
+    def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
+        with self._read_store() as store:
+            for workunit in store.retried_workunits(self._directory.batch_number):
+                for job in store.load_jobs([workunit]):
+                    yield job.workunit.name, attempts_of(job)
+
+    def last_trickle(self) -> tuple[str, float, str] | None:
+        if not self._database_path.exists():
+            return None
+        with self._read_store() as store:
+            return trickles.latest(store, self._directory.batch_number)
+
+    def longest_running(self) -> tuple[int, float] | None:
+        running = filter(running_progress.is_running, self._sent_instances())
+        oldest = min(running, key=lambda instance: instance.sent, default=None)
+        return None if oldest is None else (sequence_of(oldest.workunit), oldest.sent)
+
+    def is_at_client(self, sequence: int) -> bool:
+        return sequence in self._jobs_at_clients()
+
+    def left_at_clients(self) -> int:
+        return 0 if self._has_any_server() else len(self._jobs_at_clients())
+
+    def _jobs_at_clients(self) -> set[int]:
+        return {sequence_of(sent.workunit) for sent in self._sent_instances() if sent.slot is None}
+
+    def _sent_instances(self) -> list[SentInstance]:
+        if not self._database_path.exists():
+            return []
+        with self._read_store() as store:
+            batch = self._directory.batch_number
+            return running_progress.sent_instances(store, batch, self._slots_folder)
+
+    def _read_store(self) -> closing[Store]:
+        return closing(Store(self._database_path, read_only=True))
 
     def _has_any_server(self) -> bool:
         """Whether a server runs for this directory, whichever master has started it."""
         return locks.lock_holder(self._local_folder / "lock") is not None
 
-    def describe(self, name: str) -> tuple[Attempt, ...]:
-        from pyboinc.backends.local.attempts import attempts_of
-
-        with closing(self._open_store()) as store:
-            job = store.find_job(name)
-        return attempts_of(job, self._slots_folder) if job else ()
-
-    def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
-        from pyboinc.backends.local.attempts import attempts_of
-
-        with closing(self._open_store()) as store:
-            ids = store.retried_workunits(self._directory.batch_number)
-            for first in range(0, len(ids), _JOBS_PER_QUERY):
-                for job in store.load_jobs(ids[first : first + _JOBS_PER_QUERY]):
-                    yield job.workunit.name, attempts_of(job)
-
-    def last_trickle(self) -> tuple[str, float, str] | None:
-        """Return the last trickle of the batch: result's name, when it was sent (s), text."""
-        from pyboinc.backends.local import trickles
-
-        if not self._database_path.exists():
-            return None
-        with closing(self._open_store()) as store:
-            latest = trickles.latest(store, self._directory.batch_number)
-        if latest is None:
-            return None
-        result, trickle = latest
-        return result, trickle.time, trickle.text
-
-    def longest_running(self) -> tuple[int, float] | None:
-        """Return the number of the job that has run longest, and when it was sent (s)."""
-        from pyboinc.backends.local import running_progress
-
-        if not self._database_path.exists():
-            return None
-        with closing(self._open_store()) as store:
-            batch = self._directory.batch_number
-            return running_progress.longest_running(store, batch, self._slots_folder)
-
-    def is_at_client(self, sequence: int) -> bool:
-        """Return whether a BOINC client has job *sequence*."""
-        from pyboinc.backends.local import running_progress
-        from pyboinc.backends.local.store import workunit_id
-
-        batch = self._directory.batch_number
-        with closing(self._open_store()) as store:
-            sent = running_progress.sent_instances(store, batch, "")
-        return workunit_id(batch, sequence) in running_progress.workunits_at_clients(sent)
-
-    def left_at_clients(self) -> int:
-        """Return how many jobs BOINC clients have, if there is no server to which they report."""
-        from pyboinc.backends.local import running_progress
-
-        if self._has_any_server() or not self._database_path.exists():
-            return 0
-        with closing(self._open_store()) as store:
-            sent = running_progress.sent_instances(store, self._directory.batch_number, "")
-        return len(running_progress.workunits_at_clients(sent))
-
-    def _open_store(self, read_only: bool = True) -> Store:
-        from pyboinc.backends.local.store import Store
-
-        return Store(self._database_path, read_only)
+    def _has_shared_server(self) -> bool:
+        return finding_shared_server.server_process(self._local_folder) is not None
 
     # Messages to and from the server.
 
     def wait(self, timeout: float) -> None:
         """Return when there is news from the server, or after *timeout* seconds."""
-        if self._server is None and not self._awaits_shared_server:
-            self._find_or_start_server()
+        self._find_or_start_server()
         self._wait_for_messages(0.0 if self._has_news else timeout)
         self._has_news = False
 
@@ -287,12 +242,11 @@ class LocalBackend(Backend):
 
     def _run_on_server(self, command: dict[str, Any]) -> None:
         """Let the server carry out *command*, and wait until its changes are durable."""
-        if self._server is None and not self._awaits_shared_server:
-            self._find_or_start_server()
-        self._unfinished_commands.append(command)
+        self._find_or_start_server()
+        self._pending_commands.append(command)
         if self._server is not None:
             self._server.channel.send(command)
-        while self._unfinished_commands:
+        while self._pending_commands:
             self._wait_for_messages(1.0)
 
     def _wait_for_messages(self, timeout: float) -> None:
@@ -302,7 +256,7 @@ class LocalBackend(Backend):
         """
         if self._server is None:
             if self._join_shared_server():
-                self._tell_server_is_shared()
+                self._announce_shared_server()
             else:
                 time.sleep(timeout)
             return
@@ -319,7 +273,7 @@ class LocalBackend(Backend):
         """Handle a message of the server, which :mod:`~pyboinc.backends.local.server` describes."""
         if "counts" in message:
             self._counts = Counts(*message["counts"])
-        del self._unfinished_commands[: message.get("ack", 0)]
+        del self._pending_commands[: message.get("ack", 0)]
         self.first_errors += message.get("errors", ())
         if "given_up" in message and not self._settings.quiet:
             say(
@@ -350,16 +304,16 @@ class LocalBackend(Backend):
     def _use_server(self, server: ServerConnection) -> None:
         """Use *server* from now on, and give it the commands that the last one did not finish."""
         self._server, self._awaits_shared_server = server, False
-        if self._hosts_may_work and {"start": True} not in self._unfinished_commands:
-            self._unfinished_commands.insert(0, {"start": True})
-        server.channel.send(*self._unfinished_commands)
+        if self._is_started and {"start": True} not in self._pending_commands:
+            self._pending_commands.insert(0, {"start": True})
+        server.channel.send(*self._pending_commands)
 
     def options(self) -> ServerOptions:
         """Return the options that the server is started with."""
         record, settings = self._directory.record, self._settings
         return ServerOptions(
             directory=str(self._directory.path),
-            batch=BATCH_SENT_LATER if self._server_needs_batch else self._directory.batch_number,
+            batch=self._directory.batch_number,
             seed=record.seed if record else 0,
             failure_rate=settings.failure_rate,
             faults=format_faults(settings.fault),
@@ -375,14 +329,14 @@ class LocalBackend(Backend):
         )
 
     def _find_or_start_server(self) -> None:
-        """Connect to the shared server, or start one that ends with this master."""
-        disk.make_private_directory(self._local_folder)
-        while self._server is None:
+        """Connect to the shared server, or start one that ends with this master, if necessary."""
+        while self._server is None and not self._awaits_shared_server:
+            disk.make_private_directory(self._local_folder)
             lock = finding_shared_server.lock_for_own_server(self._local_folder)
             if lock is not None:
                 self._start_own_server(lock)
             elif self._join_shared_server():
-                self._tell_server_is_shared()
+                self._announce_shared_server()
             else:
                 time.sleep(_SERVER_POLL_SECONDS)
 
@@ -415,7 +369,7 @@ class LocalBackend(Backend):
             self._use_server(server)
         return server is not None
 
-    def _tell_server_is_shared(self) -> None:
+    def _announce_shared_server(self) -> None:
         if not self._settings.quiet:
             process = finding_shared_server.server_process(self._local_folder) or "?"
             say(f"pyboinc: the server that stands here is used: pyboinc serve, process {process}")
@@ -425,11 +379,11 @@ class LocalBackend(Backend):
         server, self._server = self._server, None
         if server is not None:
             server.end()
-            self._hosts_may_work = False
-            self._unfinished_commands.clear()
+            self._is_started = False
+            self._pending_commands.clear()
 
 
-def choose_isolation(setting: str) -> Any:
+def choose_isolation(setting: str) -> Isolation:
     """Return "fork" or "spawn", as the *setting* says, or what suits this computer if it is "auto".
 
     Raises :class:`ConfigurationError` if the emulator does not run here.
@@ -442,4 +396,4 @@ def choose_isolation(setting: str) -> Any:
     if setting == "auto":
         # Apple's frameworks do not work after a fork, and any import may load them.
         return "spawn" if sys.platform == "darwin" else "fork"
-    return setting
+    return cast("Isolation", setting)

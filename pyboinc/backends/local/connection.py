@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from socket import socket
-from typing import TYPE_CHECKING, Protocol, Self
+from typing import Protocol, Self
 
 from pyboinc import disk
 from pyboinc.errors import BackendError
@@ -19,15 +19,10 @@ from pyboinc.jobdir import locks
 from pyboinc.log import log
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel
-
-if TYPE_CHECKING:
-    from pyboinc.worker.worker import Isolation
+from pyboinc.worker.worker import Isolation
 
 _MAX_DEATHS = 5
 """If the process dies more often than this while the same master runs, it is not replaced."""
-
-BATCH_SENT_LATER = -1
-"""Stands for the number of a batch that has none yet: the master's first message is the number."""
 
 
 @dataclass(frozen=True, slots=True)

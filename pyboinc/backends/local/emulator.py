@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from pyboinc.app.output_rules import Judgement, Undecided
@@ -64,9 +64,6 @@ They compare a result's deadline with their own clocks.  So after some nights, t
 new result would have passed before the result was sent.
 """
 
-_MAX_JOBS_IN_MEMORY = 4096
-"""The most jobs that stay in memory beside the running ones; others are read when needed."""
-
 
 class Emulator:
     """One batch of the emulated project."""
@@ -97,35 +94,28 @@ class Emulator:
         """Why each output is not valid, or None if it is valid."""
         self.undecided: dict[int, Undecided] = {}
         """The workunits that wait until it is known whether their outputs agree."""
-        self._other_statements: dict[object, tuple[str, tuple[object, ...]]] = {}
+        self._pending_statements: dict[object, tuple[str, tuple[object, ...]]] = {}
         self._replacements = store.replaced_archives()
         """The archive that runs now, for each archive that was replaced."""
 
     def now(self) -> float:
-        """Return the project's time in seconds: the time of day at its start, plus what passed."""
+        """Return the project's time: seconds since the epoch, which never go backwards."""
         return self._clock_offset + time.clock_gettime(_CLOCK)
 
-    # Jobs are read when they are needed, and kept while something is going on with them.
+    # A job is read from the database when it is needed, and stays in memory while a host has it.
 
     def job(self, identifier: int) -> StoredJob:
         """Return the job whose workunit has this ID."""
-        job = self._jobs.get(identifier) or self._changed_jobs.get(identifier)
-        if job is None:
-            # The next jobs in the queue will be wanted soon, so one query reads all of them.
-            following = [each for each in self._unsent.next_workunits() if each not in self._jobs]
-            for loaded in self.store.load_jobs(list(dict.fromkeys([identifier, *following]))):
-                self._jobs[loaded.workunit.id] = loaded
-            job = self._jobs[identifier]
-        return job
+        if identifier not in self._jobs:
+            (self._jobs[identifier],) = self.store.load_jobs([identifier])
+        return self._jobs[identifier]
 
     def forget_job(self, identifier: int) -> None:
-        """Drop a job from memory, unless it has changes to write, or is running or about to run."""
+        """Drop a job from memory, unless it has uncommitted changes or is running."""
         job = self._jobs.get(identifier)
         if job is None or identifier in self._changed_jobs:
             return
-        states = {result.server_state for result in job.results}
-        will_run_soon = ServerState.UNSENT in states and len(self._jobs) <= _MAX_JOBS_IN_MEMORY
-        if not will_run_soon and ServerState.IN_PROGRESS not in states:
+        if all(result.server_state != ServerState.IN_PROGRESS for result in job.results):
             del self._jobs[identifier]
             for result in job.results:
                 self._refusals.pop(result.output, None)
@@ -155,8 +145,8 @@ class Emulator:
 
     def add_to_commit(self, key: object, statement: str, values: tuple[object, ...]) -> None:
         """Add *statement* to the next commit, in place of an earlier one with the same *key*."""
-        self._other_statements.pop(key, None)
-        self._other_statements[key] = statement, values
+        self._pending_statements.pop(key, None)
+        self._pending_statements[key] = statement, values
 
     def settle(self, job: StoredJob) -> None:
         """Run the project's daemons on a workunit, and remember which outcomes to deliver."""
@@ -177,7 +167,7 @@ class Emulator:
                 self.undecided[job.workunit.id] = undecided
             return
         self._update(job, settled.workunit, settled.results)
-        self._note_if_outputs_differ(job)
+        self._record_disagreement(job)
         for assimilation in settled.assimilations:
             if was_counted_as_failed:
                 self.tally.failed -= 1
@@ -203,7 +193,7 @@ class Emulator:
                 if result.output is not None and result.instance != workunit.canonical_instance
             ]
 
-    def _note_if_outputs_differ(self, job: StoredJob) -> None:
+    def _record_disagreement(self, job: StoredJob) -> None:
         """If the outputs of a workunit do not agree, remember that for the display."""
         workunit = job.workunit
         if workunit.succeeded or not len(job.results) > workunit.min_quorum > 1:
@@ -215,7 +205,7 @@ class Emulator:
     def _find_refusal(self, job: StoredJob, output: Output) -> str | None:
         """Return why an output is not valid; None if it is valid.
 
-        It was examined when it came, but perhaps by an earlier server, which was killed.
+        It was examined when it came, but that verdict may no longer be in memory.
         """
         if output not in self._refusals:
             data = self._read_output(job, output)
@@ -285,16 +275,12 @@ class Emulator:
             disk=limits.disk,
             fpops=limits.fpops,
         )
-        job = StoredJob(workunit, (), details, {})
-        if len(self._jobs) < _MAX_JOBS_IN_MEMORY:
-            self._jobs[identifier] = job
+        job = self._jobs[identifier] = StoredJob(workunit, (), details, {})
         self.tally.total += 1
         self.settle(job)
 
     def check_same_call(self, call: SpooledCall, stored: StoredCall) -> None:
-        """Raise :class:`CheckpointMismatch` if the workunit of *call* was made for another call.
-
-        The database has the *stored* call.
+        """Raise :class:`CheckpointMismatch` if the *stored* call of a workunit is not *call*.
 
         That happens if the job directory's logs were restored from an old backup.  Then the project
         has workunits of later calls, and a new call may get the number of one of them.
@@ -461,7 +447,7 @@ class Emulator:
                 self._expire_at_clients(job)
 
     def _expire_at_clients(self, job: StoredJob) -> None:
-        """Make the deadlines of all instances pass that real hosts have."""
+        """Expire the instances of a job that real clients have."""
         for result in job.results:
             if result.server_state == ServerState.IN_PROGRESS and not is_emulated(result.host):
                 self.expire(job.workunit.id, result.instance)
@@ -490,12 +476,12 @@ class Emulator:
         is_due = any(name == delivered for _, delivered in self._deliveries)
         return is_due or self.uploads.has_outcome(name)
 
-    # What is durable.
+    # Commit and recovery.
 
     @property
     def has_changes(self) -> bool:
         """Whether anything has happened since the last commit."""
-        return bool(self._changed_jobs or self._changed_results or self._other_statements)
+        return bool(self._changed_jobs or self._changed_results or self._pending_statements)
 
     def commit(self) -> bool:
         """Make all changes durable and deliver outcomes; return False if there were none."""
@@ -505,12 +491,12 @@ class Emulator:
         crash_point("write rows", self.store.path)
         self.store.write(
             self._changed_jobs.values(),
-            self._results_to_write(),
+            [(job, job.results[instance]) for (_, instance), job in self._changed_results.items()],
             self.now(),
-            self._other_statements.values(),
+            self._pending_statements.values(),
         )
         changed, self._changed_jobs = self._changed_jobs, {}
-        self._changed_results, self._other_statements = {}, {}
+        self._changed_results, self._pending_statements = {}, {}
         self.uploads.deliver(self._deliveries)
         self._deliveries = []
         for name in self._unneeded_uploads:
@@ -520,14 +506,10 @@ class Emulator:
             self.forget_job(identifier)
         return True
 
-    def _results_to_write(self) -> Iterator[tuple[StoredJob, Result]]:
-        for (_, instance), job in self._changed_results.items():
-            yield job, job.results[instance]
-
     def recover(self) -> None:
         """Deliver the outcomes that a killed server left, and compute lost ones again."""
         self.deliver_or_delete_uploads()
-        self.reissue(self._lost_outcomes())
+        self.reissue(self._find_lost_outcomes())
 
     def results_in_progress(self) -> list[JobResult]:
         """Return the results that hosts have, as of the last commit."""
@@ -547,7 +529,7 @@ class Emulator:
         for name in self.uploads.upload_names():
             is_report = name.endswith(".error")
             workunit, _, instance = name.rpartition("." if is_report else "_")
-            job = self._job_named(workunit)
+            job = self._find_job(workunit)
             if job is None:  # it belongs to a batch that was given up, or is no result's
                 self.uploads.delete(name)
             elif not job.workunit.delivered:
@@ -560,7 +542,7 @@ class Emulator:
                 self.uploads.delete(name)
         self.uploads.deliver(deliveries)
 
-    def _lost_outcomes(self) -> list[int]:
+    def _find_lost_outcomes(self) -> list[int]:
         """Return the sequences of the jobs that have lost their outcome since it was delivered.
 
         A power cut may undo the last deliveries, and people or other programs may remove files.
@@ -572,7 +554,7 @@ class Emulator:
             if _outcome_name(f"{self.batch}_{sequence}", has_succeeded) not in names
         ]
 
-    def _job_named(self, workunit: str) -> StoredJob | None:
+    def _find_job(self, workunit: str) -> StoredJob | None:
         """Return the job whose workunit has this name; None if this batch has none."""
         batch, _, sequence = workunit.partition("_")
         if batch != str(self.batch) or not re.fullmatch("[0-9]{1,12}", sequence):

@@ -135,9 +135,7 @@ def _short_path(local_folder: Path) -> Iterator[str]:
 
 def listen(local_folder: Path) -> socket.socket:
     """Return the socket that masters connect to."""
-    disk.remove(
-        local_folder / _SOCKET
-    )  # of an earlier server; this one has the lock, so that has ended
+    disk.remove(local_folder / _SOCKET)  # left by a server that has ended: this one has the lock
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     with disk.wrap_os_errors("listen at", local_folder / _SOCKET):
         with _short_path(local_folder) as name:

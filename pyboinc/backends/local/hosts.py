@@ -15,6 +15,7 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.draws import uniforms
 from pyboinc.faults.latency import Latency
 from pyboinc.project import Result, quorum_hosts
+from pyboinc.worker import slave_faults
 
 _FAULT_DELAY_SECONDS = 0.25
 """The average time until the deadline passes if an injected fault keeps a host from answering.
@@ -22,9 +23,6 @@ _FAULT_DELAY_SECONDS = 0.25
 The real deadline may be a week away, and nobody wants to wait a week for an injected fault.  An
 administrator, too, would move the deadline of a host that is known to be gone.
 """
-
-_FAULTS_OF_SLAVES = {FaultKind.CRASH, FaultKind.ERROR, FaultKind.HANG, FaultKind.WRONG}
-"""The faults that happen in the slave itself."""
 
 PYTHON_VERSION = platform.python_version()
 PLATFORM_NAME = f"{platform.system()} {platform.machine()}"
@@ -45,7 +43,7 @@ class InstancePlan(NamedTuple):
     @property
     def slave_fault(self) -> str | None:
         """What the slave itself does wrong; None if it does nothing wrong."""
-        return next((str(kind) for kind in self.faults if kind in _FAULTS_OF_SLAVES), None)
+        return next((str(kind) for kind in self.faults if kind in slave_faults.KINDS), None)
 
 
 def check_quorum(quorum: int, hosts: int) -> None:
@@ -69,14 +67,13 @@ class EmulatedHosts:
         self._host_count = count
         self._faults = faults
         self._latency = latency
-        self._has_latency = str(latency) != str(Latency())
 
     def plan(self, sequence: int, instance: int, others: Sequence[Result]) -> InstancePlan:
         """Draw the host and the faults of an instance; *others* are those of the same workunit."""
         draws = uniforms(self._faults.seed, "host", sequence, instance)  # from 0 to 1
         return InstancePlan(
             host=self._choose_host(int(draws[0] * self._host_count), others),
-            latency=self._latency.sample(draws[1]) if self._has_latency else 0.0,
+            latency=self._latency.sample(draws[1]),
             faults=self._faults.draw(sequence, instance),
             fault_delay=_FAULT_DELAY_SECONDS * (0.5 + draws[2]),
         )

@@ -10,17 +10,18 @@ from __future__ import annotations
 import heapq
 import os
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyboinc import disk, removal
 from pyboinc.backends.causes import cause_of_end, last_line
 from pyboinc.backends.local import trickles
+from pyboinc.backends.local.connection import ServerOptions
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION, EmulatedHosts, InstancePlan
 from pyboinc.backends.local.running_progress import SentInstance
@@ -40,9 +41,6 @@ from pyboinc.slave import SEED_NOTES, VARIABLE_NOTES
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import has_begun
 from pyboinc.worker.worker import EndedInstance
-
-if TYPE_CHECKING:
-    from pyboinc.backends.local.connection import ServerOptions
 
 _CHECKPOINT_POLL_SECONDS = 0.02
 """How long to wait between two checks whether a slave has saved a checkpoint."""
@@ -94,9 +92,7 @@ class InstanceRunner:
         self._max_output = options.max_output
         self._checked_archives: set[str] = set()
         self._instances: dict[str, RunningInstance] = {}
-        self._free_slots: list[int] = []
-        self._new_slots: Iterator[int] = count()
-        """The numbers of slots that were never used: they are taken if no slot is free."""
+        self._used_slots: set[int | None] = set()
         self._to_resume: list[tuple[StoredJob, int]] = []
         """Instances, each by its job and number, that an earlier server has left unfinished."""
         self._timers: list[_Timer] = []
@@ -113,8 +109,10 @@ class InstanceRunner:
 
     def sent_instances(self) -> list[SentInstance]:
         """Return the instances that workers have, and those that are still to be resumed."""
-        running = self._instances.values()
-        at_workers = [(self._emulator.job(each.workunit), each.instance) for each in running]
+        at_workers = [
+            (self._emulator.job(running.workunit), running.instance)
+            for running in self._instances.values()
+        ]
         return [
             SentInstance(
                 workunit=job.workunit.id,
@@ -128,8 +126,7 @@ class InstanceRunner:
     def resume(self, unfinished: Sequence[JobResult]) -> None:
         """Go on with instances that were running when the last emulator ended, in their slots."""
         self._to_resume = [(job, result.instance) for job, result in unfinished]
-        in_use = _slots_in_use(self._to_resume)
-        self._new_slots = (slot for slot in count() if slot not in in_use)
+        self._used_slots = {job.executions[instance].slot for job, instance in self._to_resume}
 
     # Time.
 
@@ -156,9 +153,11 @@ class InstanceRunner:
 
         An instance that never ends has to be stopped by a new limit, too.
         """
-        for running in [each for each in self._instances.values() if each.workunit == workunit]:
+        for running in self._instances.values():
+            if running.workunit != workunit:
+                continue
             job, request = self._emulator.job(workunit), running.request
-            limits = _limits_of(job, running.plan)
+            limits = _instance_limits(job, running.plan)
             if limits != (request.time_limit, request.memory, request.disk):
                 request.time_limit, request.memory, request.disk = limits
                 self._emulator.restart_instance(job, job.results[running.instance])
@@ -174,39 +173,41 @@ class InstanceRunner:
                 self._send_instance(computer, *unsent)
             else:
                 break
-        self._workers.update_queues()
+        self._workers.rebalance()
 
     def _send_instance(self, computer: Computer, job: StoredJob, result: Result) -> None:
         """Send an instance to the host that was drawn for it, and let *computer* run it."""
         plan = self._hosts.plan(job.details.sequence, result.instance, job.results)
-        slot = self._free_slot()
+        slot = self._take_slot()
         execution = Execution(slot, python=PYTHON_VERSION, platform=PLATFORM_NAME)
         self._emulator.send(job, result.instance, plan.host, execution)
         self._start_instance(computer, job, result.instance, plan, slot)
 
     def _resume_instance(self, computer: Computer, job: StoredJob, instance: int) -> None:
         """Start an instance again, as if its host had restarted together with the emulator."""
-        result = job.results[instance]
-        if result.server_state != ServerState.IN_PROGRESS:
-            return  # it was cancelled meanwhile
+        result, execution = job.results[instance], job.executions[instance]
+        if result.server_state != ServerState.IN_PROGRESS:  # it was cancelled meanwhile
+            self._used_slots.discard(execution.slot)
+            return
         others = [other for other in job.results if other is not result]
         plan = self._hosts.plan(job.details.sequence, instance, others)
-        execution = job.executions[instance]
         if execution.slot is None:
-            execution.slot = self._free_slot()
+            execution.slot = self._take_slot()
         self._emulator.restart_instance(job, result)
         self._emulator.note_execution(job, instance)
         self._start_instance(computer, job, instance, plan, execution.slot)
 
-    def _free_slot(self) -> int:
-        return self._free_slots.pop() if self._free_slots else next(self._new_slots)
+    def _take_slot(self) -> int:
+        slot = next(number for number in count() if number not in self._used_slots)
+        self._used_slots.add(slot)
+        return slot
 
     def _start_instance(
         self, computer: Computer, job: StoredJob, instance: int, plan: InstancePlan, slot: int
     ) -> None:
         """Let *computer* run an instance in *slot*, with the faults of its *plan*."""
         details = job.details
-        time_limit, memory, disk_space = _limits_of(job, plan)
+        time_limit, memory, disk_space = _instance_limits(job, plan)
         request = RunRequest(
             name=f"{job.workunit.name}_{instance}",
             slot=f"{self._slots_folder}/{slot}",
@@ -232,7 +233,8 @@ class InstanceRunner:
             "%s goes to %s, worker %d, slot %d", request.name, plan.host, computer.number, slot
         )
         if FaultKind.RESTART in plan.faults:
-            self._restart_host_later(running, _MAX_CHECKPOINT_POLLS)
+            poll = partial(self._restart_after_checkpoint, running, _MAX_CHECKPOINT_POLLS)
+            self.call_later(_CHECKPOINT_POLL_SECONDS, poll)
 
     def _find_archive(self, job: StoredJob) -> str:
         """Return the path of a slave's archive; its content is checked when it is first used."""
@@ -243,24 +245,18 @@ class InstanceRunner:
             self._checked_archives.add(digest)
         return path
 
-    def _restart_host_later(self, running: RunningInstance, polls_left: int) -> None:
-        restart = partial(self._restart_host, running, polls_left)
-        self.call_later(_CHECKPOINT_POLL_SECONDS, restart)
-
-    def _restart_host(self, running: RunningInstance, polls_left: int) -> None:
-        """Restart the slave, as if its host restarted, if it has saved a checkpoint.
-
-        If it has none, try again later, but only as often as *polls_left* says.
-        """
+    def _restart_after_checkpoint(self, running: RunningInstance, polls_left: int) -> None:
+        """Restart a slave, as if its host rebooted, once it has a checkpoint or the polls end."""
         request = running.request
         if self._instances.get(request.name) is not running:
             return  # it has ended
-        if not has_begun(request.slot, request.sent):
-            self._restart_host_later(running, polls_left)
-        elif polls_left and not os.path.exists(f"{request.slot}/checkpoint"):
-            self._restart_host_later(running, polls_left - 1)
-        else:
-            self._workers.restart(request.name)
+        if has_begun(request.slot, request.sent):
+            if not polls_left or os.path.exists(f"{request.slot}/checkpoint"):
+                self._workers.restart(request.name)
+                return
+            polls_left -= 1
+        poll = partial(self._restart_after_checkpoint, running, polls_left)
+        self.call_later(_CHECKPOINT_POLL_SECONDS, poll)
 
     # Ending.
 
@@ -277,7 +273,7 @@ class InstanceRunner:
             result = self._emulator.job(running.workunit).results[running.instance]
             if not result.reported:  # a cancelled instance was reported at once
                 self._handle_end(running, ended)
-            self._free_slots.append(running.slot)
+            self._used_slots.discard(running.slot)
 
     def _handle_end(self, running: RunningInstance, ended: EndedInstance) -> None:
         """Report how an instance ended, unless one of its faults prevents or delays that."""
@@ -347,7 +343,7 @@ class InstanceRunner:
             execution.stderr += f"its output is not valid: {refusal}\n"
             self._emulator.note_execution(job, running.instance)
             if FaultKind.GARBAGE not in running.plan.faults:
-                self._remember_error(last_line(execution.stderr), running)
+                self._record_error(last_line(execution.stderr), running)
         return Report.success(running.instance, output)
 
     def _upload_garbage(self, running: RunningInstance) -> Report:
@@ -374,7 +370,7 @@ class InstanceRunner:
         execution.stderr = stderr_to_store(running.request, ended, limits, in_program)
         if ended.exit_status or ended.reason:
             cause = cause_of_end(execution.stderr, ended.exit_status, ended.signal)
-            self._remember_error(cause, running)
+            self._record_error(cause, running)
         # From now on another instance may get this slot.  If the emulator is killed before the
         # report of this one has come, this one is computed again, and needs another slot.
         execution.slot = None
@@ -382,7 +378,7 @@ class InstanceRunner:
         if trickle := trickles.read(running.request.slot, running.instance):
             trickles.keep(self._emulator, running.workunit, trickle)
 
-    def _remember_error(self, cause: str, running: RunningInstance) -> None:
+    def _record_error(self, cause: str, running: RunningInstance) -> None:
         """Remember an error for the display, unless it was injected."""
         if running.plan.slave_fault is None:
             self.first_errors.note(running.request.name, cause or "failed without a word")
@@ -396,22 +392,16 @@ class InstanceRunner:
     def close(self) -> None:
         """Stop the workers; their instances go on when the emulator is started again."""
         self._workers.close()
-        running_slots = {running.slot for running in self._instances.values()}
-        in_use = _slots_in_use(self._to_resume) | running_slots
-        for slot in set(disk.listing_if_any(Path(self._slots_folder))).difference(map(str, in_use)):
+        slots = set(disk.listing_if_any(Path(self._slots_folder)))
+        for slot in slots.difference(map(str, self._used_slots)):
             with suppress(OSError):
                 removal.remove(f"{self._slots_folder}/{slot}")
 
 
-def _limits_of(job: StoredJob, plan: InstancePlan) -> tuple[float, float, float]:
+def _instance_limits(job: StoredJob, plan: InstancePlan) -> tuple[float, float, float]:
     """Return what an instance may use: seconds, bytes of memory, and bytes of disk.
 
     If it is to hang because of an injected fault, its time is short, so that nobody has to wait.
     """
     seconds = plan.fault_delay if FaultKind.HANG in plan.faults else job.workunit.delay_bound
     return seconds, job.details.memory, job.details.disk
-
-
-def _slots_in_use(instances: Sequence[tuple[StoredJob, int]]) -> set[int]:
-    slots = {job.executions[instance].slot for job, instance in instances}
-    return {slot for slot in slots if slot is not None}

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import DisregardedCounts, Store, StoredJob
 from pyboinc.config.limits import Limits
 from pyboinc.project import Outcome, ServerState, limit
-
-if TYPE_CHECKING:
-    from pyboinc.backends.local.emulator import Emulator
 
 _ERROR_OUTCOMES = (Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR)
 
@@ -59,7 +55,9 @@ def change_limits(emulator: Emulator, identifier: int, limits: Limits) -> None:
     )
     emulator.update_and_settle(job, workunit, results)
     if has_other_priority:
-        _queue_again(emulator, job)
+        for result in job.results:
+            if result.server_state == ServerState.UNSENT:
+                emulator.put_back(job, result)  # the queue ignores its entry at the old priority
 
 
 def _has_limits(job: StoredJob, limits: Limits, disregarded: DisregardedCounts) -> bool:
@@ -71,13 +69,3 @@ def _has_limits(job: StoredJob, limits: Limits, disregarded: DisregardedCounts) 
     )
     max_errors = workunit.max_error_results - disregarded.errors
     return values == _compared_values(limits) and max_errors == limits.max_errors
-
-
-def _queue_again(emulator: Emulator, job: StoredJob) -> None:
-    """Put the unsent results of a job into the queue at the places of their new priority.
-
-    The queue ignores their entries at the old places.
-    """
-    for result in job.results:
-        if result.server_state == ServerState.UNSENT:
-            emulator.put_back(job, result)

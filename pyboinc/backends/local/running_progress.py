@@ -13,7 +13,7 @@ from typing import NamedTuple
 from pyboinc import disk
 from pyboinc.backends import Counts
 from pyboinc.backends.local.hosts import is_emulated
-from pyboinc.backends.local.store import Store, Tally, workunit_id
+from pyboinc.backends.local.store import Store, Tally
 from pyboinc.errors import RejectedResult
 from pyboinc.project import ServerState
 from pyboinc.slave import FRACTION_DONE
@@ -99,21 +99,6 @@ def sent_instances(store: Store, batch: int, slots_folder: str) -> list[SentInst
     ]
 
 
-def longest_running(store: Store, batch: int, slots_folder: str) -> tuple[int, float] | None:
-    """Return the number of the job that has run longest, and when it was sent (s), if any runs."""
-    running = list(filter(is_running, sent_instances(store, batch, slots_folder)))
-    if not running:
-        return None
-    longest = min(running, key=lambda instance: instance.sent)
-    sequence = longest.workunit - workunit_id(batch, 0)
-    return sequence, longest.sent
-
-
-def workunits_at_clients(instances: Iterable[SentInstance]) -> set[int]:
-    """Return the IDs of the workunits whose *instances* are at real clients."""
-    return {instance.workunit for instance in instances if instance.slot is None}
-
-
 def read_progress(slot: str | None) -> SlaveProgress | None:
     """Return how far the slave in *slot* is; None if it has not said so."""
     if slot is None:
@@ -123,8 +108,8 @@ def read_progress(slot: str | None) -> SlaveProgress | None:
         fraction, pace, *_ = [*map(float, text.split()), 0.0]  # a slave may not know its pace
     except (OSError, ValueError, RejectedResult):  # a slave may write anything into its slot
         return None
-    is_sound = 0.0 <= fraction <= 1.0 and 0.0 <= pace < math.inf
-    return SlaveProgress(fraction, pace) if is_sound else None
+    is_valid = 0.0 <= fraction <= 1.0 and 0.0 <= pace < math.inf
+    return SlaveProgress(fraction, pace) if is_valid else None
 
 
 def is_running(instance: SentInstance) -> bool:

@@ -11,7 +11,7 @@ import sqlite3
 from collections.abc import Container, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, fields
-from itertools import count
+from itertools import count, starmap
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -142,6 +142,8 @@ create table if not exists again (workunit integer primary key, errors integer, 
 
 SCHEMA_VERSION = 2
 
+_SEQUENCE_BITS = 40
+
 
 def upsert(table: str, columns: Sequence[str]) -> str:
     """Return the SQL statement that writes a row of *table*, in place of one with the same key."""
@@ -187,7 +189,7 @@ class Store:
                     self._prepare()
                 (version,) = self._database.execute("select version from project").fetchone()
             except sqlite3.Error as error:
-                raise self._explain(error) from error
+                raise self._wrap_error(error) from error
             if version != SCHEMA_VERSION:
                 raise DirectoryDamaged(
                     f"{path} was written by another version of PyBOINC ({version}, this one knows "
@@ -203,7 +205,7 @@ class Store:
         if database.execute("select count(*) from project").fetchone() == (0,):
             database.execute("insert into project values (?, 0)", (SCHEMA_VERSION,))
 
-    def _explain(self, error: sqlite3.Error) -> BackendError | DirectoryDamaged:
+    def _wrap_error(self, error: sqlite3.Error) -> BackendError | DirectoryDamaged:
         """Return an error of PyBOINC's own that explains one of SQLite's."""
         if isinstance(error, sqlite3.OperationalError):
             return BackendError(
@@ -220,7 +222,7 @@ class Store:
         try:
             return self._database.execute(statement, values).fetchall()
         except sqlite3.Error as error:
-            raise self._explain(error) from error
+            raise self._wrap_error(error) from error
 
     def begin_batch(
         self, token: str, earlier_id: int | None = None, taken_ids: Container[int] = ()
@@ -259,13 +261,13 @@ class Store:
         try:
             self._database.execute("begin immediate")
             self._database.executemany(_UPSERT_WORKUNIT, map(_workunit_values, jobs))
-            self._database.executemany(_UPSERT_RESULT, (_result_values(*each) for each in results))
+            self._database.executemany(_UPSERT_RESULT, starmap(_result_values, results))
             for statement, values in statements:
                 self._database.execute(statement, values)
             self._database.execute("update project set clock = ?", (now,))
             self._database.execute("commit")
         except sqlite3.Error as error:
-            raise self._explain(error) from error
+            raise self._wrap_error(error) from error
 
     def find_calls(self, batch: int, first: int, last: int) -> dict[int, StoredCall]:
         """Return the calls first <= sequence < last that have a workunit, by their sequences."""
@@ -406,7 +408,12 @@ def _read_only_mode(path: Path) -> str:
 
 def workunit_id(batch: int, sequence: int) -> int:
     """Return the ID of a batch's workunit: IDs of one batch are adjacent, in call order."""
-    return (batch << 40) | sequence
+    return (batch << _SEQUENCE_BITS) | sequence
+
+
+def sequence_of(workunit: int) -> int:
+    """Return the number that the workunit with this ID has in its batch."""
+    return workunit % (1 << _SEQUENCE_BITS)
 
 
 def _workunit_values(job: StoredJob) -> list[object]:

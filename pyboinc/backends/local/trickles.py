@@ -71,18 +71,14 @@ def keep(emulator: Emulator, workunit: int, trickle: Trickle) -> None:
     emulator.add_to_commit(("old trickles", *instance_key), _DELETE_OLD_TRICKLES, values)
 
 
-def latest(store: Store, batch: int) -> tuple[str, Trickle] | None:
-    """Return the last trickle of *batch*, after the name of its result; None if there is none."""
+def latest(store: Store, batch: int) -> tuple[str, float, str] | None:
+    """Return the last trickle of *batch*: its result's name, its time (s) and its text."""
     rows = store.execute(
-        "select w.name, t.instance, t.time, t.variety, t.text from trickle t "
+        "select w.name || '_' || t.instance, t.time, t.text from trickle t "
         "join workunit w on w.id = t.workunit where w.batch = ? order by t.time desc limit 1",
         (batch,),
     )
-    if not rows:
-        return None
-    workunit_name, *values = rows[0]
-    trickle = Trickle(*values)
-    return f"{workunit_name}_{trickle.instance}", trickle
+    return rows[0] if rows else None
 
 
 def of_workunit(store: Store, workunit: int) -> list[Trickle]:

@@ -12,26 +12,19 @@ from collections.abc import Callable
 from pyboinc.backends.local.store import JobResult, QueueEntry, Store, StoredJob
 from pyboinc.project import Result, ServerState
 
-_MAX_READ_AHEAD = 64
-"""The workunits of so many next results are read from the database with one query."""
-
 
 class UnsentQueue:
     """The unsent results of a *batch*; those in *store* are there from the beginning.
 
-    *job_of* returns the job whose workunit has the given ID.
+    *get_job* returns the job whose workunit has the given ID.
     """
 
-    def __init__(self, store: Store, batch: int, job_of: Callable[[int], StoredJob]) -> None:
-        self._job_of = job_of
+    def __init__(self, store: Store, batch: int, get_job: Callable[[int], StoredJob]) -> None:
+        self._get_job = get_job
         self._entries = store.unsent_results(batch)
         heapq.heapify(self._entries)
         self._calls_before_retry: dict[tuple[int, int], int] = {}
         """By the workunit and the instance of each retry: how many calls are sent before it."""
-
-    def next_workunits(self) -> list[int]:
-        """Return the IDs of the workunits that will be sent soon."""
-        return [entry.workunit for entry in self._entries[:_MAX_READ_AHEAD]]
 
     def add_retry(self, job: StoredJob, result: Result, calls: int) -> None:
         """Add a retry, which comes after the *calls* that there are now."""
@@ -49,7 +42,7 @@ class UnsentQueue:
         """Take the next unsent result out of the queue; None if there is none."""
         while self._entries:
             entry = heapq.heappop(self._entries)
-            job = self._job_of(entry.workunit)
+            job = self._get_job(entry.workunit)
             if -entry.minus_priority != job.workunit.priority:
                 continue  # the priority was changed, and the result has a new entry
             result = job.results[entry.instance]

@@ -10,20 +10,16 @@ gets no more until that instance has ended.
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
+from pyboinc.backends.local.connection import ServerOptions
 from pyboinc.errors import BackendError
 from pyboinc.log import log
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Worker
-
-if TYPE_CHECKING:
-    from pyboinc.backends.local.connection import ServerOptions
 
 QUEUE_SECONDS = 0.1
 """How long the instances of a worker should take together; it has at least one."""
@@ -45,19 +41,25 @@ _MAX_EARLY_DEATHS = 10
 class Computer:
     """A worker, and how much it has to do.
 
-    *instance_count* is how many it has, and *began* when it began with the first of them.
+    *instance_count* is how many it has, and *busy_since* when it began the first of them.
     """
 
     number: int
     worker: Worker
     instance_count: int = 0
-    began: float = 0.0
+    busy_since: float = 0.0
     is_held_up: bool = False
-    to_start: list[RunRequest] = field(default_factory=list)
+
+    def enqueue(self, request: RunRequest) -> None:
+        """Let the worker run an instance after those that it has."""
+        if not self.instance_count:
+            self.busy_since = time.monotonic()
+        self.instance_count += 1
+        self.worker.start(request)
 
 
 @dataclass(slots=True)
-class _InstanceAtWorker:
+class _Assignment:
     """An instance that a computer runs, or that waits there.
 
     *deaths* is how many workers have died while they ran it.
@@ -71,19 +73,19 @@ class _InstanceAtWorker:
 
 
 class WorkerPool:
-    """All workers of an emulated project; there are none before :meth:`boot`."""
+    """All workers of an emulated project; there are none before :meth:`start`."""
 
     def __init__(self, options: ServerOptions) -> None:
         arguments = options.isolation, options.preload, options.directory
         self._make_worker = partial(Worker, *arguments)
         self._worker_count = options.workers
         self.computers: list[Computer] = []
-        self._instances: dict[str, _InstanceAtWorker] = {}
+        self._instances: dict[str, _Assignment] = {}
         self._mean_seconds = QUEUE_SECONDS / 4
         self._deaths = 0
         self._has_slave_ended = False
 
-    def boot(self) -> None:
+    def start(self) -> None:
         """Start the processes, if they don't run yet."""
         if not self.computers:
             self.computers = [Computer(n, self._make_worker()) for n in range(self._worker_count)]
@@ -93,13 +95,15 @@ class WorkerPool:
     def computer_with_room(self) -> Computer | None:
         """Return the computer that should get the next instance; None if all have enough."""
         computer = self._least_loaded()
-        in_time = int(QUEUE_SECONDS / max(self._mean_seconds, 1e-4))
-        queue_length = min(_MAX_QUEUE_LENGTH, max(1, in_time))
+        instances_in_time = int(QUEUE_SECONDS / max(self._mean_seconds, 1e-4))
+        queue_length = min(_MAX_QUEUE_LENGTH, max(1, instances_in_time))
         return computer if computer is not None and computer.instance_count < queue_length else None
 
     def _least_loaded(self) -> Computer | None:
-        free = [computer for computer in self.computers if not computer.is_held_up]
-        return min(free, key=attrgetter("instance_count"), default=None)
+        return min(self._available(), key=attrgetter("instance_count"), default=None)
+
+    def _available(self) -> list[Computer]:
+        return [computer for computer in self.computers if not computer.is_held_up]
 
     def has_idle(self) -> bool:
         """Whether a worker has nothing to do."""
@@ -107,39 +111,29 @@ class WorkerPool:
 
     def seconds_to_next_check(self, maximum: float) -> float:
         """Return the seconds until a worker may be held up, but at most *maximum*."""
-        began = [computer.began for computer in self._computers_with_waiting()]
-        if not began:
+        start_times = [computer.busy_since for computer in self._computers_with_waiting()]
+        if not start_times:
             return maximum
-        return max(0.0, min(maximum, min(began) + QUEUE_SECONDS - time.monotonic()))
+        return max(0.0, min(maximum, min(start_times) + QUEUE_SECONDS - time.monotonic()))
 
-    def _computers_with_waiting(self) -> Sequence[Computer]:
+    def _computers_with_waiting(self) -> list[Computer]:
         """Return the computers with waiting instances that an idle one could run."""
         if not self.has_idle():
-            return ()
-        return [each for each in self.computers if each.instance_count > 1 and not each.is_held_up]
+            return []
+        return [computer for computer in self._available() if computer.instance_count > 1]
 
-    # What the workers are told.
+    # Orders to the workers.
 
     def assign(self, computer: Computer, request: RunRequest) -> None:
-        """Add an instance to the queue of *computer*; :meth:`update_queues` sends it there."""
-        self._instances[request.name] = _InstanceAtWorker(request, computer)
-        computer.to_start.append(request)
-        self._note_added(computer)
+        """Add an instance to the queue of *computer*."""
+        self._instances[request.name] = _Assignment(request, computer)
+        computer.enqueue(request)
 
-    def _note_added(self, computer: Computer) -> None:
-        if not computer.instance_count:
-            computer.began = time.monotonic()
-        computer.instance_count += 1
-
-    def update_queues(self) -> None:
-        """Tell the workers what they were given, and take back what waits behind a long one."""
-        for computer in self.computers:
-            if computer.to_start:
-                computer.worker.start(*computer.to_start)
-                computer.to_start = []
-        latest = time.monotonic() - QUEUE_SECONDS
+    def rebalance(self) -> None:
+        """Take back the instances that wait behind a long one, if another worker is idle."""
+        cutoff = time.monotonic() - QUEUE_SECONDS
         for computer in self._computers_with_waiting():
-            if computer.began <= latest:
+            if computer.busy_since <= cutoff:
                 computer.is_held_up = True
                 computer.worker.take_back()
 
@@ -161,7 +155,7 @@ class WorkerPool:
         Those are the instances that were taken back, have to restart, or were running when their
         worker died.
         """
-        finally_ended = []
+        finished = []
         for ended in computer.worker.reports():
             instance = self._instances[ended.name]
             if ended.reason == "taken back":
@@ -177,38 +171,33 @@ class WorkerPool:
                 instance.computer.worker.start(instance.request)
             else:
                 self._remove(instance, ended.elapsed)
-                finally_ended.append(ended)
-            self._note_next_began(computer)
+                finished.append(ended)
+            computer.busy_since, computer.is_held_up = time.monotonic(), False
         self._replace_if_dead(computer)
-        return finally_ended
+        return finished
 
-    def _remove(self, instance: _InstanceAtWorker, elapsed: float) -> None:
+    def _remove(self, instance: _Assignment, elapsed: float) -> None:
         """Forget an instance that has ended after *elapsed* seconds."""
         del self._instances[instance.request.name]
         instance.computer.instance_count -= 1
         self._mean_seconds += _LAST_INSTANCE_WEIGHT * (elapsed - self._mean_seconds)
-
-    def _note_next_began(self, computer: Computer) -> None:
-        computer.began = time.monotonic()
-        computer.is_held_up = False
 
     def _replace_if_dead(self, computer: Computer) -> None:
         if not computer.worker.alive():
             computer.worker.close()
             computer.worker = self._make_worker()
 
-    def _move_to_other_worker(self, instance: _InstanceAtWorker) -> None:
+    def _move_to_other_worker(self, instance: _Assignment) -> None:
         """Give an instance that has waited behind a long one to another worker."""
         instance.computer.instance_count -= 1
         other = self._least_loaded()
         assert other is not None, "the worker that was idle is not held up"
         instance.computer = other
-        self._note_added(other)
-        other.worker.start(instance.request)
+        other.enqueue(instance.request)
         if instance.was_killed or instance.must_restart:  # the first worker may not know that
             other.worker.kill(instance.request.name)
 
-    def _replace_dead_worker(self, instance: _InstanceAtWorker) -> bool:
+    def _replace_dead_worker(self, instance: _Assignment) -> bool:
         """Replace the worker that died while it ran an instance.
 
         Return whether the instance may run again: it may not if it seems to kill its workers.

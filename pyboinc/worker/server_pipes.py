@@ -1,0 +1,113 @@
+"""A keeper's pipes to the process that forks its slaves.
+
+That is either its own fork server (:mod:`.forkserver`), or a job server, which the copy of the
+user's program forks for the functions of a pool (:mod:`.program_copy`).
+"""
+
+from __future__ import annotations
+
+import os
+
+from pyboinc.worker.framing import Receiver
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from socket import socket
+    from typing import Any
+
+
+class ServerPipes:
+    """The keeper's ends of the pipes to a server that forks slaves; *process* is its number.
+
+    The server reads *orders*, and writes to *stderr*, *pids* and *endings*.  Each slave shares
+    *shared_memory* bytes with the server, which do not count as the slave's own.  The server is
+    killed when its *other_pipes* are closed.
+    """
+
+    def __init__(
+        self,
+        process: int,
+        stderr: int,
+        pids: int,
+        endings: int,
+        orders: int,
+        shared_memory: int = 0,
+        other_pipes: tuple[int, ...] = (),
+    ) -> None:
+        self.process = process
+        self.stderr = stderr
+        self.pids = pids
+        self.endings = endings
+        self.orders = orders
+        self.shared_memory = shared_memory
+        self._pipes = stderr, pids, endings, orders, *other_pipes
+        os.set_blocking(stderr, False)
+
+    def close(self) -> None:
+        """Close all pipes, so that the server ends."""
+        for descriptor in self._pipes:
+            os.close(descriptor)
+
+
+def open_pipes() -> tuple[tuple[int, int, int, int], tuple[int, int, int, int]]:
+    """Open the pipes between the keeper and a server that forks slaves.
+
+    Return the keeper's ends (stderr, pids, endings, orders), and the server's ends (orders, pids,
+    endings, stderr).
+    """
+    stderr, server_stderr = os.pipe()
+    pids, server_pids = os.pipe()
+    endings, server_endings = os.pipe()
+    server_orders, orders = os.pipe()
+    keeper_ends = stderr, pids, endings, orders
+    return keeper_ends, (server_orders, server_pids, server_endings, server_stderr)
+
+
+def connect_to_job_server(program: str, project: int) -> ServerPipes:
+    """Let the copy of the user's program fork a server for the functions in *program*.
+
+    *project* is the connection to the project.  Raises ``OSError`` if the copy has ended.
+    """
+    from socket import AF_UNIX, send_fds, socket  # only keepers of pools need it
+
+    from pyboinc.worker.program_address import is_ours, peer_process_and_user
+
+    with socket(fileno=os.dup(project)) as connection:
+        project_process, _ = peer_process_and_user(connection)
+    with socket(AF_UNIX) as connection:
+        _connect_to_copy(connection, project_process, program)
+        if not is_ours(connection):
+            raise PermissionError("another user listens there")
+        keeper_ends, server_ends = open_pipes()
+        server_lifeline, lifeline = os.pipe()  # closes when this keeper dies
+        send_fds(connection, [b"-"], [*server_ends, server_lifeline])
+        for descriptor in (*server_ends, server_lifeline):
+            os.close(descriptor)
+        receiver = Receiver()
+        messages: list[Any] = []
+        while not messages:
+            data = connection.recv(1000)
+            if not data:
+                raise ConnectionResetError
+            messages += receiver.unpack(data)
+    process, shared_memory = messages[0]
+    return ServerPipes(process, *keeper_ends, shared_memory, (lifeline,))
+
+
+def _connect_to_copy(connection: socket, process: int, archive: str) -> None:
+    """Connect to the copy of the user's program, which is *process* or one of its ancestors."""
+    from pyboinc.worker.program_address import copy_address
+
+    while True:
+        try:
+            return connection.connect(copy_address(process, archive))
+        except ConnectionRefusedError:
+            if process <= 1:
+                raise
+            process = _parent_pid(process)
+
+
+def _parent_pid(process: int) -> int:
+    """Return the parent of another process; raises ``OSError`` if it is gone."""
+    with open(f"/proc/{process}/stat", "rb") as file:
+        return int(file.read().rpartition(b")")[2].split()[1])

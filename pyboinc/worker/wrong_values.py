@@ -1,0 +1,206 @@
+"""The fault ``wrong``: changes one value in an output to a plausible wrong one.
+
+A *leaf* is a value that can be changed directly, such as a number or a numeric array.  Containers
+and other objects have *parts*.  The salt chooses a path through the parts down to a leaf.
+"""
+
+from __future__ import annotations
+
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+_WRONG_VALUES = 1009
+"""How many wrong values there are for one right one, before they repeat.
+
+These are more than a job has instances, and few enough to keep wrong values near the right one.
+"""
+
+
+def make_wrong(output: Any, salt: int) -> Any:
+    """Return a copy of *output* with one leaf changed; *output* itself if it has no leaf.
+
+    Different salts give different outputs, unless there are few other values, as for a bool.  Each
+    part of a value is chosen as often as the others, however much it holds.
+    """
+    if not _has_leaf(output, {}):
+        return output
+    import copy  # few slaves need it
+
+    return _change_leaf(copy.deepcopy(output), salt, {})
+
+
+def _change_leaf(value: Any, salt: int, ancestors: dict[int, Any]) -> Any:
+    """Return *value* with one leaf changed, in place if possible; cycles end at *ancestors*."""
+    if change := _changer_for(value):
+        return change(value, 1 + salt % _WRONG_VALUES)
+    ancestors = {**ancestors, id(value): value}
+    parts = _parts_of(value)
+    keys = [key for key, part in parts.items() if _has_leaf(part, dict(ancestors))]
+    salt, index = divmod(salt, len(keys))
+    return _replace_part(value, keys[index], _change_leaf(parts[keys[index]], salt, ancestors))
+
+
+def _has_leaf(value: Any, visited: dict[int, Any]) -> bool:
+    """Whether *value* is or holds a leaf; *visited* has the values to skip, by their IDs."""
+    if _changer_for(value):
+        return True
+    if id(value) in visited:
+        return False
+    visited[id(value)] = value
+    return any(_has_leaf(part, visited) for part in _parts_of(value).values())
+
+
+def _parts_of(value: Any) -> dict[Any, Any]:
+    """Return the parts of *value*, by the keys that :func:`_replace_part` takes."""
+    if isinstance(value, dict):
+        return value
+    if isinstance(value, list | tuple):
+        return dict(enumerate(value))
+    if isinstance(value, set | frozenset):
+        return dict(enumerate(sorted(value, key=repr)))
+    if _is_instance(value, "pandas", "DataFrame"):
+        return {column: value.iloc[:, column] for column in range(value.shape[1])}
+    if _is_instance(value, "pandas", "Series"):
+        return {0: value.to_numpy()}
+    if _is_numpy(value):
+        indexes = sys.modules["numpy"].ndindex(value.shape) if value.dtype.kind == "O" else ()
+        return {key: value[key] for key in value.dtype.names or indexes}
+    return _attributes_of(value)
+
+
+def _attributes_of(value: Any) -> dict[str, Any]:
+    if isinstance(value, type) or _is_instance(value, "enum", "Enum"):
+        return {}  # copies share them with the right output
+    names = list(getattr(value, "__dict__", ()))
+    for base in type(value).__mro__:
+        slots = vars(base).get("__slots__", ())
+        names += [slots] if isinstance(slots, str) else slots
+    return {name: getattr(value, name) for name in names if hasattr(value, name)}
+
+
+def _replace_part(value: Any, key: Any, part: Any) -> Any:
+    """Return *value* with another *part* at *key*; it is changed in place if possible."""
+    if isinstance(value, tuple | set | frozenset):
+        items = {**_parts_of(value), key: part}.values()
+        make = getattr(type(value), "_make", type(value))  # a named tuple has _make
+        return make(items)
+    if _is_instance(value, "pandas", "Series"):
+        try:
+            return type(value)(part, value.index, dtype=value.dtype, name=value.name)
+        except (TypeError, ValueError):  # a half among whole numbers, say
+            return type(value)(part, value.index, name=value.name)
+    if _is_instance(value, "pandas", "DataFrame"):
+        value.isetitem(key, part)
+    elif _is_numpy(value):
+        value = value.copy()  # it may be read-only
+        value[key] = part
+    elif isinstance(value, list | dict):
+        value[key] = part
+    else:
+        object.__setattr__(value, key, part)
+    return value
+
+
+def _is_instance(value: Any, module: str, class_name: str) -> bool:
+    """Like ``isinstance``, but without importing the *module*."""
+    return isinstance(value, getattr(sys.modules.get(module), class_name, ()))
+
+
+def _is_numpy(value: Any) -> bool:
+    return _is_instance(value, "numpy", "ndarray") or _is_instance(value, "numpy", "generic")
+
+
+def _changer_for(value: Any) -> Callable[[Any, int], Any] | None:
+    """Return the function that changes *value*; None if it is no leaf."""
+    for base in type(value).__mro__:
+        if change := _CHANGERS.get(f"{base.__module__}.{base.__qualname__}"):
+            return change if _has_other_values(value) else None
+    return None
+
+
+def _has_other_values(value: Any) -> bool:
+    """Whether there is another value of the same kind."""
+    if _is_numpy(value):
+        return bool(value.size) and value.dtype.kind in "biufcSUmM"
+    if hasattr(type(value), "__members__"):
+        return len(type(value).__members__) > 1
+    return True
+
+
+def _other_member(value: Any, step: int) -> Any:
+    members: list[Any] = list(type(value).__members__.values())
+    return members[(members.index(value) + 1 + step % (len(members) - 1)) % len(members)]
+
+
+def _other_float(value: float, step: int) -> float:
+    if value - value != 0 or value == 0:  # infinite, NaN or zero: nothing to scale
+        return step / 8
+    other = value * (1 + 0.01 * (1 + step % 97) + 1e-7 * step)
+    return other if other - other == 0 else value / (2 + step)
+
+
+def _other_text(value: str, step: int) -> str:
+    if not value:
+        return "x" * (1 + step % 9)
+    index = step % len(value)
+    letter = chr(ord("a") + (ord(value[index]) - ord("a") + 1 + step // len(value) % 25) % 26)
+    if value[index].isdigit():
+        letter = str((int(value[index]) + 1 + step // len(value) % 9) % 10)
+    return value[:index] + letter + value[index + 1 :]
+
+
+def _other_bytes(value: Any, step: int) -> Any:
+    changed = bytearray(value or b"\0")
+    index = step % len(changed)
+    changed[index] ^= 1 + step // len(changed) % 255
+    return type(value)(changed)
+
+
+def _other_time(value: Any, step: int) -> Any:
+    from datetime import timedelta
+
+    delta = timedelta(days=1 + step % 365)
+    try:
+        return value + delta
+    except OverflowError:
+        return value - delta
+
+
+def _other_array(value: Any, step: int) -> Any:
+    flat = value.reshape(-1).copy()
+    index = step % flat.size
+    kind = flat.dtype.kind
+    if kind == "b":
+        flat[index] = not flat[index]
+    elif kind in "fc":
+        flat[index] = flat[index] * 1.25 + step if abs(flat[index]) < 1e30 else step
+    elif kind in "SU":
+        raw = flat[index : index + 1].view("u1" if kind == "S" else "u4")
+        raw[0] = 97 + (int(raw[0]) - 97 + 1 + step % 25) % 26
+    else:
+        raw = flat[index : index + 1].view(f"u{flat.dtype.itemsize}")
+        raw[0] ^= 1 + step % 127
+    return flat.reshape(value.shape)
+
+
+_CHANGERS: dict[str, Callable[[Any, int], Any]] = {
+    "enum.Enum": _other_member,
+    "builtins.bool": lambda value, step: not value,
+    "builtins.int": lambda value, step: value + step,
+    "builtins.float": _other_float,
+    "builtins.complex": lambda value, step: complex(_other_float(value.real, step), value.imag),
+    "builtins.str": _other_text,
+    "builtins.bytes": _other_bytes,
+    "builtins.bytearray": _other_bytes,
+    "decimal.Decimal": lambda value, step: value + step if value == value else type(value)(step),
+    "fractions.Fraction": lambda value, step: value + step,
+    "datetime.date": _other_time,
+    "datetime.timedelta": _other_time,
+    "numpy.ndarray": _other_array,
+    "numpy.generic": lambda value, step: _other_array(value.reshape(1), step)[0],
+}
+"""The functions that change a value, by its class or the first of its bases that is here."""
