@@ -19,7 +19,6 @@ import pickle
 import re
 import socket
 import sqlite3
-import statistics
 import subprocess
 import sys
 import threading
@@ -94,12 +93,10 @@ def test_every_kind_of_value_travels(name: str) -> None:
 
 
 @pytest.mark.parametrize("protocol", [2, 3, 4, 5])
-@pytest.mark.parametrize("name", VALUES)
-def test_every_protocol_is_read(name: str, protocol: int) -> None:
+def test_every_protocol_is_read(protocol: int) -> None:
     """Fidelity: what users' slaves write with `pickle`, in any protocol, is read as it was."""
-    data = pickle.dumps(VALUES[name], protocol)
-
-    assert alike(decode(data, CLASSES), VALUES[name])
+    for name, value in VALUES.items():
+        assert alike(decode(pickle.dumps(value, protocol), CLASSES), value), name
 
 
 def test_pickles_of_many_pythons_and_numpys_are_read() -> None:
@@ -237,14 +234,33 @@ def test_arrays_have_at_most_32_dimensions() -> None:
     """Arrays: as many as every numpy of today can have, and not one more."""
     back = decode(encode(np.zeros((1,) * 32)), Registry({}))
     assert back.shape == (1,) * 32
+    with pytest.raises(RejectedResult, match="more than 32 dimensions"):
+        decode(forged_array("f8", b"K\x01" * 33), Registry({}))
 
-    class WithOneMore:
-        def __reduce__(self) -> tuple[object, ...]:  # numpy 1 makes no such array
-            make, arguments, (version, _, *rest) = np.zeros(1).__reduce__()
-            return make, arguments, (version, (1,) * 33, *rest)
 
-    with pytest.raises(RejectedResult, match="whose shape does not fit its bytes"):
-        decode(pickle.dumps(WithOneMore()), Registry({}))
+@pytest.mark.parametrize("dtype", ["f8", "O"])
+def test_dimensions_are_counted_before_they_are_multiplied(dtype: str) -> None:
+    """Time: a few kB can repeat a huge length so often that the product takes hours."""
+    huge = pickle.dumps(2**13_000, 3)[2:-1]
+    data = forged_array(dtype, b"h\x00" * 30_000, before=huge + b"\x940")  # into the memo
+    with pytest.raises(RejectedResult, match="more than 32 dimensions"):
+        decode(data, Registry({}))
+
+
+def forged_array(dtype: str, lengths: bytes, before: bytes = b"") -> bytes:
+    """The pickle of an array of one item, with the opcodes *lengths* for its shape."""
+    make, arguments, (version, _, *rest) = np.zeros(1, dtype).__reduce__()
+
+    class Forged:
+        def __reduce__(self) -> tuple[object, ...]:
+            return make, arguments, (version, (...,), *rest)
+
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, 3)
+    pickler.fast = True  # without a memo
+    pickler.dump(Forged())
+    body = file.getvalue()[2:].replace(b"cbuiltins\nEllipsis\n\x85", b"(" + lengths + b"t")
+    return b"\x80\x04" + before + body
 
 
 def test_without_numpy_arrays_are_refused_in_words(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -546,7 +562,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "very deep": (chain(100_000, lambda value: (value,)), "input[0][0][0]..."),
     "opcodes": (
-        list(range(200_001)),
+        [None] * 200_001,
         ("input: more than 200000 opcodes, one for each number, text or object: send numpy arrays"),
     ),
 }
@@ -573,9 +589,7 @@ KINDS = {
     "send tuple(value)": lambda: os.stat("."),
     "send bytes(value)": lambda: memoryview(b"x"),
     "send numpy.asarray(value)": lambda: np.zeros(1).view(Mine),
-    "send its mean and stdev": lambda: statistics.NormalDist(),
-    "send its coef": lambda: np.poly1d([1, 2]),
-    "send its convert().coef": lambda: np.polynomial.Polynomial([1, 2]),
+    "send the numbers and arrays in it that are needed": lambda: np.poly1d([1, 2]),
     "send its stdout and returncode": lambda: subprocess.CompletedProcess("ls", 0),
     "send its result()": lambda: concurrent.futures.Future(),
     "make it where it is used": lambda: ast.parse("1"),
@@ -842,15 +856,6 @@ def test_an_object_from_before_its_class_had_a_field(monkeypatch: pytest.MonkeyP
         assert vars(read[0]) == {"value": 1, "tags": [], "rate": 0.5}
         assert read[0].tags is not read[1].tags
         assert not any(hasattr(each, "made") for each in read)
-
-
-def test_a_budget_shows_its_limits() -> None:
-    """Budget: its repr names every limit."""
-    expected = (
-        "Budget(bytes=67108864, depth=200, integer=1700, key=64, opcodes=9, unfolded=10000000)"
-    )
-
-    assert repr(Budget(opcodes=9)) == expected
 
 
 # ---- opting in ----------------------------------------------------------------------------

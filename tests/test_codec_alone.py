@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import ast
-import functools
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from source import ROOT
@@ -74,16 +72,17 @@ FOLDERS = ("pyboinc", "simulator", "ops", "examples", "benchmarks")
 SOURCES = [path for folder in FOLDERS for path in sorted((ROOT / folder).rglob("*.py"))]
 
 
-@functools.cache
 def loaders(source: str) -> list[str]:
     """Every use of a loader in *source*, as ``module.name``."""
-    return list(_loaders(source))
+    names_a_loader = any(name in source for name in (*LOADERS, "np.load"))
+    return list(_loaders(source)) if names_a_loader else []
 
 
 def _loaders(source: str) -> Iterator[str]:
-    tree = ast.parse(source)
+    nodes = list(ast.walk(ast.parse(source)))
+    attribute_of = {node.value: node for node in nodes if isinstance(node, ast.Attribute)}
     modules: dict[str, str] = {}  # what a module is called here -> its top-level name
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Import):
             for alias in node.names:
                 top = alias.name.split(".")[0]
@@ -97,8 +96,12 @@ def _loaders(source: str) -> Iterator[str]:
                     alias.name == "*" and top in LOADERS
                 ):
                     yield f"{top}.{alias.name}"
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Attribute) and ast.unparse(node) in ("np.load", "numpy.load"):
+    for node in nodes:
+        if (
+            isinstance(node, ast.Attribute)
+            and node.attr == "load"
+            and ast.unparse(node.value) in ("np", "numpy")
+        ):
             yield "numpy.load"
         if isinstance(node, ast.Attribute) and node.attr == "read_pickle":
             yield "pandas.read_pickle"
@@ -107,47 +110,36 @@ def _loaders(source: str) -> Iterator[str]:
         if (
             isinstance(node, ast.Constant)
             and node.value in LOADERS
-            and _imports_by_name(tree, node)
+            and _imports_by_name(nodes, node)
         ):
             yield f"{node.value}.*"
         if not isinstance(node, ast.Name) or node.id not in modules:
             continue
         top = modules[node.id]
         if top in LOADERS and top not in ("numpy", "pandas"):  # looked for above
-            used = next((each for each in _attributes(tree) if each.value is node), None)
+            used = attribute_of.get(node)
             if used is None or used.attr in LOADERS[top]:  # handed on whole, or used to load
                 yield f"{top}.{used.attr if used else '*'}"
 
 
-def _attributes(tree: ast.AST) -> Iterator[ast.Attribute]:
-    return (node for node in ast.walk(tree) if isinstance(node, ast.Attribute))
-
-
-def _imports_by_name(tree: ast.AST, name: ast.Constant) -> bool:
+def _imports_by_name(nodes: list[ast.AST], name: ast.Constant) -> bool:
     return any(
         isinstance(call, ast.Call)
         and name in call.args
         and ast.unparse(call.func).split(".")[-1] in ("import_module", "__import__", "loaded")
-        for call in ast.walk(tree)
+        for call in nodes
     )
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=lambda path: str(path.relative_to(ROOT)))
-def test_nothing_else_unpickles(path: Path) -> None:
+def test_nothing_else_unpickles() -> None:
     """Data never runs: no file but the codec turns bytes into objects, but for what is ALLOWED."""
-    name = str(path.relative_to(ROOT))
-    found = set(loaders(path.read_text(encoding="utf-8")))
-
-    assert {use for use in found if (name, use) not in ALLOWED} == set()
-
-
-def test_every_exception_is_still_needed() -> None:
-    """ALLOWED has no entry that nothing uses any more."""
     used = {
-        (str(path.relative_to(ROOT)), use) for path in SOURCES for use in loaders(path.read_text())
+        (str(path.relative_to(ROOT)), use)
+        for path in SOURCES
+        for use in loaders(path.read_text(encoding="utf-8"))
     }
 
-    assert set(ALLOWED) <= used
+    assert used == set(ALLOWED)
 
 
 def test_the_codec_itself_only_writes_pickles() -> None:

@@ -43,17 +43,17 @@ VALUES = {
 }
 
 
-@pytest.mark.parametrize("name", VALUES)
-def test_a_value_is_the_same_as_itself(name: str) -> None:
+def test_a_value_is_the_same_as_itself() -> None:
     """Same: any value, read from two different encodings of it."""
-    assert same(VALUES[name], VALUES[name])
+    for name, value in VALUES.items():
+        assert same(value, value), name
 
 
-@pytest.mark.parametrize("name", VALUES)
-def test_a_value_that_is_written_in_order_is_the_same(name: str) -> None:
+def test_a_value_that_is_written_in_order_is_the_same() -> None:
     """Exact: only the order of sets may change."""
-    value = VALUES[name]
-    assert same_value(encode([value, {"a"}], in_order=True), encode([value, {"a"}]), CLASSES)
+    for name, value in VALUES.items():
+        in_order = encode([value, {"a"}], in_order=True)
+        assert same_value(in_order, encode([value, {"a"}]), CLASSES), name
 
 
 @pytest.mark.unmeasured
@@ -108,6 +108,7 @@ DIFFERENT = {
     "numbers with names": (Metres(1), Metres(2)),
     "rows": (Rows([1, 2]), Rows([2, 1])),
     "tables": (Table(a=1), Table(a=2)),
+    "an item and an attribute": (Table(a=1), codec_types._with(Table(), a=1)),
     "frozen": ({Frozen(1, 2.0): 1}, {Frozen(1, 2.5): 1}),
     "times": (datetime(2024, 1, 1), datetime(2024, 1, 1, tzinfo=UTC)),
     "folds": (datetime(2024, 1, 1), datetime(2024, 1, 1, fold=1)),

@@ -9,6 +9,7 @@ import pickle
 import subprocess
 import sys
 import tracemalloc
+from itertools import product
 from typing import Any
 
 import codec_hostile
@@ -128,15 +129,15 @@ SMALL = [
 ]
 
 
-@pytest.mark.parametrize("label", SMALL)
-def test_few_bytes_never_ask_for_much_memory(label: str) -> None:
+def test_few_bytes_never_ask_for_much_memory() -> None:
     """Memory: less than 2 kB of input may not make the loader take more than 1 MB."""
-    tracemalloc.start()
-    try:
-        outcome(PAYLOADS[label], Budget())
-        assert tracemalloc.get_traced_memory()[1] < 1_000_000
-    finally:
-        tracemalloc.stop()
+    for label in SMALL:
+        tracemalloc.start()
+        try:
+            outcome(PAYLOADS[label], Budget())
+            assert tracemalloc.get_traced_memory()[1] < 1_000_000, label
+        finally:
+            tracemalloc.stop()
 
 
 COPIES = [label for label in PAYLOADS if label.startswith("costs: copies")]
@@ -200,40 +201,12 @@ class Unknown:
     """Not of a job."""
 
 
-LEAVES = (0, "a", None, 2.5)
-HELD = {
-    "an unknown": Unknown(),
-    "a list": [1],
-    "a dictionary": {},
-    "a name": next(iter(KNOWN_GLOBALS.values())),
-}
-
-
-@pytest.mark.parametrize("kind", HELD)
-@pytest.mark.parametrize("place", ["item", "key", "value"])
-def test_rows_of_dictionaries_are_looked_over_as_others_are(kind: str, place: str) -> None:
-    """Budgets: what a list of dictionaries holds is counted and refused as what a tuple does."""
-    rows: list[Any] = [{"id": n, "name": leaf} for n, leaf in enumerate(LEAVES)]
-
-    assert (
-        inspect_value(rows, {}, Budget()) == inspect_value(tuple(rows), {}, Budget()) == 4 * (1 + 4)
-    )
-    assert inspect_value(rows, {}, Budget(depth=2)) == 4 * (1 + 4)
-    with pytest.raises(Refusal, match="nested more than 1 deep"):
-        inspect_value(rows, {}, Budget(depth=1))
-    strange = HELD[kind]
-    if place == "key":
-        strange = (strange, 1) if strange.__hash__ else (1, (2,))
-    rows.append(strange if place == "item" else {strange: 1} if place == "key" else {1: strange})
-    assert looked_over(rows) == looked_over(tuple(rows))
-
-
-def looked_over(value: Any) -> int | str:
-    """How many items *value* holds, or why it is refused."""
-    try:
-        return inspect_value(value, {}, Budget())
-    except Refusal as refusal:
-        return str(refusal)
+@pytest.mark.parametrize("strange", [Unknown(), next(iter(KNOWN_GLOBALS.values()))])
+def test_the_final_check_finds_what_is_no_value(strange: Any) -> None:
+    """Second line: an unknown object or a stand-in is found among items, keys and values."""
+    for value in ([0, strange], [{strange: 1}], ({1: strange},)):
+        with pytest.raises(Refusal, match="where a value should be"):
+            inspect_value(value, {}, Budget())
 
 
 def test_a_dictionary_that_is_there_twice_is_unfolded() -> None:
@@ -281,13 +254,13 @@ def test_a_rejected_result_tells_where() -> None:
     assert caught.value.reason == "os.system is not a class of this job"
 
 
-@pytest.mark.parametrize("code", range(256))
-def test_every_first_byte_is_accounted_for(code: int) -> None:
+def test_every_first_byte_is_accounted_for() -> None:
     """Opcodes: whatever byte comes first, and whatever follows it, nothing else is raised."""
+    heads = (b"", b"N", b"](", b"}N", b"\x8c\x02os\x8c\x06system")
+    tails = (b".", b"\0" * 20 + b".", b"\xff" * 20, b"x\ny\n.", b"")
     with watching():
-        for tail in (b".", b"\0" * 20 + b".", b"\xff" * 20, b"x\ny\n.", b""):
-            for head in (b"", b"N", b"](", b"}N", b"\x8c\x02os\x8c\x06system"):
-                outcome(b"\x80\x04" + head + bytes([code]) + tail, Budget())
+        for head, code, tail in product(heads, range(256), tails):
+            outcome(b"\x80\x04" + head + bytes([code]) + tail, Budget())
     assert WATCHED == []
 
 

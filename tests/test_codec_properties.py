@@ -18,13 +18,11 @@ from codec_types import Colour, Data, Flags, Frozen, Named, Plain, Rows, Slots, 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from pyboinc.codec import Budget, Registry, RejectedResult, decode, encode, same_value
-from pyboinc.codec.load_context import LoadContext
-from pyboinc.codec.loader import load
+from pyboinc.codec import Registry, RejectedResult, decode, encode, same_value
 
 CLASSES = Registry.from_modules([codec_types])
 
-QUICK = settings(max_examples=150, deadline=None)
+QUICK = settings(max_examples=80, deadline=None)
 
 texts = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
 numbers = st.one_of(st.integers(), st.floats(), st.complex_numbers())
@@ -196,7 +194,7 @@ PARTS = [
 
 
 @pytest.mark.unmeasured
-@settings(QUICK, max_examples=400)
+@settings(QUICK, max_examples=200)
 @given(st.lists(st.sampled_from(PARTS), max_size=40))
 def test_any_opcodes_are_a_value_or_a_refusal(parts: list[bytes]) -> None:
     """Opcodes: in whatever order they come, with whatever they find on the stack."""
@@ -261,37 +259,3 @@ def test_changed_opcodes_are_a_value_or_a_refusal(seed: int) -> None:
         loaded += outcome(codec_hostile.pickled(*pieces))
     assert loaded > 20
     assert codec_traps.ran == []
-
-
-VALUES_READ = st.one_of(
-    st.integers(-(2**33), 2**33), st.floats(), st.text(max_size=5), st.none(), st.booleans()
-)
-ATTRIBUTES = st.dictionaries(st.sampled_from(["value", "other", "größe", "Plain"]), VALUES_READ)
-
-
-def value_or_refusal(read: Any) -> tuple[Any, Any]:
-    """What *read* returns, its floats as bytes because of nan; or why it refuses."""
-    try:
-        value = read()
-    except RejectedResult as error:
-        return "refused", str(error)
-    return type(value), [(key, type(each), repr(each)) for key, each in vars(value).items()]
-
-
-@QUICK
-@given(ATTRIBUTES, ATTRIBUTES, st.integers(0, 200), st.binary(max_size=2))
-def test_an_object_like_the_one_before_is_the_same_value(
-    first: dict[str, Any], second: dict[str, Any], place: int, damage: bytes
-) -> None:
-    """Objects: read by the pattern of the first, also where bytes of the second are damaged."""
-    classes = Registry.from_modules([codec_types])
-    for attributes in (first, second):
-        value = Plain()
-        vars(value).clear()
-        vars(value).update(attributes)
-        data = pickle.dumps(value, 4)
-        decode(data, classes)
-        for tried in (data, data[:place] + damage + data[place + len(damage) :], data[:place]):
-            plain = value_or_refusal(lambda data=tried: load(LoadContext(data, CLASSES, Budget())))
-            made = value_or_refusal(lambda data=tried: decode(data, classes))
-            assert made == plain

@@ -34,7 +34,7 @@ def test_an_object_gets_its_attributes_once() -> None:
     """Objects: what stands in others already can not be changed by bytes that come later."""
     state = table(text("value"), number(1)) + b"b"
     assert decode(pickled(new("codec_types", "Plain"), state), CLASSES) == Plain(1)
-    with pytest.raises(RejectedResult, match=r"attributes of a codec_types\.Plain, twice"):
+    with pytest.raises(RejectedResult, match=r"attributes of a Plain, twice"):
         decode(pickled(new("codec_types", "Plain"), state, state), CLASSES)
 
 

@@ -228,7 +228,9 @@ def test_what_a_result_holds_may_keep_it_at_home() -> None:
     """The message names the result, and what to send instead."""
     result = stats.goodness_of_fit(stats.norm, X, n_mc_samples=9)
 
-    with pytest.raises(codec.EncodeError, match=r"fit_result: .* send tuple\(value.params\)"):
+    with pytest.raises(
+        codec.EncodeError, match=r"fit_result: .* send the numbers and arrays in it"
+    ):
         codec.encode(result, "output", Classes([]))
     assert codec.encode(tuple(result.fit_result.params))
 

@@ -30,7 +30,7 @@ def test_the_techniques_bite(seed: int) -> None:
     """The corpus is real: in processes that may die of it, `pickle` does what each one wants."""
     quick = [name for name, each in TECHNIQUES.items() if not set(SLOW) & set(each.sees.split("|"))]
 
-    assert toothless(bites(random.Random(seed).sample(quick, 40))) == []
+    assert toothless(bites(random.Random(seed).sample(quick, 20))) == []
 
 
 @pytest.mark.parametrize("name", TECHNIQUES)

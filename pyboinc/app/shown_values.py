@@ -49,12 +49,9 @@ _NAMELESS_FUNCTION = "_function"
 class _NamedObject(Shape):
     """Stands for a class or function that the bytes name, or for an object of such a class."""
 
-    __slots__ = ("args", "contents", "state")
-
     def __init__(self, name: str, args: tuple[Any, ...] | None = None) -> None:
         self.cls, self.name, self.runs_setstate = _NamedObject, name, False
         self.slots: dict[str, Any] = {}
-        self.has_only_dict = False
         self.is_safe_key = True
         self.args = args
         self.contents: list[Any] = []
@@ -217,9 +214,7 @@ def _read_results(output: bytes) -> _CallResults:
         return _results_of_ends(ends)
     if type(returned) is bytes:
         returned = _decode(returned)
-    return _CallResults(
-        returned, {number: str(exception[4]) for number, exception in raised.items()}
-    )
+    return _CallResults(returned, {number: str(error[4]) for number, error in raised.items()})
 
 
 def _results_of_ends(ends: Sequence[Any]) -> _CallResults:

@@ -47,8 +47,8 @@ def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
     what is in sets.
     """
     for name, value in (("relative", relative), ("absolute", absolute)):
-        number = isinstance(value, (int, float)) and not isinstance(value, bool)
-        if not number or not 0 <= value < _INFINITE:
+        is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
+        if not is_number or not 0 <= value < _INFINITE:
             raise ConfigurationError(
                 f"close_to: {name} is {value!r:.60}; give a number that is not negative, such as "
                 "close_to(relative=1e-9, absolute=0.0)"
@@ -74,7 +74,7 @@ class CloseTo:
         seen = set()
         kept_alive = []  # an id is only good while its object lives
         while unvisited:
-            first, second = map(_without_numpy, unvisited.pop())
+            first, second = map(_to_python_number, unvisited.pop())
             if (id(first), id(second)) in seen:
                 continue
             if _is_number(first) and _is_number(second):
@@ -86,9 +86,7 @@ class CloseTo:
             else:
                 seen.add((id(first), id(second)))
                 kept_alive.append((first, second))
-                if type(first) is not type(second) or not self._agree_but_for_parts(
-                    first, second, unvisited
-                ):
+                if not self._compare_nodes(first, second, unvisited):
                     return False
         return True
 
@@ -128,10 +126,12 @@ class CloseTo:
         undecided = ~(close | (a == b))  # mostly nan
         return all(map(self._numbers_agree, a[undecided].tolist(), b[undecided].tolist()))
 
-    def _agree_but_for_parts(self, first: Any, second: Any, unvisited: Pairs) -> bool:
-        """Whether two values agree but for those in them, which it adds to *unvisited*."""
-        label, ordered, pairs = _node_for_tolerance(first)
-        other_label, other_ordered, other_pairs = _node_for_tolerance(second)
+    def _compare_nodes(self, first: Any, second: Any, unvisited: Pairs) -> bool:
+        """Whether two values have the same structure; their parts are added to *unvisited*."""
+        if type(first) is not type(second):
+            return False
+        label, ordered, pairs = _node_of(first)
+        other_label, other_ordered, other_pairs = _node_of(second)
         if label != other_label or len(ordered) != len(other_ordered):
             return False
         pairs_by_key: dict[Any, Any] = dict(pairs)
@@ -143,7 +143,7 @@ class CloseTo:
         return True
 
 
-def _without_numpy(item: Any) -> Any:
+def _to_python_number(item: Any) -> Any:
     """A number of numpy's as one of Python's; anything else as it is."""
     np: Any = sys.modules.get("numpy")
     if (
@@ -165,35 +165,22 @@ def _is_array(item: Any) -> bool:
     return np is not None and type(item) is np.ndarray and item.dtype.kind not in "OV"
 
 
-def _node_for_tolerance(item: Any) -> Node:
-    """The `Node` of *item*, where each number is among the parts, and not in the label.
-
-    So numbers can be compared with a tolerance, also instances of a user's own class, such as
-    ``class Metres(float)``.
-    """
-    from collections import OrderedDict, defaultdict, deque
-
+def _node_of(item: Any) -> Node:
+    """The `Node` of *item*.  No registry is at hand here, so its shape is found by its class."""
     from pyboinc.codec import OWN
     from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
     from pyboinc.codec.equality import comparison_key_of, node_of
+    from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
     from pyboinc.codec.registry import is_result_class
-    from pyboinc.codec.shapes import Container, Refused, Scalar, shape_of
+    from pyboinc.codec.shapes import Refused, shape_of
 
     kind: Any = type(item)
-    package = kind.__module__.partition(".")[0]
-    if kind is METHOD or (package in ("numpy", "pandas", "pyboinc") and not is_result_class(kind)):
-        return node_of(item, None)
-    if kind in (list, tuple, dict, set, frozenset, deque, OrderedDict, defaultdict):
+    is_of_library = kind.__module__.partition(".")[0] in ("numpy", "pandas", "pyboinc")
+    if kind in (METHOD, *COLLECTIONS, *MAPPINGS) or (is_of_library and not is_result_class(kind)):
         return node_of(item, None)
     shape = OWN.by_class.get(kind) or OWN.shape(kind.__module__, kind.__qualname__)
     if type(shape) is Refused and kind not in VALUE_TYPES:
         shape = shape_of(kind)  # a class of an installed package, which the registry knows
     if shape is None or type(shape) is Refused:
         return (kind, comparison_key_of(item)), [], []
-    if type(shape) is Scalar and shape.base in (float, complex):
-        return kind, [shape.plain_value(item)], list(shape.attributes(item).items())
-    if type(shape) is Container and shape.base is dict:
-        # With the class in its key, an attribute is not taken for an item of the same name.
-        attributes = [((kind, name), value) for name, value in shape.attributes(item).items()]
-        return kind, [], [*dict.items(item), *attributes]
     return node_of(item, shape)

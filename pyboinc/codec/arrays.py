@@ -11,10 +11,11 @@ Arrays of objects have no bytes: their pickle has a list of what they hold, as a
 from __future__ import annotations
 
 from datetime import date, datetime, timedelta
+from math import prod
 
 from pyboinc.codec.class_checks import VALUE_TYPES, safe_repr
 from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal
-from pyboinc.codec.standard_types import Constructor, PendingValue, check_types
+from pyboinc.codec.standard_types import Constructor, PendingValue, check_types, refuse_call
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -56,13 +57,7 @@ def import_numpy() -> Any:
     return _numpy
 
 
-def _refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    raise Refusal("numpy.ndarray may not be called")
-
-
 class _PendingDtype(PendingValue):
-    __slots__ = ("is_record", "spec")
-
     def __init__(self, context: LoadContext, spec: str, is_record: bool = False) -> None:
         super().__init__(context)
         self.spec = spec
@@ -74,7 +69,7 @@ class _PendingDtype(PendingValue):
             raise Refusal("the state of a numpy type is not what numpy writes")
         if self.spec[0] == "V":
             return _dtype_with_fields(state, self.is_record, context)
-        if any(each is not None for each in state[2:5]):
+        if any(part is not None for part in state[2:5]):
             raise Refusal(f"fields in numpy's type {self.spec}, which has none")
         order = {"<": "<", ">": ">", "|": "=", "=": "="}.get(state[1])
         if order is None:
@@ -126,19 +121,19 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
         end = field[1] + field[0].itemsize
     _check_field_count(formats, context)
     parts = {"names": names, "formats": formats, "offsets": offsets, "itemsize": size}
-    made = np.dtype(parts, align=flags & _ALIGNED_FLAG != 0)
-    return np.dtype((np.record, made)) if is_record else made
+    dtype = np.dtype(parts, align=flags & _ALIGNED_FLAG != 0)
+    return np.dtype((np.record, dtype)) if is_record else dtype
 
 
 def _check_field_count(formats: list[Any], context: LoadContext) -> None:
     """Refuse types with too many fields, or too many inside one another, where C code recurses."""
-    todo, count = [(each, 1) for each in formats], 0
-    while todo:
-        dtype, depth = todo.pop()
+    unvisited, count = [(dtype, 1) for dtype in formats], 0
+    while unvisited:
+        dtype, depth = unvisited.pop()
         count += 1
-        if depth > _MAX_FIELD_DEPTH or count + len(todo) > _MAX_FIELDS:
+        if depth > _MAX_FIELD_DEPTH or count + len(unvisited) > _MAX_FIELDS:
             raise Refusal("a numpy type with too many fields, or too many in one another")
-        todo += [(part, depth + 1) for part in _inner_dtypes(dtype)]
+        unvisited += [(part, depth + 1) for part in _inner_dtypes(dtype)]
     context.charge(64 * count)
 
 
@@ -164,7 +159,6 @@ def _make_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 class _PendingArray(PendingValue):
-    __slots__ = ("cls",)
     takes_memoryview = True
 
     def __init__(self, context: LoadContext, cls: Any) -> None:
@@ -223,14 +217,8 @@ def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadC
         raise Refusal("a numpy array without a shape")
     if dtype.hasobject:
         raise Refusal("a numpy array of objects that are bytes")
-    size, extent = dtype.itemsize, 1
-    for length in shape:
-        size *= length
-        extent *= max(length, 1)
-    if size != len(data) or not dtype.itemsize or len(shape) > _MAX_DIMENSIONS:
+    if not dtype.itemsize or _count_items(shape, context) * dtype.itemsize != len(data):
         raise Refusal("a numpy array whose shape does not fit its bytes")
-    if extent > context.budget.bytes:
-        raise Refusal("an empty numpy array of absurd shape")
     if not data:
         return np.empty(shape, dtype, order)
     _check_contents(np, data, dtype)
@@ -249,6 +237,16 @@ def _is_shape(shape: Any) -> bool:
     return type(shape) is tuple and all(type(length) is int and length >= 0 for length in shape)
 
 
+def _count_items(shape: tuple[int, ...], context: LoadContext) -> int:
+    """The number of items in an array of this *shape*; `Refusal` for an absurd shape."""
+    if len(shape) > _MAX_DIMENSIONS:  # first, because the product of many lengths takes long
+        raise Refusal(f"a numpy array of more than {_MAX_DIMENSIONS} dimensions")
+    # Without the zeros: an empty array may have an axis so long that nothing can walk along it.
+    if prod(filter(None, shape)) > context.budget.bytes:
+        raise Refusal("a numpy array of absurd shape")
+    return prod(shape)
+
+
 def _make_object_array(
     items: list[Any], dtype: Any, shape: Any, order: str, context: LoadContext
 ) -> Any:
@@ -256,14 +254,10 @@ def _make_object_array(
     np = import_numpy()
     if not issubclass(type(dtype), np.dtype) or not dtype.hasobject or not _is_shape(shape):
         raise Refusal("a numpy array of objects that is not what numpy writes")
-    size, extent = 1, 1
-    for length in shape:
-        size *= length
-        extent *= max(length, 1)
-    if size != len(items) or len(shape) > _MAX_DIMENSIONS or extent > context.budget.bytes:
+    if _count_items(shape, context) != len(items):
         raise Refusal("a numpy array whose shape does not fit its objects")
-    context.charge(size * dtype.itemsize)
-    array = np.empty(size, dtype)
+    context.charge(len(items) * dtype.itemsize)
+    array = np.empty(len(items), dtype)
     _fill_with_objects(np, array, items)
     return array.reshape(shape).copy(order)
 
@@ -344,7 +338,7 @@ def parts_of_masked(item: Any) -> tuple[Any, Any, Any]:
 
 def _make_masked(context: LoadContext, args: tuple[Any, ...]) -> Any:
     np = import_numpy()
-    if len(args) != 3 or [type(each) for each in args[:2]] != [np.ndarray, np.ndarray]:
+    if len(args) != 3 or list(map(type, args[:2])) != [np.ndarray, np.ndarray]:
         raise Refusal("a masked array without data and mask")
     data, mask, fill = args
     if (mask.dtype, mask.shape) != (np.ma.make_mask_descr(data.dtype), data.shape):
@@ -361,7 +355,7 @@ def _make_masked(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def node_of_array(item: Any) -> Node:
-    """An array, scalar or type as `compare` sees it."""
+    """An array, scalar or type as `equality` sees it."""
     if is_masked(type(item)):
         return (type(item),), list(parts_of_masked(item)), []
     kind, dtype = type(item), item.dtype if hasattr(item, "dtype") else None
@@ -396,14 +390,14 @@ def comparison_key(item: Any) -> Any:
 _ITEM_TYPES = frozenset(
     [bool, int, float, complex, str, bytes, type(None), date, datetime, timedelta]
 )
-_RECORD_CLASS = Constructor("numpy.record", _refuse_call)
-_RECARRAY_CLASS = Constructor("numpy.recarray", _refuse_call)
+_RECORD_CLASS = Constructor("numpy.record", refuse_call)
+_RECARRAY_CLASS = Constructor("numpy.recarray", refuse_call)
 CONSTRUCTORS: dict[tuple[str, str], Constructor] = {
     ("numpy", "record"): _RECORD_CLASS,
     ("numpy", "recarray"): _RECARRAY_CLASS,
     ("numpy.rec", "record"): _RECORD_CLASS,
     ("numpy.rec", "recarray"): _RECARRAY_CLASS,
-    ("numpy", "ndarray"): Constructor("numpy.ndarray", _refuse_call),
+    ("numpy", "ndarray"): Constructor("numpy.ndarray", refuse_call),
     ("numpy", "dtype"): Constructor("numpy.dtype", _make_dtype),
     (__name__, "masked"): Constructor("numpy.ma.MaskedArray", _make_masked),
 }

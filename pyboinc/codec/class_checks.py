@@ -118,14 +118,14 @@ def _has_built_in_new(cls: type) -> bool:
         loaded("typing", "Generic"),
         loaded("scipy.sparse.linalg", "LinearOperator"),
     )
-    maker = next(base for base in makers if not any(base is each for each in only_check))
+    maker = next(base for base in makers if not any(base is checker for checker in only_check))
     if maker in (object, tuple, list, dict, *SCALARS):
         return True
     # A named tuple is recognised by this: its class has both __new__ and _make.
-    return issubclass(maker, tuple) and ("_make" in maker.__dict__ or has_more_than_fields(maker))
+    return issubclass(maker, tuple) and ("_make" in maker.__dict__ or has_extra_fields(maker))
 
 
-def has_more_than_fields(cls: type) -> bool:
+def has_extra_fields(cls: type) -> bool:
     """Whether *cls* is one of scipy's named tuples, which have attributes that are no fields."""
     return issubclass(cls, tuple) and class_attribute(cls, "_extra_fields") is not None
 
@@ -176,7 +176,7 @@ def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]
     return {
         name: field
         for name, field in dataclass_fields(cls).items()
-        if any(field.default_factory is each for each in containers)
+        if any(field.default_factory is factory for factory in containers)
         or type(field.default) in (*SCALARS, bool, type(None))
         or (name in slots and field.default is not no_default)
     }

@@ -20,22 +20,16 @@ from typing import TYPE_CHECKING, Any, Hashable
 from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
 from pyboinc.codec.load_context import describe_error
 from pyboinc.codec.shapes import (
-    METHODS,
-    Container,
+    METHOD_SHAPE,
     Enumeration,
     Functions,
-    Scalar,
     Shape,
-    TupleSubclass,
 )
 from pyboinc.errors import RejectedResult
 
 if TYPE_CHECKING:
     from pyboinc.codec.inspection import Node
     from pyboinc.codec.registry import Registry
-
-_COMMON_TYPES = frozenset([bool, int, float, str, bytes, type(None), list, tuple, dict])
-"""Common types, which are checked first because they are surely not numpy's or pandas'."""
 
 
 def are_equal(first: Any, second: Any, registry: Registry) -> bool:
@@ -74,7 +68,7 @@ def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, 
     label, ordered, pairs = node
     return (
         label,
-        tuple([colours[id(each)] for each in ordered]),
+        tuple([colours[id(part)] for part in ordered]),
         frozenset(Counter((colours[id(a)], colours[id(b)]) for a, b in pairs).items()),
     )
 
@@ -83,21 +77,21 @@ def node_of(item: Any, shape: Any) -> Node:
     """The `Node` of *item*; *shape* is what the registry has for its class, or None."""
     kind = type(item)
     if kind is METHOD and (shape is None or id(item) not in shape.names):
-        shape = METHODS  # a method without a name; class methods may have one, as functions do
+        shape = METHOD_SHAPE  # a method without a name; class methods may have one, as functions do
     if shape is not None:
         return _node_of_object(item, shape)
-    if kind not in _COMMON_TYPES:
-        if kind.__module__.partition(".")[0] == "numpy":
-            from pyboinc.codec import arrays, generators
+    package = kind.__module__.partition(".")[0]
+    if package == "numpy":
+        from pyboinc.codec import arrays, generators
 
-            if generators.is_generator_class(kind):
-                return generators.node_of_generator(item)
-            return arrays.node_of_array(item)
-        if "pandas" in sys.modules:
-            from pyboinc.codec import table_parts
+        if generators.is_generator_class(kind):
+            return generators.node_of_generator(item)
+        return arrays.node_of_array(item)
+    if package != "builtins" and "pandas" in sys.modules:
+        from pyboinc.codec import table_parts
 
-            if kind in table_parts.pandas_reducers():
-                return table_parts.node_of_table(item)
+        if kind in table_parts.pandas_reducers():
+            return table_parts.node_of_table(item)
     if kind in VALUE_TYPES:
         return (kind, comparison_key_of(item)), [], []
     if kind is list or kind is tuple:
@@ -107,7 +101,7 @@ def node_of(item: Any, shape: Any) -> Node:
     if kind is OrderedDict:
         return (kind, None), [*item.keys(), *item.values()], []
     if kind in (set, frozenset):
-        return (kind, None), [], [(each, None) for each in item]
+        return (kind, None), [], [(member, None) for member in item]
     factory = item.default_factory if kind is defaultdict else None
     return (kind, factory), [], list(dict.items(item))
 
@@ -119,19 +113,9 @@ def _node_of_object(item: Any, shape: Shape) -> Node:
         return (shape.cls, type(value), value if type(value) is int else id(item)), [], []
     if type(shape) is Functions:
         return ("function", *shape.names[id(item)]), [], []
-    label: Hashable = shape.cls
-    ordered: list[Any] = []
-    pairs: list[tuple[Any, Any]] = []
-    if type(shape) is Scalar:
-        label = (shape.cls, comparison_key_of(shape.plain_value(item)))
-    elif type(shape) is TupleSubclass:
-        ordered = list(tuple.__iter__(item))
-    elif type(shape) is Container and shape.base is list:
-        ordered = list(list.__iter__(item))
-    elif type(shape) is Container:
-        pairs = list(dict.items(item))
+    builtin_value = shape.builtin_value(item)
     attributes = {"": _state_of(item)} if shape.runs_setstate else shape.attributes(item)
-    return label, ordered, pairs + list(attributes.items())
+    return shape.cls, [builtin_value], list(attributes.items())
 
 
 def _state_of(item: Any) -> Any:

@@ -14,7 +14,7 @@ from enum import Enum
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Iterator
 
-from pyboinc.codec.class_checks import full_name, has_more_than_fields
+from pyboinc.codec.class_checks import full_name, has_extra_fields
 from pyboinc.codec.load_context import Budget, LoadContext, Refusal
 from pyboinc.codec.loader import load
 from pyboinc.codec.picklers import dumps, parts_of_named_tuple, parts_of_object
@@ -35,8 +35,8 @@ _FUNCTION_TYPES = FunctionType, BuiltinFunctionType, MethodType
 _MODULES_OF_CALLABLES = "builtins", "functools", "numpy"  # whose callables count as functions
 
 
-class _Fault(Exception):
-    """What is wrong with one object."""
+class _CanNotTravel(Exception):
+    """Says what is wrong with one object."""
 
 
 def explain(
@@ -57,7 +57,7 @@ def explain(
             return _shorten_path(path), f"nested more than {budget.depth} deep"
         try:
             parts = list(_parts_of(item, classes, budget))
-        except _Fault as fault:
+        except _CanNotTravel as fault:
             return _shorten_path(path), str(fault)
         except Exception as unexpected_error:  # noqa: BLE001 - a class of the user's that resists
             return _shorten_path(path), _describe_error(unexpected_error)
@@ -77,7 +77,7 @@ def _describe_error(error: Exception) -> str:
         return "nested too deep to be pickled"
     if isinstance(error, TypeError) and str(error).startswith("cannot pickle"):
         return str(error)
-    return "can not be pickled: {}: {}".format(type(error).__name__, str(error).rstrip("."))
+    return f"can not be pickled: {type(error).__name__}: {str(error).rstrip('.')}"
 
 
 def _shorten_path(path: str) -> str:
@@ -91,7 +91,7 @@ def _shorten_path(path: str) -> str:
 
 
 def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
-    """The (step, part) pairs of what *item* holds; `_Fault` if *item* itself can not travel."""
+    """The (step, part) pairs of what *item* holds; raises if *item* itself can not travel."""
     kind = type(item)
     if _is_registered_function(item, classes):
         return
@@ -107,16 +107,16 @@ def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[st
     elif kind is defaultdict:
         name = getattr(item.default_factory, "__qualname__", "")
         if "<" in name:  # a lambda, or a function inside another one
-            raise _Fault(f"a function can not travel ({name}); send dict(value)")
+            raise _CanNotTravel(f"a function can not travel ({name}); send dict(value)")
         _check_alone(defaultdict(item.default_factory), classes, budget)
         _refuse_keys(item, classes, budget)
         yield from _items_by_key(item)
     elif kind in (set, frozenset):
         _refuse_keys(item, classes, budget)
-        yield from ((f"{{{_label(each)}}}", each) for each in item)
+        yield from ((f"{{{_label(part)}}}", part) for part in item)
     elif kind in (bool, float, type(None)) or (kind is int and -(2**62) < item < 2**62):
         return
-    elif kind in _pandas_types():
+    elif kind in pandas_reducers():
         yield from _parts_of_table(item, classes, budget)
     elif kind.__module__.partition(".")[0] in ("builtins", "numpy"):
         _refuse_array_subclass(item)
@@ -132,11 +132,6 @@ def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[st
         yield from _parts_of_object(item, classes, budget)
 
 
-def _pandas_types() -> Any:
-    """The types of pandas that can travel, as far as pandas is loaded."""
-    return pandas_reducers() if "pandas" in sys.modules else ()
-
-
 def _parts_of_array(item: Any) -> Iterator[tuple[str, Any]]:
     """The fields of a numpy array, or the objects in it."""
     dtype: Any = getattr(item, "dtype", None)
@@ -145,7 +140,7 @@ def _parts_of_array(item: Any) -> Iterator[tuple[str, Any]]:
     elif getattr(dtype, "kind", "") == "O":
         item = sys.modules["numpy"].asarray(item)  # a masked array would hide some items
         for place in sys.modules["numpy"].ndindex(item.shape):
-            yield "[{}]".format(", ".join(map(str, place))), item[place]
+            yield f"[{', '.join(map(str, place))}]", item[place]
 
 
 def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
@@ -159,9 +154,9 @@ def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[tu
         yield ".attrs", item.attrs
     if isinstance(item, pd.DataFrame):
         return
-    in_a_row = isinstance(item, (pd.Series, pd.Index)) and not isinstance(item, pd.MultiIndex)
-    values = item.array if in_a_row else item
-    if type(values) not in _pandas_types():
+    has_one_array = isinstance(item, (pd.Series, pd.Index)) and not isinstance(item, pd.MultiIndex)
+    values = item.array if has_one_array else item
+    if type(values) not in pandas_reducers():
         yield "", values
     elif getattr(getattr(values, "dtype", None), "type", None) is sys.modules["numpy"].object_:
         yield "", values.to_numpy()
@@ -170,14 +165,14 @@ def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[tu
 
 
 def _items_by_index(items: Any) -> Iterator[tuple[str, Any]]:
-    for index, each in enumerate(items):
-        yield f"[{index}]", each
+    for index, part in enumerate(items):
+        yield f"[{index}]", part
 
 
 def _items_by_key(items: Any) -> Iterator[tuple[str, Any]]:
-    for key, each in items.items():
+    for key, part in items.items():
         yield f".key({_label(key)})", key
-        yield f"[{_label(key)}]", each
+        yield f"[{_label(key)}]", part
 
 
 def _label(key: Any) -> str:
@@ -193,7 +188,7 @@ def _is_registered_function(item: Any, classes: Registry) -> bool:
 
 def _refuse_code(item: Any, classes: Registry) -> None:
     if isinstance(item, type):
-        raise _Fault(f"a class can not travel ({full_name(item)}); send its name")
+        raise _CanNotTravel(f"a class can not travel ({full_name(item)}); send its name")
     if isinstance(item, _FUNCTION_TYPES) or (
         type(item).__module__ in _MODULES_OF_CALLABLES
         and hasattr(item, "__name__")
@@ -203,73 +198,78 @@ def _refuse_code(item: Any, classes: Registry) -> None:
         step = "define it in a module of the slave and send its name"
         if classes.functions:  # functions at the top of the program may travel by their names
             step = "define it by def at the top of the program: a slave finds it by its name"
-        raise _Fault(f"a function can not travel ({name}); {step}")
+        raise _CanNotTravel(f"a function can not travel ({name}); {step}")
     if isinstance(item, BaseException):
-        raise _Fault(f"an exception can not travel ({type(item).__name__}); send str(error)")
+        raise _CanNotTravel(f"an exception can not travel ({type(item).__name__}); send str(error)")
     if isinstance(item, ModuleType):
-        raise _Fault(f"a module can not travel ({item.__name__}); import it in the slave")
+        raise _CanNotTravel(f"a module can not travel ({item.__name__}); import it in the slave")
 
 
 def _refuse_array_subclass(item: Any) -> None:
     """Refuse a library's or the user's own kind of array or table."""
     np: Any = sys.modules.get("numpy")
     arrays = () if np is None else (np.ndarray, np.recarray, np.ma.MaskedArray)
-    kinds = {*_pandas_types(), *arrays}
-    known_base = next((each for each in type(item).__mro__ if each in kinds), None)
+    kinds = {*pandas_reducers(), *arrays}
+    known_base = next((base for base in type(item).__mro__ if base in kinds), None)
     if known_base is None or known_base is type(item) or isinstance(item, datetime):
         return
-    replacement = "{}(value)".format(
-        full_name(known_base).replace("numpy.ndarray", "numpy.asarray")
+    base_name = full_name(known_base)
+    converter = base_name.replace("numpy.ndarray", "numpy.asarray")
+    raise _CanNotTravel(
+        f"{full_name(type(item))} is its own kind of {base_name}: send {converter}(value)"
     )
-    names = full_name(type(item)), full_name(known_base), replacement
-    raise _Fault("{} is its own kind of {}: send {}".format(*names))
+
+
+def _round_trip(value: Any, classes: Registry, budget: Budget) -> None:
+    """Pickle *value* and load it again; raise whatever keeps it from travelling."""
+    load(LoadContext(dumps(value), classes, budget))
 
 
 def _refuse_keys(keys: Any, classes: Registry, budget: Budget) -> None:
     """Refuse what could travel in a list, but not as a dictionary key or set item."""
     try:
-        load(LoadContext(dumps(list(keys)), classes, budget))
+        _round_trip(list(keys), classes, budget)
     except Exception:  # noqa: BLE001 - one of them can not travel at all, and will say why
         return
     try:
-        load(LoadContext(dumps(dict.fromkeys(keys)), classes, budget))
+        _round_trip(dict.fromkeys(keys), classes, budget)
     except RejectedResult as error:
-        raise _Fault(error.reason) from None
+        raise _CanNotTravel(error.reason) from None
 
 
 def _refuse_attribute_names(attributes: Any, classes: Registry, budget: Budget) -> None:
     try:
         LoadContext(b"", classes, budget).check_attribute_names(attributes)
     except Refusal as error:
-        raise _Fault(str(error)) from None
+        raise _CanNotTravel(str(error)) from None
 
 
 def _check_alone(item: Any, classes: Registry, budget: Budget) -> None:
     """Refuse *item* if it can not travel even when it is alone."""
     try:
-        load(LoadContext(dumps(item), classes, budget))
+        _round_trip(item, classes, budget)
     except Exception as error:  # noqa: BLE001 - whatever the user's own class raises
         cls, reason = type(item), _describe_error(error)
         has_advice = suggest_replacement(cls) is not None and not _may_be_called(cls)
         if isinstance(error, RejectedResult) and has_advice:
             reason = f"{full_name(cls)} can not travel"  # plainer than what the loader has met
-        raise _fault_with_hint(reason, cls) from None
+        raise _error_with_hint(reason, cls) from None
 
 
 def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
     """The parts of an object, as its class tells `pickle`."""
-    parts_of = parts_of_named_tuple if has_more_than_fields(type(item)) else parts_of_object
+    parts_of = parts_of_named_tuple if has_extra_fields(type(item)) else parts_of_object
     try:
         reduced = parts_of(item)
     except Exception as error:  # noqa: BLE001 - whatever the user's own class raises
-        raise _fault_with_hint(_describe_error(error), type(item)) from None
+        raise _error_with_hint(_describe_error(error), type(item)) from None
     _refuse_class(type(item), classes)
     shape = classes.by_class.get(type(item))
     if type(shape) is Partial:
-        yield from (("." + name, each) for name, each in shape.attributes(item).items())
+        yield from (("." + name, part) for name, part in shape.attributes(item).items())
         return
     if type(reduced) is not tuple:
-        raise _Fault(f"a bare name can not travel ({reduced})")
+        raise _CanNotTravel(f"a bare name can not travel ({reduced})")
     parts: tuple[Any, ...] = (*reduced, None, None, None)
     call, args, state, items, pairs = parts[:5]
     if call is copyreg.__newobj__:  # type: ignore[attr-defined]  # typeshed leaves it out
@@ -278,7 +278,7 @@ def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[t
         _refuse_call(type(item), call)
     fields = getattr(type(item), "_fields", None)
     if isinstance(item, tuple) and fields is not None:
-        yield from (("." + name, each) for name, each in zip(fields, args))
+        yield from (("." + name, part) for name, part in zip(fields, args))
     else:
         yield from _items_by_index(args)
     yield from _items_by_index(items or ())
@@ -287,7 +287,7 @@ def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[t
         if type(attributes) is dict:
             _refuse_attribute_names(attributes, classes, budget)
             _refuse_library_object(type(item), attributes, classes, budget)
-            yield from (("." + str(name), each) for name, each in attributes.items())
+            yield from (("." + str(name), part) for name, part in attributes.items())
         elif attributes is not None:
             yield "", attributes
 
@@ -297,11 +297,11 @@ def _refuse_library_object(cls: type, attributes: Any, classes: Registry, budget
     if cls.__module__ == "__main__" or why_not_users_class(cls) is None:
         return
     for name, value in attributes.items():
-        if name.startswith("_") or has_more_than_fields(cls):
+        if name.startswith("_") or has_extra_fields(cls):
             try:
-                load(LoadContext(dumps(value), classes, budget))
+                _round_trip(value, classes, budget)
             except Exception:  # noqa: BLE001 - whatever the library's own classes raise
-                raise _fault_with_hint(f"{full_name(cls)} can not travel", cls) from None
+                raise _error_with_hint(f"{full_name(cls)} can not travel", cls) from None
 
 
 def _may_be_called(cls: type) -> bool:
@@ -312,23 +312,22 @@ def _refuse_class(cls: type, classes: Registry) -> None:
     if _may_be_called(cls):
         return
     if "<locals>" in cls.__qualname__:
-        raise _Fault(
-            "class {} is defined inside a function; move it to the top of {}".format(
-                cls.__qualname__, "the program" if classes.functions else "app_types.py"
-            )
+        file = "the program" if classes.functions else "app_types.py"
+        raise _CanNotTravel(
+            f"class {cls.__qualname__} is defined inside a function; move it to the top of {file}"
         )
     shape = classes.shape(cls.__module__, cls.__qualname__)
     if isinstance(shape, Refused) and shape.reason != why_not_users_class(cls):
-        raise _fault_with_hint(shape.reason, cls)
+        raise _error_with_hint(shape.reason, cls)
     if shape is None or isinstance(shape, Refused) or shape.cls is not cls:
         unknown = f"{full_name(cls)} is not a class of this job's modules"
-        raise _fault_with_hint(why_not_users_class(cls) or unknown, cls)
+        raise _error_with_hint(why_not_users_class(cls) or unknown, cls)
 
 
-def _fault_with_hint(reason: str, cls: type) -> _Fault:
+def _error_with_hint(reason: str, cls: type) -> _CanNotTravel:
     """What is wrong with an instance of *cls*, and what to send instead, if that helps."""
     hint = suggest_replacement(cls)
-    return _Fault(reason if hint is None else f"{reason}; {hint}")
+    return _CanNotTravel(reason if hint is None else f"{reason}; {hint}")
 
 
 def _refuse_call(cls: type, call: Any) -> None:
@@ -340,4 +339,4 @@ def _refuse_call(cls: type, call: Any) -> None:
         f"{full_name(cls)} would be rebuilt by calling {module}.{name} "
         "(its own __reduce__, or a base's says so), which is not done here"
     )
-    raise _fault_with_hint(reason, cls)
+    raise _error_with_hint(reason, cls)

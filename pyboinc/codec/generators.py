@@ -87,12 +87,12 @@ def _flatten_seeds(seeds: Any) -> Iterator[int]:
     if isinstance(seeds, (int, import_numpy().integer)):
         yield int(seeds)
     else:
-        for each in seeds:
-            yield from _flatten_seeds(each)
+        for seed in seeds:
+            yield from _flatten_seeds(seed)
 
 
 def node_of_generator(item: Any) -> Node:
-    """*item* as `compare` sees it."""
+    """*item* as `equality` sees it."""
     return ("generator",), list(parts_of_generator(item)), []
 
 
@@ -102,26 +102,14 @@ def is_generator_class(kind: type) -> bool:
 
 
 def _make_generator(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    if len(args) == 3 and type(args[0]) is str and args[0] == "SeedSequence":
-        return _make_seed_sequence(context, args[1], args[2])
-    if len(args) != 3 or type(args[0]) is not str or type(args[1]) is not dict:
+    if len(args) != 3 or type(args[0]) is not str:
         raise Refusal("a generator of numpy with arguments it can not have")
     kind, state, seeds = args
-    name = state.get("bit_generator")
-    if (
-        kind not in ("Generator", "RandomState")
-        or type(name) is not str
-        or name not in _BIT_GENERATORS
-    ):
-        raise Refusal("a generator that numpy does not have")
-    if kind == "RandomState" and name != "MT19937":
-        raise Refusal("a RandomState with a generator that is not its own")
-    np = import_numpy()
-    if kind == "RandomState":
-        _check_state(state, np.random.RandomState(0).get_state(legacy=False))
-    else:
-        _check_state(state, getattr(np.random, name)(0).state)
-    if seeds is not None:
+    if kind != "SeedSequence":
+        _check_state(state, _example_state(kind, state))
+    elif type(state) is not int or not 4 <= state <= _MAX_POOL_WORDS:
+        raise Refusal("a sequence of seeds with a pool that it can not have")
+    if seeds is not None or kind == "SeedSequence":
         _check_seeds(seeds)
     context.charge(8_000)
     generator = of_numpy(kind, state, seeds)
@@ -129,15 +117,20 @@ def _make_generator(context: LoadContext, args: tuple[Any, ...]) -> Any:
     return generator
 
 
-def _make_seed_sequence(context: LoadContext, size: Any, seeds: Any) -> Any:
-    """The ``SeedSequence`` of these *seeds*, with a pool of this *size*."""
-    _check_seeds(seeds)
-    if type(size) is not int or not 4 <= size <= _MAX_POOL_WORDS:
-        raise Refusal("a sequence of seeds with a pool that it can not have")
-    context.charge(8_000)
-    generator = of_numpy("SeedSequence", size, seeds)
-    VALUE_TYPES.add(type(generator))
-    return generator
+def _example_state(kind: str, state: Any) -> Any:
+    """The state of a new generator of this *kind*, with the bit generator that *state* names."""
+    if type(state) is not dict:
+        raise Refusal("a generator of numpy with arguments it can not have")
+    name = state.get("bit_generator")
+    is_known = type(name) is str and name in _BIT_GENERATORS
+    if not is_known or kind not in ("Generator", "RandomState"):
+        raise Refusal("a generator that numpy does not have")
+    random = import_numpy().random
+    if kind == "Generator":
+        return getattr(random, state["bit_generator"])(0).state
+    if name != "MT19937":
+        raise Refusal("a RandomState with a generator that is not its own")
+    return random.RandomState(0).get_state(legacy=False)
 
 
 def _check_state(state: Any, example: Any, name: str = "") -> None:
@@ -164,7 +157,7 @@ def _check_seeds(seeds: Any) -> None:
         raise refusal
     entropy = seeds[0] if type(seeds[0]) is tuple else (seeds[0],)
     small = (*seeds[1], seeds[2])
-    if any(type(each) is not int or each < 0 for each in (*entropy, *small)):
+    if any(type(number) is not int or number < 0 for number in (*entropy, *small)):
         raise refusal
     if max(len(entropy), len(small)) > _MAX_SEEDS or max(small) >= 2**32:
         raise refusal

@@ -9,7 +9,7 @@ import sys
 
 from pyboinc.codec.class_checks import METHOD, VALUE_TYPES, ascii_text
 from pyboinc.codec.load_context import LoadContext, Refusal
-from pyboinc.codec.shapes import METHODS, Refused
+from pyboinc.codec.shapes import METHOD_SHAPE, Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -46,8 +46,7 @@ def find_global(context: LoadContext, module: Any, name: Any) -> Any:
                 "what pickle writes of pandas is not read here: return it with "
                 "pyboinc_return_output, or write the bytes of pyboinc.codec.encode"
             )
-        names = ascii_text(module), ascii_text(name)
-        raise Refusal("{}.{} is not a class of this job".format(*names))
+        raise Refusal(f"{ascii_text(module)}.{ascii_text(name)} is not a class of this job")
     if type(shape) is not Refused:
         context.shapes[shape.cls] = shape
     return shape
@@ -72,7 +71,7 @@ def find_method(context: LoadContext, instance: Any, name: str) -> Any:
     """The method *name* of *instance*, if the registry names its function."""
     method = context.registry.method(instance, name)
     if type(method) is METHOD:
-        context.shapes[METHOD] = context.registry.by_class.get(METHOD, METHODS)
+        context.shapes[METHOD] = context.registry.by_class.get(METHOD, METHOD_SHAPE)
         find_function(context, method.__module__, method.__qualname__)
     return method
 
@@ -84,5 +83,5 @@ def persistent_load(context: LoadContext, persistent_id: Any) -> Any:
     if persistent_id not in context.named_parts:
         context.named_parts[persistent_id] = part = context.registry.part(persistent_id)
         if type(part) not in VALUE_TYPES:
-            context.remember_contents(part, ())  # what it holds was looked over when it was read
+            context.remember_contents(part, ())  # what it holds was checked when it was read
     return context.named_parts[persistent_id]

@@ -1,4 +1,4 @@
-"""The last look over a value that the loader has made: known types only, and not too deep.
+"""The final check of a value that the loader has made: known types only, and not too deep.
 
 It is a second line of defence, and does not depend on the opcodes.  Whatever they did, a value that
 leaves the codec is made of `VALUE_TYPES`, the containers below and instances of the user's own
@@ -40,7 +40,7 @@ def inspect_value(
     """
     leaf_types, max_depth = VALUE_TYPES, budget.depth
     if known_contents:  # an array or table that holds objects is no leaf
-        leaf_types = VALUE_TYPES - {type(made) for made, _ in known_contents.values()}
+        leaf_types = VALUE_TYPES - {type(container) for container, _ in known_contents.values()}
     seen_ids: set[int] = set()
     iterators = [iter((value,))]
     has_shared_parts = False
@@ -84,10 +84,10 @@ def contents_of(
         return [*dict.keys(item), *dict.values(item)]
     if kind in VALUE_TYPES and not item.dtype.hasobject:  # an array, where others hold objects
         return ()
-    raise Refusal(f"{_name_of_other(item)}, where a value should be")
+    raise Refusal(f"{_describe(item)}, where a value should be")
 
 
-def _name_of_other(item: Any) -> str:
+def _describe(item: Any) -> str:
     if issubclass(type(item), (Constructor, Shape)):
         return f"the bare name {item.name}"
     return f"a {type(item).__name__}"

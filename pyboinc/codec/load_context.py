@@ -1,6 +1,6 @@
-"""One reading of a pickle: how far it has come, what it may still cost, and common checks.
+"""The state of the loader while it reads one pickle: position, stack, costs so far, and checks.
 
-What the opcodes do is in `loader` and `opcodes`, what the names in the bytes mean in `names`.
+What the opcodes do is in `opcodes`, and what the names in the bytes mean in `global_names`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ PROTOCOL = 4
 """The protocol in which values are written: the newest that all Pythons from 3.8 on know."""
 
 _CHEAP_KEY_TYPES = frozenset([str, bytes, bool, type(None)])
-_ONLY_INTEGERS = {int}
 # An integer below this is its own hash.  So of these only -1 and -2 have the same hash.
 _HASH_MODULUS = 2**61 - 1
 _MAX_KEYS_PER_HASH = 64  # more of them are no data, but an attack that makes a dictionary slow
@@ -43,8 +42,8 @@ def describe_error(error: Exception) -> str:
     if isinstance(error, UnicodeDecodeError):
         return "text that is not UTF-8"
     # str(error) would run code of its arguments, if these are objects.
-    is_text = all(type(each) is str for each in error.args)
-    return "{}: {}".format(type(error).__name__, ascii_text(str(error)) if is_text else "")
+    is_text = all(type(arg) is str for arg in error.args)
+    return f"{type(error).__name__}: {ascii_text(str(error)) if is_text else ''}"
 
 
 class Budget:
@@ -84,22 +83,23 @@ class Budget:
 
 
 class LoadContext:
-    """One reading of one pickle: `loader.load` gives its value.
+    """The state of the loader while it reads the pickle *data*; `loader.load` gives the value.
 
     *registry* is a `Registry`.  `shapes` has its `Shape` for each class that the value contains.
     """
 
     def __init__(self, data: bytes, registry: Any, budget: Budget) -> None:
         self.data = data
-        self.size = len(data)
-        # No argument of the present opcode may reach beyond this position.
-        self.argument_limit = self.size
+        self.position = 2  # of the next byte to be read; the first two name the protocol
+        self.opcode_offset = 1  # of the opcode that is running
         self.frame_end = 0
+        self._view = memoryview(data)
         self.registry = registry
         self.budget = budget
         self.allowance = budget.bytes  # how many bytes may still be copied
         self.key_allowance = budget.opcodes  # how many parts more keys may have
-        self.marks: list[list[Any]] = []
+        self.stack: list[Any] = []  # the items since the last MARK
+        self.marks: list[list[Any]] = []  # the stacks below it
         self.memo: list[Any] = []
         self.shapes: dict[type, Any] = {}
         self.named_parts: dict[str, Any] = {}  # parts of the value that the registry has given
@@ -112,16 +112,31 @@ class LoadContext:
         self.new_flags = 0  # how many new combinations of flags there are
         self.has_sets = False
 
-    def leave_frame(self, pos: int, length: int) -> None:
-        """Set the limit anew, because an opcode's argument at *pos* reaches beyond it.
-
-        That is in order only if the frame ended before the opcode; otherwise it is a `Refusal`.
-        """
-        if pos + length > self.size:
+    def read(self, length: int) -> memoryview:
+        """Return the next *length* bytes of the opcode's argument, which must be in its frame."""
+        start, end = self.position, self.position + length
+        if end > len(self.data):
             raise Refusal("the bytes end in the middle of an opcode")
-        if pos - 1 < self.frame_end:
+        if self.opcode_offset < self.frame_end < end:
             raise Refusal("an opcode straddles the end of its frame")
-        self.argument_limit = self.size
+        self.position = end
+        return self._view[start:end]
+
+    def read_unsigned(self, width: int) -> int:
+        """Return the length or index that is written in the next *width* bytes."""
+        return int.from_bytes(self.read(width), "little")
+
+    def pop_items(self, count: int | None) -> list[Any]:
+        """Take the last *count* items from the stack, or for None all since the last MARK."""
+        if count is None:
+            items, self.stack = self.stack, self.marks.pop()
+            return items
+        start = len(self.stack) - count
+        if start < 0:
+            raise IndexError("too few items on the stack")
+        items = self.stack[start:]
+        del self.stack[start:]
+        return items
 
     def mark_filled(self, instance: Any) -> None:
         """Note that *instance* gets its attributes; refuse it if it has had them before."""
@@ -129,11 +144,11 @@ class LoadContext:
             raise Refusal(f"attributes of a {type(instance).__name__}, twice")
         self.filled[id(instance)] = instance
 
-    def remember_contents(self, made: Any, contents: Sequence[Any]) -> None:
-        """Remember what *made* holds: `inspect_value` can not ask an array or a table for it."""
-        if id(contents) in self.known_contents:  # they stood elsewhere, and were looked over there
+    def remember_contents(self, container: Any, contents: Sequence[Any]) -> None:
+        """Remember what an array or a table holds, because `inspect_value` can not ask it."""
+        if id(contents) in self.known_contents:  # a named part, which was checked before
             contents = self.known_contents[id(contents)][1]
-        self.known_contents[id(made)] = made, contents
+        self.known_contents[id(container)] = container, contents
 
     def charge(self, size: int) -> None:
         """Count *size* bytes that are copied.  A few opcodes could copy the same bytes for ever."""
@@ -151,20 +166,13 @@ class LoadContext:
 
     def check_keys(self, keys: list[Any]) -> None:
         """Refuse dictionary keys and set items that are costly to hash or not values."""
-        kinds = set(map(type, keys))
-        if kinds <= _CHEAP_KEY_TYPES:
-            return
-        if kinds == _ONLY_INTEGERS and min(keys) > -_HASH_MODULUS and max(keys) < _HASH_MODULUS:
-            return
         for key in keys:
             if type(key) is int:
-                if -_HASH_MODULUS < key < _HASH_MODULUS:
-                    continue
-            elif type(key) in _CHEAP_KEY_TYPES:
-                continue
-            else:
+                if abs(key) >= _HASH_MODULUS:
+                    self._check_hash(key)
+            elif type(key) not in _CHEAP_KEY_TYPES:
                 self.check_key(key)
-            self._check_hash(key)
+                self._check_hash(key)
 
     def check_key(self, key: Any) -> None:
         """Refuse a key with more parts than `Budget.key`, or with an unknown type in it."""

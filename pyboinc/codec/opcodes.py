@@ -1,10 +1,4 @@
-"""What the opcodes of a pickle do, but for MARK and STOP, which are in the loader's own loop.
-
-`OPCODES` maps an opcode to ``function(reading, stack, pos) -> pos``.  The function is given the
-position of the opcode's argument, and returns that of the next opcode.  `MARK_OPCODES` maps the
-opcodes that take all items since a MARK to ``function(reading, stack, items)``.  An opcode in
-neither table is refused by name.
-"""
+"""What each opcode of a pickle does.  Only those in `OPCODES` are allowed."""
 
 from __future__ import annotations
 
@@ -19,43 +13,287 @@ from pyboinc.codec.standard_types import Constructor, PendingValue, UuidConstruc
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, List
+    from typing import Any, Callable
 
-    Opcode = Callable[[LoadContext, List[Any], int], int]
-    MarkOpcode = Callable[[LoadContext, List[Any], List[Any]], None]
-
-# The opcodes by the names that `pickle` has for them; to import `pickle` takes a slave too long.
-MARK, STOP = 0x28, 0x2E
-NONE, NEWTRUE, NEWFALSE = 0x4E, 0x88, 0x89
-BININT, BININT1, BININT2, LONG1, LONG4, BINFLOAT = 0x4A, 0x4B, 0x4D, 0x8A, 0x8B, 0x47
-SHORT_BINUNICODE, BINUNICODE, BINUNICODE8 = 0x8C, 0x58, 0x8D
-SHORT_BINBYTES, BINBYTES, BINBYTES8, BYTEARRAY8 = 0x43, 0x42, 0x8E, 0x96
-EMPTY_TUPLE, TUPLE1, TUPLE2, TUPLE3, TUPLE = 0x29, 0x85, 0x86, 0x87, 0x74
-EMPTY_LIST, APPEND, APPENDS = 0x5D, 0x61, 0x65
-EMPTY_DICT, SETITEM, SETITEMS = 0x7D, 0x73, 0x75
-EMPTY_SET, ADDITEMS, FROZENSET = 0x8F, 0x90, 0x91
-MEMOIZE, BINPUT, LONG_BINPUT, BINGET, LONG_BINGET = 0x94, 0x71, 0x72, 0x68, 0x6A
-GLOBAL, STACK_GLOBAL, NEWOBJ, REDUCE, BUILD = 0x63, 0x93, 0x81, 0x52, 0x62
-POP, POP_MARK, BINPERSID, FRAME = 0x30, 0x31, 0x51, 0x95
-
-_INT32, _FLOAT = Struct("<i"), Struct(">d")
-
-_MAX_FREE_ATTRIBUTES = 16
-"""A state with more of them counts as copied bytes: it could be copied into many objects."""
+_SINCE_MARK = None
+"""In the place of a number of items on the stack: all that were pushed since the last MARK."""
 
 _ITEMS_BEFORE_ARRAY_DATA = 4
 """The state of a numpy array is the tuple (version, shape, dtype, order, data)."""
 
-MAX_NAME_LENGTH = 1_000
+_MAX_NAME_LENGTH = 1_000
 """Characters of a module's or class's name: more is an attack."""
 
-MAX_NESTED_DEFAULTDICTS = 1_000
+_MAX_NESTED_DEFAULTDICTS = 1_000
 """CPython frees them recursively, and could run out of stack."""
 
-OPCODES: dict[int, Opcode] = {}
-MARK_OPCODES: dict[int, MarkOpcode] = {}
 
-REFUSED = {
+# ---- values ---------------------------------------------------------------------------
+# A *width* is the number of bytes in which a length or an index is written.
+
+
+def _push_constant(context: LoadContext, value: Any) -> None:
+    context.stack.append(value)
+
+
+def _push_number(context: LoadContext, layout: Struct) -> None:
+    context.stack += layout.unpack(context.read(layout.size))
+
+
+def _push_long(context: LoadContext, width: int) -> None:
+    data = context.read(context.read_unsigned(width))
+    if len(data) > context.budget.integer:
+        raise Refusal(
+            f"an integer of more than {context.budget.integer} bytes; "
+            "send hex(it), and read int(text, 16)"
+        )
+    context.stack.append(int.from_bytes(data, "little", signed=True))
+
+
+def _push_text(context: LoadContext, width: int) -> None:
+    context.stack.append(str(context.read(context.read_unsigned(width)), "utf-8"))
+
+
+def _push_bytearray(context: LoadContext, width: int) -> None:
+    context.stack.append(bytearray(context.read(context.read_unsigned(width))))
+
+
+def _push_bytes(context: LoadContext, width: int) -> None:
+    view = context.read(context.read_unsigned(width))
+    # Bytes of length 0 or 1 are shared: a later opcode may fetch them from the memo as bytes.
+    is_copied_later = len(view) > 1 and _expects_array_data(context)
+    context.stack.append(view if is_copied_later else bytes(view))
+
+
+def _expects_array_data(context: LoadContext) -> bool:
+    """Whether the next item is the data of the array that was pushed before the last MARK."""
+    if len(context.stack) != _ITEMS_BEFORE_ARRAY_DATA or not context.marks:
+        return False
+    stack_before = context.marks[-1]
+    kind: Any = type(stack_before[-1]) if stack_before else object
+    return bool(issubclass(kind, PendingValue) and kind.takes_memoryview)
+
+
+def _push_persistent(context: LoadContext, _: None) -> None:
+    context.stack.append(persistent_load(context, context.stack.pop()))
+
+
+# ---- containers -------------------------------------------------------------------------
+
+
+def _push_empty(context: LoadContext, container_type: Callable[[], Any]) -> None:
+    context.has_sets |= container_type is set
+    context.stack.append(container_type())
+
+
+def _push_tuple(context: LoadContext, count: int | None) -> None:
+    items = context.pop_items(count)
+    context.stack.append(tuple(items))
+
+
+def _push_frozenset(context: LoadContext, count: int | None) -> None:
+    items = context.pop_items(count)
+    context.check_keys(items)
+    context.has_sets = True
+    context.stack.append(frozenset(items))
+
+
+def _append_items(context: LoadContext, count: int | None) -> None:
+    items = context.pop_items(count)
+    target = context.stack[-1]
+    kind = type(target)
+    if kind is list or kind is deque:
+        target.extend(items)
+    elif kind in context.shapes:
+        context.shapes[kind].extend(target, items)
+    else:
+        raise Refusal(f"items for a {kind.__name__}")
+
+
+def _add_to_set(context: LoadContext, count: int | None) -> None:
+    items = context.pop_items(count)
+    target = context.stack[-1]
+    if type(target) is not set:
+        raise Refusal(f"set items for a {type(target).__name__}")
+    context.check_keys(items)
+    target.update(items)
+
+
+def _set_items(context: LoadContext, count: int | None) -> None:
+    items = context.pop_items(count)
+    target = context.stack[-1]
+    if len(items) % 2:
+        raise Refusal("a key without a value")
+    kind, keys, values = type(target), items[::2], items[1::2]
+    context.check_keys(keys)
+    if kind is defaultdict:
+        context.nested_defaultdicts += sum(type(value) is defaultdict for value in values)
+        if context.nested_defaultdicts > _MAX_NESTED_DEFAULTDICTS:
+            raise Refusal(f"more than {_MAX_NESTED_DEFAULTDICTS} defaultdicts in defaultdicts")
+    if kind is dict or kind is OrderedDict or kind is defaultdict:
+        target.update(zip(keys, values))
+    elif kind in context.shapes:
+        context.shapes[kind].update(target, zip(keys, values))
+    else:
+        raise Refusal(f"keys and values for a {kind.__name__}")
+
+
+# ---- marks, frames and the memo -----------------------------------------------------------
+
+
+def _push_mark(context: LoadContext, _: None) -> None:
+    context.marks.append(context.stack)
+    context.stack = []
+
+
+def _begin_frame(context: LoadContext, width: int) -> None:
+    """Begin a frame: no argument of an opcode in it may reach beyond its end."""
+    if context.opcode_offset < context.frame_end:
+        raise Refusal("a frame in a frame")
+    length = context.read_unsigned(width)
+    context.frame_end = context.position + length
+    if context.frame_end > len(context.data):
+        raise Refusal("a frame longer than the bytes")
+
+
+def _memoize(context: LoadContext, _: None) -> None:
+    context.memo.append(context.stack[-1])
+
+
+def _memoize_at_index(context: LoadContext, width: int) -> None:
+    # Picklers count from 0.  Whoever could choose a higher index could make the memo huge.
+    if context.read_unsigned(width) != len(context.memo):
+        raise Refusal("a memo index out of order")
+    context.memo.append(context.stack[-1])
+
+
+def _push_from_memo(context: LoadContext, width: int) -> None:
+    context.stack.append(context.memo[context.read_unsigned(width)])
+
+
+# ---- names, and what is made of them ----------------------------------------------------
+
+
+def _push_global(context: LoadContext, _: None) -> None:
+    data, start = context.data, context.position
+    module_end = data.find(b"\n", start, start + _MAX_NAME_LENGTH)
+    end = data.find(b"\n", module_end + 1, module_end + 1 + _MAX_NAME_LENGTH)
+    if module_end < 0 or end < 0:
+        raise Refusal("a name without an end")
+    module, name = str(context.read(end + 1 - start), "utf-8").split("\n")[:2]
+    context.stack.append(find_global(context, module, name))
+
+
+def _push_global_from_stack(context: LoadContext, _: None) -> None:
+    module, name = context.pop_items(2)
+    context.stack.append(find_global(context, module, name))
+
+
+def _pop_call(context: LoadContext) -> tuple[Any, tuple[Any, ...]]:
+    """Take the stand-in for a class or function, and its arguments, from the stack."""
+    stand_in, args = context.pop_items(2)
+    if type(args) is not tuple:
+        raise Refusal("arguments that are not a tuple")
+    return stand_in, args
+
+
+def _new_object(context: LoadContext, _: None) -> None:
+    stand_in, args = _pop_call(context)
+    if issubclass(type(stand_in), Shape):
+        context.stack.append(stand_in.new(args))
+    elif type(stand_in) is UuidConstructor:
+        context.stack.append(stand_in.new(context, args))
+    else:
+        raise Refusal(f"a new {type(stand_in).__name__}")
+
+
+def _call(context: LoadContext, _: None) -> None:
+    stand_in, args = _pop_call(context)
+    if issubclass(type(stand_in), Constructor):
+        context.stack.append(stand_in.call(context, args))
+    elif issubclass(type(stand_in), Shape):
+        context.stack.append(stand_in.call(args, context))
+    else:
+        raise Refusal(f"a call of a {type(stand_in).__name__}")
+
+
+def _set_state(context: LoadContext, _: None) -> None:
+    state = context.stack.pop()
+    instance = context.stack[-1]
+    shape = context.shapes.get(type(instance))
+    if shape is None:
+        context.stack[-1] = _finish_pending(context, instance, state)
+        return
+    if shape.runs_setstate:  # the user's code is about to see the state
+        count = inspect_value(state, context.shapes, context.budget, context.known_contents)
+        context.charge(64 * count)
+    shape.fill(instance, state, context)
+
+
+def _finish_pending(context: LoadContext, pending: Any, state: Any) -> Any:
+    """Make the value that *pending* stands for, and put it into the memo in its place."""
+    if not issubclass(type(pending), PendingValue):
+        raise Refusal(f"attributes for a {type(pending).__name__}")
+    value = pending.build(state, context)
+    index = pending.memo_index
+    if index < len(context.memo) and context.memo[index] is pending:
+        context.memo[index] = value
+    return value
+
+
+# The comments have the names from `pickle`, whose import would take a slave too long.
+OPCODES: dict[int, tuple[Callable[[LoadContext, Any], object], Any]] = {
+    0x4E: (_push_constant, None),  # NONE
+    0x88: (_push_constant, True),  # NEWTRUE
+    0x89: (_push_constant, False),  # NEWFALSE
+    0x4A: (_push_number, Struct("<i")),  # BININT
+    0x4B: (_push_number, Struct("<B")),  # BININT1
+    0x4D: (_push_number, Struct("<H")),  # BININT2
+    0x47: (_push_number, Struct(">d")),  # BINFLOAT
+    0x8A: (_push_long, 1),  # LONG1
+    0x8B: (_push_long, 4),  # LONG4
+    0x8C: (_push_text, 1),  # SHORT_BINUNICODE
+    0x58: (_push_text, 4),  # BINUNICODE
+    0x8D: (_push_text, 8),  # BINUNICODE8
+    0x43: (_push_bytes, 1),  # SHORT_BINBYTES
+    0x42: (_push_bytes, 4),  # BINBYTES
+    0x8E: (_push_bytes, 8),  # BINBYTES8
+    0x96: (_push_bytearray, 8),  # BYTEARRAY8
+    0x51: (_push_persistent, None),  # BINPERSID
+    0x5D: (_push_empty, list),  # EMPTY_LIST
+    0x7D: (_push_empty, dict),  # EMPTY_DICT
+    0x8F: (_push_empty, set),  # EMPTY_SET
+    0x29: (_push_tuple, 0),  # EMPTY_TUPLE
+    0x85: (_push_tuple, 1),  # TUPLE1
+    0x86: (_push_tuple, 2),  # TUPLE2
+    0x87: (_push_tuple, 3),  # TUPLE3
+    0x74: (_push_tuple, _SINCE_MARK),  # TUPLE
+    0x91: (_push_frozenset, _SINCE_MARK),  # FROZENSET
+    0x61: (_append_items, 1),  # APPEND
+    0x65: (_append_items, _SINCE_MARK),  # APPENDS
+    0x90: (_add_to_set, _SINCE_MARK),  # ADDITEMS
+    0x73: (_set_items, 2),  # SETITEM
+    0x75: (_set_items, _SINCE_MARK),  # SETITEMS
+    0x94: (_memoize, None),  # MEMOIZE
+    0x71: (_memoize_at_index, 1),  # BINPUT
+    0x72: (_memoize_at_index, 4),  # LONG_BINPUT
+    0x68: (_push_from_memo, 1),  # BINGET
+    0x6A: (_push_from_memo, 4),  # LONG_BINGET
+    0x63: (_push_global, None),  # GLOBAL
+    0x93: (_push_global_from_stack, None),  # STACK_GLOBAL
+    0x81: (_new_object, None),  # NEWOBJ
+    0x52: (_call, None),  # REDUCE
+    0x62: (_set_state, None),  # BUILD
+    0x28: (_push_mark, None),  # MARK
+    0x30: (LoadContext.pop_items, 1),  # POP
+    0x31: (LoadContext.pop_items, _SINCE_MARK),  # POP_MARK
+    0x95: (_begin_frame, 8),  # FRAME
+}
+"""For each opcode its function, and the parameter that this gets after the `LoadContext`."""
+
+STOP = 0x2E
+
+REFUSED_OPCODES = {
     0x80: "PROTO in the middle",
     0x50: "PERSID",
     0x82: "EXT1",
@@ -68,429 +306,4 @@ REFUSED = {
     0x98: "READONLY_BUFFER",
     0x32: "DUP",
 }
-
-
-def _implements(opcode: int) -> Callable[[Opcode], Opcode]:
-    def register(function: Opcode) -> Opcode:
-        OPCODES[opcode] = function
-        return function
-
-    return register
-
-
-def _implements_mark_opcode(opcode: int) -> Callable[[MarkOpcode], MarkOpcode]:
-    def register(function: MarkOpcode) -> MarkOpcode:
-        MARK_OPCODES[opcode] = function
-        return function
-
-    return register
-
-
-def _read_argument(context: LoadContext, pos: int, length: int) -> bytes:
-    """The *length* bytes at *pos*, within their frame."""
-    if pos + length > context.argument_limit:
-        context.leave_frame(pos, length)
-    return context.data[pos : pos + length]
-
-
-def _payload_bounds(context: LoadContext, pos: int, width: int) -> tuple[int, int]:
-    """Where a payload starts and ends, whose length is written in *width* bytes at *pos*."""
-    start = pos + width
-    end = start + int.from_bytes(_read_argument(context, pos, width), "little")
-    if end > context.argument_limit:
-        context.leave_frame(pos, end - pos)
-    return start, end
-
-
-# ---- values ---------------------------------------------------------------------------
-
-
-def _make_push_text(width: int) -> Opcode:
-    """The opcode of a text whose length is written in *width* bytes."""
-
-    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
-        start, end = _payload_bounds(context, pos, width)
-        stack.append(str(context.data[start:end], "utf-8"))
-        return end
-
-    return push
-
-
-def _make_push_bytes(width: int) -> Opcode:
-    """The opcode of bytes whose length is written in *width* bytes."""
-
-    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
-        start, end = _payload_bounds(context, pos, width)
-        if len(stack) == _ITEMS_BEFORE_ARRAY_DATA and _is_array_data(context, end - start):
-            stack.append(memoryview(context.data)[start:end])  # the array copies it itself
-        else:
-            stack.append(context.data[start:end])
-        return end
-
-    return push
-
-
-def _is_array_data(context: LoadContext, size: int) -> bool:
-    """Whether the next *size* bytes are the data of the array that came before the last MARK."""
-    if size <= 1 or not context.marks:  # bytes this short are shared: there is only one b""
-        return False
-    stack_before = context.marks[-1]
-    kind: Any = type(stack_before[-1]) if stack_before else object
-    return bool(issubclass(kind, PendingValue) and kind.takes_memoryview)
-
-
-def _make_push_integer(width: int) -> Opcode:
-    """The opcode of an integer whose length is written in *width* bytes."""
-
-    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
-        start, end = _payload_bounds(context, pos, width)
-        if end - start > context.budget.integer:
-            raise Refusal(
-                f"an integer of more than {context.budget.integer} bytes; "
-                "send hex(it), and read int(text, 16)"
-            )
-        stack.append(int.from_bytes(context.data[start:end], "little", signed=True))
-        return end
-
-    return push
-
-
-def _make_push_constant(value: Any) -> Opcode:
-    """The opcode that stands for *value*."""
-
-    def push(context: LoadContext, stack: list[Any], pos: int) -> int:
-        stack.append(value)
-        return pos
-
-    return push
-
-
-OPCODES.update(
-    {
-        NONE: _make_push_constant(None),
-        NEWTRUE: _make_push_constant(True),
-        NEWFALSE: _make_push_constant(False),
-        EMPTY_TUPLE: _make_push_constant(()),
-        SHORT_BINUNICODE: _make_push_text(1),
-        BINUNICODE: _make_push_text(4),
-        BINUNICODE8: _make_push_text(8),
-        SHORT_BINBYTES: _make_push_bytes(1),
-        BINBYTES: _make_push_bytes(4),
-        BINBYTES8: _make_push_bytes(8),
-        LONG1: _make_push_integer(1),
-        LONG4: _make_push_integer(4),
-    }
-)
-
-
-@_implements(BININT)
-def _push_int32(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.append(_INT32.unpack(_read_argument(context, pos, 4))[0])
-    return pos + 4
-
-
-@_implements(BININT1)
-def _push_uint8(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.append(_read_argument(context, pos, 1)[0])
-    return pos + 1
-
-
-@_implements(BINFLOAT)
-def _push_float(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.append(_FLOAT.unpack(_read_argument(context, pos, 8))[0])
-    return pos + 8
-
-
-@_implements(BININT2)
-def _push_uint16(context: LoadContext, stack: list[Any], pos: int) -> int:
-    low, high = _read_argument(context, pos, 2)
-    stack.append(low + 256 * high)
-    return pos + 2
-
-
-@_implements(BYTEARRAY8)
-def _push_bytearray(context: LoadContext, stack: list[Any], pos: int) -> int:
-    start, end = _payload_bounds(context, pos, 8)
-    stack.append(bytearray(memoryview(context.data)[start:end]))
-    return end
-
-
-@_implements(EMPTY_LIST)
-def _push_empty_list(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.append([])
-    return pos
-
-
-@_implements(EMPTY_DICT)
-def _push_empty_dict(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.append({})
-    return pos
-
-
-@_implements(EMPTY_SET)
-def _push_empty_set(context: LoadContext, stack: list[Any], pos: int) -> int:
-    context.has_sets = True
-    stack.append(set())
-    return pos
-
-
-@_implements(TUPLE1)
-def _pack_one_in_tuple(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack[-1] = (stack[-1],)
-    return pos
-
-
-@_implements(TUPLE2)
-def _pack_two_in_tuple(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack[-2:] = [(stack[-2], stack[-1])]
-    return pos
-
-
-@_implements(TUPLE3)
-def _pack_three_in_tuple(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack[-3:] = [(stack[-3], stack[-2], stack[-1])]
-    return pos
-
-
-@_implements_mark_opcode(TUPLE)
-def _push_tuple(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
-    stack.append(tuple(items))
-
-
-@_implements_mark_opcode(FROZENSET)
-def _push_frozenset(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
-    context.has_sets = True
-    context.check_keys(items)
-    stack.append(frozenset(items))
-
-
-@_implements_mark_opcode(POP_MARK)
-def _pop_mark(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
-    """Drop what lies above the mark: a tuple that contains itself is written so."""
-
-
-@_implements(POP)
-def _pop(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.pop()
-    return pos
-
-
-@_implements(BINPERSID)
-def _load_persistent(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack[-1] = persistent_load(context, stack[-1])
-    return pos
-
-
-# ---- containers -------------------------------------------------------------------------
-
-
-@_implements_mark_opcode(APPENDS)
-def _append_items(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
-    target = stack[-1]
-    kind = type(target)
-    if kind is list:
-        target.extend(items)
-    elif kind is deque:
-        deque.extend(target, items)
-    elif kind in context.shapes:
-        context.shapes[kind].extend(target, items)
-    else:
-        raise Refusal(f"items for a {kind.__name__}")
-
-
-@_implements(APPEND)
-def _append_item(context: LoadContext, stack: list[Any], pos: int) -> int:
-    item = stack.pop()
-    _append_items(context, stack, [item])
-    return pos
-
-
-@_implements_mark_opcode(ADDITEMS)
-def _add_to_set(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
-    target = stack[-1]
-    if type(target) is not set:
-        raise Refusal(f"set items for a {type(target).__name__}")
-    context.check_keys(items)
-    target.update(items)
-
-
-@_implements_mark_opcode(SETITEMS)
-def _set_items(context: LoadContext, stack: list[Any], items: list[Any]) -> None:
-    target = stack[-1]
-    if len(items) & 1:
-        raise Refusal("a key without a value")
-    keys, values = items[::2], items[1::2]
-    context.check_keys(keys)
-    if type(target) is dict:
-        target.update(zip(keys, values))
-    elif type(target) in context.shapes:
-        context.shapes[type(target)].update(target, zip(keys, values))
-    else:
-        _set_items_of_other(context, target, keys, values)
-
-
-def _set_items_of_other(
-    context: LoadContext, target: Any, keys: list[Any], values: list[Any]
-) -> None:
-    kind: Any = type(target)
-    if kind is defaultdict:
-        context.nested_defaultdicts += sum(type(value) is defaultdict for value in values)
-        if context.nested_defaultdicts > MAX_NESTED_DEFAULTDICTS:
-            raise Refusal(f"more than {MAX_NESTED_DEFAULTDICTS} defaultdicts in defaultdicts")
-    elif kind is not OrderedDict:
-        raise Refusal(f"keys and values for a {kind.__name__}")
-    for key, value in zip(keys, values):
-        kind.__setitem__(target, key, value)
-
-
-@_implements(SETITEM)
-def _set_item(context: LoadContext, stack: list[Any], pos: int) -> int:
-    items = stack[-2:]
-    del stack[-2:]
-    _set_items(context, stack, items)
-    return pos
-
-
-# ---- the memo, frames ---------------------------------------------------------------------
-
-
-@_implements(MEMOIZE)
-def _memoize(context: LoadContext, stack: list[Any], pos: int) -> int:
-    context.memo.append(stack[-1])
-    return pos
-
-
-@_implements(BINGET)
-def _get_from_memo(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.append(context.memo[_read_argument(context, pos, 1)[0]])
-    return pos + 1
-
-
-@_implements(LONG_BINGET)
-def _get_from_long_memo(context: LoadContext, stack: list[Any], pos: int) -> int:
-    stack.append(context.memo[int.from_bytes(_read_argument(context, pos, 4), "little")])
-    return pos + 4
-
-
-def _put_into_memo(context: LoadContext, stack: list[Any], pos: int, width: int) -> int:
-    # Picklers count from 0.  Whoever could choose a higher index could make the memo huge.
-    if int.from_bytes(_read_argument(context, pos, width), "little") != len(context.memo):
-        raise Refusal("a memo index out of order")
-    context.memo.append(stack[-1])
-    return pos + width
-
-
-@_implements(BINPUT)
-def _put_with_short_index(context: LoadContext, stack: list[Any], pos: int) -> int:
-    return _put_into_memo(context, stack, pos, 1)
-
-
-@_implements(LONG_BINPUT)
-def _put_with_long_index(context: LoadContext, stack: list[Any], pos: int) -> int:
-    return _put_into_memo(context, stack, pos, 4)
-
-
-@_implements(FRAME)
-def _begin_frame(context: LoadContext, stack: list[Any], pos: int) -> int:
-    """Begin a frame: no argument of an opcode in it may reach beyond its end."""
-    if pos - 1 < context.frame_end:
-        raise Refusal("a frame in a frame")
-    context.argument_limit = context.size
-    length = int.from_bytes(_read_argument(context, pos, 8), "little")
-    context.frame_end = context.argument_limit = pos + 8 + length
-    if context.argument_limit > context.size:
-        raise Refusal("a frame longer than the bytes")
-    return pos + 8
-
-
-# ---- names, and what is made of them ----------------------------------------------------
-
-
-@_implements(GLOBAL)
-def _push_global(context: LoadContext, stack: list[Any], pos: int) -> int:
-    module_end = context.data.find(b"\n", pos, pos + MAX_NAME_LENGTH)
-    end = context.data.find(b"\n", module_end + 1, module_end + 1 + MAX_NAME_LENGTH)
-    if module_end < 0 or end < 0:
-        raise Refusal("a name without an end")
-    _read_argument(context, pos, end + 1 - pos)
-    module, name = str(context.data[pos:end], "utf-8").split("\n")
-    stack.append(find_global(context, module, name))
-    return end + 1
-
-
-@_implements(STACK_GLOBAL)
-def _find_global_on_stack(context: LoadContext, stack: list[Any], pos: int) -> int:
-    name = stack.pop()
-    stack[-1] = find_global(context, stack[-1], name)
-    return pos
-
-
-@_implements(NEWOBJ)
-def _make_object(context: LoadContext, stack: list[Any], pos: int) -> int:
-    args = stack.pop()
-    shape = stack[-1]
-    if type(args) is not tuple:
-        raise Refusal("arguments that are not a tuple")
-    if issubclass(type(shape), Shape):
-        stack[-1] = shape.new(args)
-    elif type(shape) is UuidConstructor:
-        stack[-1] = shape.new(context, args)
-    else:
-        raise Refusal(f"a new {type(shape).__name__}")
-    return pos
-
-
-@_implements(REDUCE)
-def _call_constructor(context: LoadContext, stack: list[Any], pos: int) -> int:
-    args = stack.pop()
-    constructor = stack[-1]
-    if type(args) is not tuple:
-        raise Refusal("arguments that are not a tuple")
-    if issubclass(type(constructor), Constructor):
-        stack[-1] = constructor.call(context, args)
-    elif issubclass(type(constructor), Shape):
-        stack[-1] = constructor.call(args, context)
-    else:
-        raise Refusal(f"a call of a {type(constructor).__name__}")
-    return pos
-
-
-@_implements(BUILD)
-def _set_state(context: LoadContext, stack: list[Any], pos: int) -> int:
-    state = stack.pop()
-    instance = stack[-1]
-    shape = context.shapes.get(type(instance))
-    if shape is None:
-        stack[-1] = _finish_pending(context, instance, state)
-    elif shape.has_only_dict and type(state) is dict:
-        _fill_dict(context, shape, instance, state)
-    else:
-        if shape.runs_setstate:  # the user's code is about to see the state
-            items = inspect_value(state, context.shapes, context.budget, context.known_contents)
-            context.charge(64 * items)
-        shape.fill(instance, state, context)
-    return pos
-
-
-def _fill_dict(context: LoadContext, shape: Shape, instance: Any, state: dict[Any, Any]) -> None:
-    """Give an object its attributes if they are all in its ``__dict__``, as in most objects."""
-    attributes = instance.__dict__
-    if attributes:
-        raise Refusal(f"attributes of a {shape.name}, twice")
-    context.check_attribute_names(state)
-    if len(state) > _MAX_FREE_ATTRIBUTES:
-        context.charge(64 * len(state))
-    attributes.update(state)
-    if shape.defaults and not attributes.keys() >= shape.defaults.keys():
-        shape.add_defaults(instance, context)
-
-
-def _finish_pending(context: LoadContext, pending: Any, state: Any) -> Any:
-    """Make the value that *pending* stands for, and put it into the memo in its place."""
-    if not issubclass(type(pending), PendingValue):
-        raise Refusal(f"attributes for a {type(pending).__name__}")
-    value = pending.build(state, context)
-    index = pending.memo_index
-    if index < len(context.memo) and context.memo[index] is pending:
-        context.memo[index] = value
-    return value
+"""The names of some other opcodes, for messages."""

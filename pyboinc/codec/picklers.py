@@ -22,7 +22,7 @@ from pickle import Pickler
 from types import ModuleType
 
 from pyboinc.codec import table_parts
-from pyboinc.codec.class_checks import SCALARS, has_more_than_fields
+from pyboinc.codec.class_checks import SCALARS, has_extra_fields
 from pyboinc.codec.load_context import PROTOCOL
 
 TYPE_CHECKING = False
@@ -86,7 +86,7 @@ class _PortablePickler(Pickler):
                 return arrays.masked, arrays.parts_of_masked(item)
             if generators.is_generator_class(cls):
                 return generators.of_numpy, generators.parts_of_generator(item)
-        if has_more_than_fields(cls):
+        if has_extra_fields(cls):
             return parts_of_named_tuple(item)
         if not issubclass(cls, Enum):
             has_typing_attribute = _TYPING_ATTRIBUTE in getattr(item, "__dict__", ())

@@ -63,7 +63,7 @@ class Registry:
     ) -> None:
         self._classes = dict(classes)
         self._trusted = tuple(trusted)
-        self._other_names: dict[tuple[str, str], tuple[str, str]] = {}
+        self._aliases: dict[tuple[str, str], tuple[str, str]] = {}
         self.functions: dict[tuple[str, str], Callable[..., Any]] = {}
         self._shapes: dict[tuple[str, str], Shape] = {}  # made when first asked for
         self.by_class: dict[type, Shape] = {}
@@ -89,13 +89,9 @@ class Registry:
         for module in modules:
             for name, value in list(vars(module).items()):
                 defined_name = _name_of_class(value)
-                is_other_name = defined_name != (module.__name__, name)
-                if (
-                    defined_name is not None
-                    and classes.get(defined_name) is value
-                    and is_other_name
-                ):
-                    registry._other_names[module.__name__, name] = defined_name
+                is_alias = defined_name != (module.__name__, name)
+                if defined_name is not None and classes.get(defined_name) is value and is_alias:
+                    registry._aliases[module.__name__, name] = defined_name
         return registry
 
     def add_function(self, module: str, name: str, function: Callable[..., Any]) -> None:
@@ -123,7 +119,7 @@ class Registry:
         if cls is not None:
             return shape_of(cls, _contains_class(cls, self._trusted))
         outer, dot, inner = name.partition(".")
-        defined_name = self._other_names.get((module, outer))
+        defined_name = self._aliases.get((module, outer))
         if defined_name is None:
             return None
         own_module, own_outer = defined_name
@@ -204,7 +200,7 @@ def why_not_users_class(cls: type) -> str | None:
 
 def _result_package(module: str) -> str | None:
     """The one of `_RESULT_PACKAGES` that *module* belongs to."""
-    return next((each for each in _RESULT_PACKAGES if (module + ".").startswith(each + ".")), None)
+    return next((name for name in _RESULT_PACKAGES if f"{module}.".startswith(f"{name}.")), None)
 
 
 def shape_of_result(module: str, name: str) -> Shape | None:
@@ -225,12 +221,7 @@ def shape_of_result(module: str, name: str) -> Shape | None:
     # are not remembered, because strangers may make up any number of them.
     module_to_search = module if name in _names_in_module(module) else package
     if (module_to_search, name) not in _RESULT_SHAPES:
-        modules = [each for each in list(sys.modules) if _result_package(each) == package]
-        classes = (_names_in_module(each).get(name) for each in [module_to_search, *modules])
-        shapes = (
-            shape_of(cls) for cls in classes if isinstance(cls, type) and is_result_class(cls)
-        )
-        shape = next((each for each in shapes if type(each) is not Refused), None)
+        shape = _find_result_shape(package, module_to_search, name)
         if shape is None and module_to_search == package and name.endswith(_RESULT_SUFFIXES):
             version = getattr(sys.modules[library], "__version__", "")
             raise Refusal(
@@ -243,13 +234,25 @@ def shape_of_result(module: str, name: str) -> Shape | None:
     return _RESULT_SHAPES[module_to_search, name]
 
 
+def _find_result_shape(package: str, module: str, name: str) -> Shape | None:
+    """The shape of the result class *name*, from *module* or else from another in *package*."""
+    others = [other for other in list(sys.modules) if _result_package(other) == package]
+    for candidate in (module, *others):
+        cls = _names_in_module(candidate).get(name)
+        if isinstance(cls, type) and is_result_class(cls):
+            shape = shape_of(cls)
+            if type(shape) is not Refused:
+                return shape
+    return None
+
+
 def _names_in_module(module: str) -> dict[str, Any]:
     return getattr(sys.modules.get(module), "__dict__", {})
 
 
 def _contains_class(cls: object, classes: Iterable[type]) -> bool:
     """Whether *cls* is one of *classes*, without their metaclass's own __eq__ or __hash__."""
-    return any(cls is each for each in classes)
+    return any(cls is other for other in classes)
 
 
 def _name_of_class(value: Any) -> tuple[str, str] | None:

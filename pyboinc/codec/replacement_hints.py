@@ -22,7 +22,6 @@ _FILE_HINT = "send what is in the file, or its name and open it where it is used
 _DATABASE_HINT = "send the rows that are needed, or connect to the database where it is used"
 _CONNECTION_HINT = "send what was received, or its address and connect where it is used"
 _PROCESS_HINT = "each job has a process of its own: leave it out, or make it where it is used"
-_NUMBERS_HINT = "send the numbers and arrays in it that are needed"
 _MODEL_HINT = (
     "send its arrays, such as %s, or save it by %s in a file beside the slave, which loads it"
 )
@@ -44,36 +43,21 @@ _HINTS_BY_NAME = {
         ("send its result()", "concurrent.futures.Future asyncio.Future asyncio.Task"),
         ("await it, and send its result", "builtins.coroutine"),
         ("make it where it is used, with logging.getLogger(name)", "logging"),
-        ("send the object itself", "weakref.ReferenceType"),
         ("send traceback.format_exc()", "builtins.traceback builtins.frame"),
         ("send bytes(value)", "builtins.memoryview"),
-        ("send vars(value)", "types argparse.Namespace scipy.stats._morestats.DirectionalStats"),
-        (
-            _NUMBERS_HINT,
-            "scipy.integrate._quad_vec scipy.integrate._cubature scipy.signal._ltisys.Bunch",
-        ),
+        ("send vars(value)", "types argparse.Namespace"),
         ("send list(value), or numpy.array(value)", "array"),
-        ("send its value", "ctypes._SimpleCData"),
-        ("send its hexdigest()", "hashlib"),
-        ("send its path", "posix.DirEntry nt.DirEntry"),
-        ("send str(value)", "ipaddress"),
         ("send the pattern's text", "re regex"),
         ("send its groups()", "re.Match"),
         ("send what it was made with", "itertools.count itertools.cycle itertools.repeat"),
         ("send its arguments, and call the function where they are used", "functools.partial"),
         ("use zoneinfo.ZoneInfo, or send the zone's name", "pytz dateutil"),
         ("send a seed, or numpy.random.Generator(...) of it", "numpy.random"),
-        ("send its coef", "numpy.poly1d"),
-        ("send its convert().coef", "numpy.polynomial"),
-        ("send its c and x", "scipy.interpolate.PPoly"),
-        ("send its t, c and k", "scipy.interpolate.BSpline"),
         ("send its tocsr()", "scipy.sparse.spmatrix scipy.sparse.sparray"),
-        ("send its as_quat()", "scipy.spatial.transform.Rotation"),
-        ("send its mean and stdev", "statistics.NormalDist"),
-        ("send tuple(value.params)", "scipy.stats._fit.FitResult"),
-        (_NUMBERS_HINT, "scipy.spatial.ConvexHull scipy.spatial.Delaunay scipy.spatial.Voronoi"),
-        (_NUMBERS_HINT, "scipy.stats._survival scipy.stats._sensitivity_analysis statsmodels"),
-        ("send str(value)", "statsmodels.iolib"),
+        (
+            "send the numbers and arrays in it that are needed",
+            "scipy statsmodels statistics numpy.poly1d numpy.polynomial",
+        ),
         ("send its stdout and returncode", "subprocess.CompletedProcess"),
         ("send dict(value)", "sklearn.utils.Bunch"),
         (_MODEL_HINT % ("coef_", "joblib.dump"), "sklearn"),
@@ -113,7 +97,7 @@ def suggest_replacement(cls: type) -> str | None:
         name for name in _CONVERTING_METHODS if any(name in vars(base) for base in cls.__mro__)
     ]
     if methods:
-        return "send what its {} returns".format(" or ".join(name + "()" for name in methods[:2]))
+        return f"send what its {'() or '.join(methods[:2])}() returns"
     for kinds, hint in _HINTS_BY_TYPE:
         if issubclass(cls, kinds):
             return hint

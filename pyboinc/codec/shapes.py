@@ -6,7 +6,7 @@ does not depend on the data.  A shape does four things, without the class's own 
     new         make the instance, by the ``__new__`` of the built-in base
     fill        put its attributes into ``__dict__`` and the declared slots, once
     key_parts   return what its hash depends on, if it may be a dictionary key at all
-    children    return what it contains, for the last look over the finished value
+    children    return what it contains, for the final check of the value
 
 The class's own ``__init__``, ``__new__``, ``__setstate__``, ``__del__``, properties and
 descriptors never run.  A class that needs them has the shape `Refused`, which says why.  An author
@@ -27,7 +27,7 @@ from pyboinc.codec.class_checks import (
     full_name,
     has_builtin_hash,
     has_dataclass_state,
-    has_more_than_fields,
+    has_extra_fields,
     hashed_fields,
     is_enum,
     loaded,
@@ -40,19 +40,12 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Iterable, Sequence
 
+_MAX_FREE_ATTRIBUTES = 16
+"""A state with more of them counts as copied bytes: it could be copied into many objects."""
+
 
 class Shape:
     """What the loader knows of one class of the user's; the base of the kinds below."""
-
-    __slots__ = (
-        "cls",
-        "defaults",
-        "has_only_dict",
-        "is_safe_key",
-        "name",
-        "runs_setstate",
-        "slots",
-    )
 
     def __init__(self, cls: type, trusted: bool) -> None:
         self.cls = cls
@@ -61,13 +54,6 @@ class Shape:
         self.runs_setstate = trusted and setstate is not None  # the one exception: it is trusted
         self.slots = slots_of(cls)
         self.defaults = defaults_of_newer_fields(cls, self.slots)
-        # Most instances have a __dict__, and nothing else that has to be filled.
-        self.has_only_dict = (
-            type(self) is Instance
-            and not self.slots
-            and bool(cls.__dictoffset__)
-            and setstate is None
-        )
         self.is_safe_key = has_builtin_hash(cls)
 
     def new(self, args: tuple[Any, ...]) -> Any:
@@ -81,7 +67,7 @@ class Shape:
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Give *instance* the attributes in *state*, once in its life."""
         context.mark_filled(instance)
-        if self.runs_setstate:  # the loader has looked over the state
+        if self.runs_setstate:  # the loader has checked the state
             instance.__setstate__(state)
             return
         attributes, slots = self._split_state(state)
@@ -90,7 +76,7 @@ class Shape:
         if slots is not None:
             self._fill_slots(instance, slots)
         if self.defaults:
-            self.add_defaults(instance, context)
+            self._add_defaults(instance, context)
 
     def _split_state(self, state: Any) -> tuple[Any, Any]:
         """The attributes for ``__dict__`` and the values for slots in *state*; each may be None."""
@@ -108,7 +94,8 @@ class Shape:
     def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
         if type(attributes) is not dict or not self.cls.__dictoffset__:
             raise Refusal(f"{self.name} does not take these attributes")
-        context.charge(64 * len(attributes))
+        if len(attributes) > _MAX_FREE_ATTRIBUTES:
+            context.charge(64 * len(attributes))
         context.check_attribute_names(attributes)
         if not self.slots.keys().isdisjoint(attributes):  # one would hide the other
             raise Refusal(f"{self.name} has a slot and an attribute of one name")
@@ -122,7 +109,7 @@ class Shape:
                 raise Refusal(f"{self.name} has no slot {safe_repr(name)}")
             self.slots[name].__set__(instance, value)
 
-    def add_defaults(self, instance: Any, context: LoadContext) -> None:
+    def _add_defaults(self, instance: Any, context: LoadContext) -> None:
         """Give *instance* the fields that its class did not have yet when it was written."""
         values = self.attributes(instance)
         for name, field in self.defaults.items():
@@ -161,6 +148,10 @@ class Shape:
             values.update(instance.__dict__)
         return values
 
+    def builtin_value(self, instance: Any) -> Any:
+        """*instance* as a value of its built-in base, such as tuple; None if it has none."""
+        return None
+
     def children(self, instance: Any) -> Sequence[Any]:
         """The values that *instance* holds."""
         return list(self.attributes(instance).values())
@@ -168,8 +159,6 @@ class Shape:
 
 class Refused(Shape):
     """A class that is known but can not be rebuilt by value: every use says why."""
-
-    __slots__ = ("reason",)
 
     def __init__(self, cls: type, reason: str) -> None:
         super().__init__(cls, False)
@@ -185,8 +174,6 @@ class Refused(Shape):
 class Instance(Shape):
     """A class made of Python alone: plain, a dataclass, with slots, or any mixture."""
 
-    __slots__ = ("hashed_names",)
-
     def __init__(self, cls: type, trusted: bool) -> None:
         super().__init__(cls, trusted)
         self.hashed_names = None if self.is_safe_key or cls.__hash__ is None else hashed_fields(cls)
@@ -198,10 +185,8 @@ class Instance(Shape):
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
         """The compared fields of a dataclass; nothing if instances are hashed by identity."""
-        if self.is_safe_key:
-            return ()
         if self.hashed_names is None:
-            raise Refusal(f"{self.name} has its own __hash__ or __eq__: it can not be a key")
+            return super().key_parts(instance)
         values = self.attributes(instance)
         if not self.hashed_names <= values.keys():
             raise Refusal(f"{self.name} is a key before its fields are known")
@@ -216,10 +201,10 @@ class TupleSubclass(Shape):
         if type(fields) is tuple:
             if len(args) != len(fields):
                 raise Refusal(f"{self.name} has {len(fields)} fields, not {len(args)}")
-            made: Any = tuple.__new__(self.cls, args)
-            if has_more_than_fields(self.cls):  # the bytes may be of a version that had fewer
-                made.__dict__.update(dict.fromkeys(class_attribute(self.cls, "_extra_fields")))
-            return made
+            instance: Any = tuple.__new__(self.cls, args)
+            if has_extra_fields(self.cls):  # the bytes may be of a version that had fewer
+                instance.__dict__.update(dict.fromkeys(class_attribute(self.cls, "_extra_fields")))
+            return instance
         if len(args) > 1 or (args and type(args[0]) is not tuple):
             raise Refusal(f"{self.name} is made of one tuple")
         return tuple.__new__(self.cls, *args)
@@ -227,16 +212,17 @@ class TupleSubclass(Shape):
     def key_parts(self, instance: Any) -> Sequence[Any]:
         """The items of the tuple, which its hash looks at."""
         super().key_parts(instance)
-        return list(tuple.__iter__(instance))
+        return self.builtin_value(instance)
+
+    def builtin_value(self, instance: Any) -> tuple[Any, ...]:
+        return tuple(tuple.__iter__(instance))
 
     def children(self, instance: Any) -> Sequence[Any]:
-        return [*tuple.__iter__(instance), *super().children(instance)]
+        return [*self.builtin_value(instance), *super().children(instance)]
 
 
 class Scalar(Shape):
     """A subclass of a number or of text, such as ``class Metres(float)``."""
-
-    __slots__ = ("base",)
 
     def __init__(self, cls: type, trusted: bool, base: Any) -> None:
         super().__init__(cls, trusted)
@@ -245,11 +231,11 @@ class Scalar(Shape):
     def new(self, args: tuple[Any, ...]) -> Any:
         """The number or text, by the base's own ``__new__`` of arguments of exactly its type."""
         expected = float if self.base is complex else self.base
-        if len(args) > 2 or any(type(each) is not expected for each in args):
+        if len(args) > 2 or any(type(arg) is not expected for arg in args):
             raise Refusal(f"{self.name} is made of one {self.base.__name__}")
         return self.base.__new__(self.cls, *args)
 
-    def plain_value(self, instance: Any) -> Any:
+    def builtin_value(self, instance: Any) -> Any:
         """The number or text alone, by the base's own methods."""
         if self.base is str:
             return str.__str__(instance)[:]
@@ -262,8 +248,6 @@ class Scalar(Shape):
 
 class Container(Shape):
     """A subclass of list or dict; its items come later, through the base's own methods."""
-
-    __slots__ = ("base",)
 
     def __init__(self, cls: type, trusted: bool, base: Any) -> None:
         super().__init__(cls, trusted)
@@ -285,6 +269,9 @@ class Container(Shape):
         for key, value in pairs:
             dict.__setitem__(instance, key, value)
 
+    def builtin_value(self, instance: Any) -> Any:
+        return list(list.__iter__(instance)) if self.base is list else dict(dict.items(instance))
+
     def children(self, instance: Any) -> Sequence[Any]:
         if self.base is list:
             items = list(list.__iter__(instance))
@@ -295,8 +282,6 @@ class Container(Shape):
 
 class Enumeration(Shape):
     """An enumeration: a member is found by its value or name, never made."""
-
-    __slots__ = ("members", "names", "new_flags")
 
     MEMBER_VALUE_TYPES = (*SCALARS, bool, tuple, type(None))
     """The types of values by which a member can be found."""
@@ -382,8 +367,6 @@ class Enumeration(Shape):
 class Functions(Shape):
     """The functions of one type that a registry names.  They are the program's own objects."""
 
-    __slots__ = ("names",)
-
     def __init__(self, cls: type) -> None:
         super().__init__(cls, False)
         self.names: dict[int, tuple[str, str]] = {}  # by id; the registry keeps the functions
@@ -401,7 +384,7 @@ class Functions(Shape):
         if id(instance) in self.names:
             return ()
         if type(instance) is METHOD:
-            return METHODS.children(instance)
+            return METHOD_SHAPE.children(instance)
         raise Refusal("a function that this job does not name")
 
 
@@ -413,7 +396,7 @@ class Method(Shape):
         return {"__func__": instance.__func__, "__self__": instance.__self__}
 
 
-METHODS = Method(METHOD, False)
+METHOD_SHAPE = Method(METHOD, False)
 
 
 class Partial(Shape):
@@ -477,9 +460,9 @@ class SparseMatrix(Instance):
     def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
         state: Any = attributes if type(attributes) is dict else {}
         shape, *arrays = map(state.get, self.STATE_NAMES)
-        if any(type(each) is not sys.modules["numpy"].ndarray for each in arrays):
+        if any(type(array) is not sys.modules["numpy"].ndarray for array in arrays):
             raise Refusal("a sparse matrix without its arrays")
-        if type(shape) is not tuple or [type(each) for each in shape] != [int, int]:
+        if type(shape) is not tuple or list(map(type, shape)) != [int, int]:
             raise Refusal("a sparse matrix with other than two dimensions")
         data, indices, starts = arrays
         is_by_rows = self.cls.__name__.startswith("csr")

@@ -12,6 +12,8 @@ the names of those modules stand here, not in the data.
 
 from __future__ import annotations
 
+from collections import Counter, OrderedDict, defaultdict, deque
+
 from pyboinc.codec.class_checks import VALUE_TYPES, safe_repr
 from pyboinc.codec.global_names import KNOWN_GLOBALS, find_function, find_global, find_method
 from pyboinc.codec.load_context import LoadContext, Refusal
@@ -36,8 +38,6 @@ class Constructor:
     ``factory`` is the type itself, if a ``defaultdict`` may have it as its factory.
     """
 
-    __slots__ = ("call", "factory", "name")
-
     def __init__(self, name: str, call: Call, factory: type | None = None) -> None:
         self.name = name
         self.call = call
@@ -46,8 +46,6 @@ class Constructor:
 
 class PendingValue:
     """Stands for a value until the BUILD opcode comes, which brings the value's state."""
-
-    __slots__ = ("memo_index",)
 
     takes_memoryview = False
     """Whether its state may have a view of the pickle in the place of bytes."""
@@ -118,7 +116,7 @@ def _make_range(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _make_slice(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    if len(args) != 3 or any(each is not None and type(each) is not int for each in args):
+    if len(args) != 3 or any(arg is not None and type(arg) is not int for arg in args):
         raise Refusal("a slice of other things than numbers")
     return slice(*args)
 
@@ -148,22 +146,18 @@ def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
     shape = context.shapes.get(type(args[0])) if len(args) == 2 else None
     if type(shape) is not Enumeration or type(args[1]) not in (shape.cls, int):
         raise Refusal("operator.or_ of something that is not a flag")
-    bits = [each if type(each) is int else each._value_ for each in args]
+    bits = [arg if type(arg) is int else arg._value_ for arg in args]
     if type(bits[0]) is not int or type(bits[1]) is not int:
         raise Refusal("operator.or_ of something that is not a flag")
     return shape.call((bits[0] | bits[1],), context)
 
 
 def _make_ordered_dict(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    from collections import OrderedDict
-
     check_types("OrderedDict", args)
     return OrderedDict()
 
 
 def _make_counter(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    from collections import Counter
-
     (counts,) = check_types("Counter", args, dict)
     context.charge(64 * len(counts))
     counter: Any = Counter()
@@ -172,17 +166,13 @@ def _make_counter(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _make_deque(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    from collections import deque
-
     if not args:
         return deque()
-    _, longest = check_types("deque", args, tuple, int)
-    return deque(args[0][:0], longest)
+    _, maxlen = check_types("deque", args, tuple, int)
+    return deque(maxlen=maxlen)
 
 
 def _make_defaultdict(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    from collections import defaultdict
-
     if not args or (len(args) == 1 and args[0] is None):
         return defaultdict()
     (constructor,) = check_types("defaultdict", args, Constructor)
@@ -297,10 +287,10 @@ def _make_fraction(context: LoadContext, args: tuple[Any, ...]) -> Any:
         (text,) = check_types("Fraction", args, str)
         if len(text) > 2 * MAX_NAME_LENGTH:
             raise Refusal(f"a Fraction of {len(text)} characters")
-        args = tuple(int(each) for each in text.split("/", 1))
+        args = tuple(map(int, text.split("/", 1)))
     else:
         check_types("Fraction", args, int, int)
-    context.charge(sum(each.bit_length() for each in args) ** 2 >> 14)  # as its gcd costs
+    context.charge(sum(number.bit_length() for number in args) ** 2 >> 14)  # as its gcd costs
     VALUE_TYPES.add(Fraction)
     return Fraction(*args)
 
@@ -326,18 +316,18 @@ class _PendingRandom(PendingValue):
         refusal = Refusal("the state of a random.Random is not what Python writes")
         if type(state) is not tuple or len(state) != 3 or type(state[1]) is not tuple:
             raise refusal
-        version, numbers, following = state
-        if type(version) is not int or type(following) not in (float, type(None)):
+        version, numbers, next_gauss = state
+        if type(version) is not int or type(next_gauss) not in (float, type(None)):
             raise refusal
         if version != 3 or set(map(type, numbers)) != {int} or len(numbers) != 625:
             raise refusal
         if min(numbers) < 0 or max(numbers) >= 2**32 or numbers[-1] > 624:
             raise refusal
         context.charge(8_000)
-        made = Random()
-        made.setstate(state)
+        generator = Random()
+        generator.setstate(state)
         VALUE_TYPES.add(Random)
-        return made
+        return generator
 
 
 def _make_random(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -364,62 +354,53 @@ class UuidConstructor(Constructor):
         return _PendingUuid(context)
 
 
-def _constructors() -> dict[tuple[str, str], Constructor]:
-    import collections
+_BUILTINS = (
+    Constructor("set", _make_set, set),
+    Constructor("frozenset", _make_frozenset, frozenset),
+    Constructor("bytes", _make_bytes, bytes),
+    Constructor("bytearray", _make_bytearray, bytearray),
+    Constructor("complex", _make_complex, complex),
+    Constructor("range", _make_range),
+    Constructor("xrange", _make_range),
+    Constructor("slice", _make_slice),
+    Constructor("getattr", _find_attribute),
+    Constructor("long", refuse_call, int),
+    Constructor("unicode", refuse_call, str),
+    *(Constructor(cls.__name__, refuse_call, cls) for cls in (int, float, bool, str)),
+    *(Constructor(cls.__name__, refuse_call, cls) for cls in (list, tuple, dict)),
+)
+_LIBRARY = (
+    Constructor("_codecs.encode", _encode_latin1),
+    Constructor("_operator.or_", _combine_flags),
+    Constructor("operator.or_", _combine_flags),
+    Constructor("collections.OrderedDict", _make_ordered_dict, OrderedDict),
+    Constructor("collections.Counter", _make_counter, Counter),
+    Constructor("collections.deque", _make_deque, deque),
+    Constructor("collections.defaultdict", _make_defaultdict),
+    Constructor("datetime.date", _make_date),
+    Constructor("datetime.datetime", _make_datetime),
+    Constructor("datetime.time", _make_time),
+    Constructor("datetime.timedelta", _make_timedelta),
+    Constructor("datetime.timezone", _make_timezone),
+    Constructor("decimal.Decimal", _make_decimal),
+    Constructor("fractions.Fraction", _make_fraction),
+    Constructor("random.Random", _make_random),
+    Constructor("time.struct_time", _make_struct_time),
+    Constructor(_ZONE_INFO, refuse_call),
+    UuidConstructor("uuid.UUID", refuse_call),
+    *(
+        Constructor(f"{module}.{name}", _path_maker(name))
+        for module in ("pathlib", "pathlib._local")  # as Python 3.13 calls it
+        for name in ("PosixPath", "WindowsPath", "PurePosixPath", "PureWindowsPath")
+    ),
+)
 
-    builtins: dict[str, tuple[Call, type | None]] = {
-        "set": (_make_set, set),
-        "frozenset": (_make_frozenset, frozenset),
-        "bytes": (_make_bytes, bytes),
-        "bytearray": (_make_bytearray, bytearray),
-        "complex": (_make_complex, complex),
-        "range": (_make_range, None),
-        "xrange": (_make_range, None),
-        "slice": (_make_slice, None),
-        "getattr": (_find_attribute, None),
-        "int": (refuse_call, int),
-        "long": (refuse_call, int),
-        "float": (refuse_call, float),
-        "bool": (refuse_call, bool),
-        "str": (refuse_call, str),
-        "unicode": (refuse_call, str),
-        "list": (refuse_call, list),
-        "tuple": (refuse_call, tuple),
-        "dict": (refuse_call, dict),
-    }
-    standard: dict[tuple[str, str], tuple[Call, type | None]] = {
-        ("_codecs", "encode"): (_encode_latin1, None),
-        ("_operator", "or_"): (_combine_flags, None),
-        ("operator", "or_"): (_combine_flags, None),
-        ("collections", "OrderedDict"): (_make_ordered_dict, collections.OrderedDict),
-        ("collections", "Counter"): (_make_counter, collections.Counter),
-        ("collections", "deque"): (_make_deque, collections.deque),
-        ("collections", "defaultdict"): (_make_defaultdict, None),
-        ("datetime", "date"): (_make_date, None),
-        ("datetime", "datetime"): (_make_datetime, None),
-        ("datetime", "time"): (_make_time, None),
-        ("datetime", "timedelta"): (_make_timedelta, None),
-        ("datetime", "timezone"): (_make_timezone, None),
-        ("decimal", "Decimal"): (_make_decimal, None),
-        ("fractions", "Fraction"): (_make_fraction, None),
-        ("random", "Random"): (_make_random, None),
-        ("time", "struct_time"): (_make_struct_time, None),
-        ("zoneinfo", "ZoneInfo"): (refuse_call, None),
-    }
-    for name in ("PosixPath", "WindowsPath", "PurePosixPath", "PureWindowsPath"):
-        for module in ("pathlib", "pathlib._local"):  # as Python 3.13 calls it
-            standard[module, name] = _path_maker(name), None
-    table = {
-        key: Constructor(".".join(key), *call_and_factory)
-        for key, call_and_factory in standard.items()
-    }
-    for name, call_and_factory in builtins.items():
-        # protocol 2 writes the names that Python 2 had
-        table["__builtin__", name] = table["builtins", name] = Constructor(name, *call_and_factory)
-    table["uuid", "UUID"] = UuidConstructor("uuid.UUID", refuse_call)
-    return table
-
-
-CONSTRUCTORS = _constructors()
+CONSTRUCTORS: dict[tuple[str, str], Constructor] = {}
+for _constructor in _BUILTINS:
+    for _module in ("builtins", "__builtin__"):  # protocol 2 writes the names that Python 2 had
+        CONSTRUCTORS[_module, _constructor.name] = _constructor
+for _constructor in _LIBRARY:
+    _module, _, _name = _constructor.name.rpartition(".")
+    CONSTRUCTORS[_module, _name] = _constructor
 KNOWN_GLOBALS.update(CONSTRUCTORS)
 KNOWN_GLOBALS["builtins", "Ellipsis"] = KNOWN_GLOBALS["__builtin__", "Ellipsis"] = Ellipsis

@@ -1,4 +1,4 @@
-"""Takes pandas' values apart, for `encode` and for `compare`.
+"""Takes pandas' values apart, for `encode` and for `equality`.
 
 For each kind of value there is a function here that returns a function of `tables` and its
 arguments, as `pickle` expects it of a ``__reduce__``.  There is none for subclasses of pandas'
@@ -59,7 +59,7 @@ def pandas_reducers() -> Reducers:
     pd: Any = sys.modules.get("pandas")
     if not _reducers and hasattr(pd, "DataFrame") and hasattr(pd, "NaT"):
         arrays = pd.arrays
-        numpys = getattr(arrays, "NumpyExtensionArray", None) or arrays.PandasArray
+        numpy_array = getattr(arrays, "NumpyExtensionArray", None) or arrays.PandasArray
         _reducers.update(
             {
                 pd.DataFrame: _parts_of_table,
@@ -69,7 +69,7 @@ def pandas_reducers() -> Reducers:
                 pd.Categorical: _parts_of_categories,
                 arrays.DatetimeArray: _parts_of_times,
                 arrays.TimedeltaArray: _parts_of_plain,
-                numpys: _parts_of_plain,
+                numpy_array: _parts_of_plain,
                 arrays.PeriodArray: _parts_of_periods,
                 arrays.IntervalArray: _parts_of_intervals,
                 pd.Timestamp: _parts_of_moment,
@@ -94,13 +94,13 @@ def pandas_reducers() -> Reducers:
 def _class_and_subclasses(cls: Any) -> Iterator[Any]:
     """*cls*, and its subclasses in pandas itself."""
     yield cls
-    for each in cls.__subclasses__():
-        if each.__module__.partition(".")[0] == "pandas":
-            yield from _class_and_subclasses(each)
+    for subclass in cls.__subclasses__():
+        if subclass.__module__.partition(".")[0] == "pandas":
+            yield from _class_and_subclasses(subclass)
 
 
 def node_of_table(item: Any) -> Node:
-    """*item* as `compare` sees it: by which function it is built, and of what."""
+    """*item* as `equality` sees it: by which function it is built, and of what."""
     function, args = pandas_reducers()[type(item)](item)
     return ("pandas", function.__name__), list(args), []
 
@@ -108,15 +108,13 @@ def node_of_table(item: Any) -> Node:
 class _JoinedTexts:
     """An array of objects that are all texts, or missing."""
 
-    __slots__ = ("args",)
-
     def __init__(self, kind: str, values: Any) -> None:
         missing = {type(None): tables.NONE, float: tables.NAN}
         lengths = [
-            len(each) if type(each) is str else missing.get(type(each), tables.NA)
-            for each in values
+            len(item) if type(item) is str else missing.get(type(item), tables.NA)
+            for item in values
         ]
-        joined = "".join([each for each in values if type(each) is str])
+        joined = "".join([item for item in values if type(item) is str])
         self.args = kind, joined, import_numpy().array(lengths, "i4")
 
 
@@ -126,7 +124,7 @@ def _prepare_array(values: Any) -> Any:
         return values
     kinds = set(map(type, values))
     allowed = {str, type(None), float, type(sys.modules["pandas"].NA)}
-    only_nan = float not in kinds or all(each != each for each in values if type(each) is float)
+    only_nan = float not in kinds or all(item != item for item in values if type(item) is float)
     return (
         _JoinedTexts("object", values) if str in kinds and kinds <= allowed and only_nan else values
     )
@@ -165,8 +163,8 @@ def _parts_of_column(item: Any) -> Parts:
 
 def _parts_of_index(item: Any) -> Parts:
     frequency = item.freqstr if item.dtype.kind in "mM" else None
-    known = frequency if tables.is_word(frequency) else None
-    return tables.index, (_values_of(item), item.name, known)
+    safe_frequency = frequency if tables.is_safe_name(frequency) else None
+    return tables.index, (_values_of(item), item.name, safe_frequency)
 
 
 def _parts_of_steps(item: Any) -> Parts:
@@ -174,7 +172,7 @@ def _parts_of_steps(item: Any) -> Parts:
 
 
 def _parts_of_levels(item: Any) -> Parts:
-    codes = tuple([import_numpy().array(each) for each in item.codes])
+    codes = tuple([import_numpy().array(level) for level in item.codes])
     return tables.levels, (tuple(item.levels), codes, tuple(item.names))
 
 
@@ -193,7 +191,7 @@ def _parts_of_plain(item: Any) -> Parts:
 def _parts_of_times(item: Any) -> Parts:
     if item.tz is None:
         return _parts_of_plain(item)
-    return tables.zoned, (item.tz_convert(None).to_numpy(), _name_zone(item.tz))
+    return tables.zoned, (item.tz_convert(None).to_numpy(), _portable_zone(item.tz))
 
 
 def _parts_of_periods(item: Any) -> Parts:
@@ -215,10 +213,13 @@ def _parts_of_strings(item: Any) -> Parts:
 
 
 def _parts_of_moment(item: Any) -> Parts:
-    return tables.moment, (item.to_datetime64(), None if item.tz is None else _name_zone(item.tz))
+    return tables.moment, (
+        item.to_datetime64(),
+        None if item.tz is None else _portable_zone(item.tz),
+    )
 
 
-def _name_zone(zone: Any) -> Any:
+def _portable_zone(zone: Any) -> Any:
     """The name of a time zone, or how far it always is from UTC."""
     if type(zone) is timezone and zone != timezone.utc:
         return zone

@@ -160,15 +160,15 @@ def levels(values: tuple[Any, ...], codes: tuple[Any, ...], names: tuple[Any, ..
 # ---- tables -------------------------------------------------------------------------------
 
 
-def column(values: Any, labels: Any, name: Any, notes: Pairs) -> Any:
+def column(values: Any, labels: Any, name: Any, attrs: Pairs) -> Any:
     """A `pandas.Series`."""
-    made = import_pandas().Series(values, index=labels, dtype=values.dtype, name=name)
-    if notes:
-        made.attrs = dict(notes)
-    return made
+    result = import_pandas().Series(values, index=labels, dtype=values.dtype, name=name)
+    if attrs:
+        result.attrs = dict(attrs)
+    return result
 
 
-def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, notes: Pairs) -> Any:
+def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, attrs: Pairs) -> Any:
     """A `pandas.DataFrame`; each of *blocks* has the places of its columns, and their values.
 
     The values are the rows of an array, or one column of another kind.
@@ -183,19 +183,19 @@ def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, notes: P
             columns[place] = row if row.dtype != object else pd.Series(row, labels, object)
     if sorted(columns) != list(range(len(names))):
         raise Refusal("a table with other columns than it says")
-    made = pd.DataFrame({place: columns[place] for place in range(len(names))}, index=labels)
-    made.columns = names
-    if notes:
-        made.attrs = dict(notes)
-    return made
+    result = pd.DataFrame({place: columns[place] for place in range(len(names))}, index=labels)
+    result.columns = names
+    if attrs:
+        result.attrs = dict(attrs)
+    return result
 
 
 # ---- single values ---------------------------------------------------------------------------
 
 
 def moment(time: Any, zone: Zone) -> Any:
-    made = import_pandas().Timestamp(time)
-    return made if zone is None else made.tz_localize("UTC").tz_convert(zone)
+    result = import_pandas().Timestamp(time)
+    return result if zone is None else result.tz_localize("UTC").tz_convert(zone)
 
 
 def duration(length: Any) -> Any:
@@ -250,21 +250,21 @@ def _is_text_lengths(context: LoadContext, arg: Any) -> bool:
     return _is_array_of("i")(context, arg) and arg.dtype.itemsize == 4
 
 
-def is_word(text: Any) -> bool:
+def is_safe_name(text: Any) -> bool:
     """Whether *text* may name a time zone, for which pandas opens a file, or a frequency."""
-    return type(text) is str and len(text) < _MAX_NAME_LENGTH and _WORD_CHARACTERS.issuperset(text)
+    return type(text) is str and len(text) < _MAX_NAME_LENGTH and _NAME_CHARACTERS.issuperset(text)
 
 
-def _is_word(context: LoadContext, arg: Any) -> bool:
-    return is_word(arg)
+def _is_period_frequency(context: LoadContext, arg: Any) -> bool:
+    return is_safe_name(arg)
 
 
 def _is_zone(context: LoadContext, arg: Any) -> bool:
-    return arg is None or type(arg) is timezone or is_word(arg)
+    return arg is None or type(arg) is timezone or is_safe_name(arg)
 
 
-def _is_frequency(context: LoadContext, arg: Any) -> bool:
-    return arg is None or is_word(arg)
+def _is_index_frequency(context: LoadContext, arg: Any) -> bool:
+    return arg is None or is_safe_name(arg)
 
 
 def _is_name(context: LoadContext, arg: Any) -> bool:
@@ -272,13 +272,9 @@ def _is_name(context: LoadContext, arg: Any) -> bool:
     return True
 
 
-def _are_names(context: LoadContext, arg: Any) -> bool:
-    return type(arg) is tuple and all(_is_name(context, each) for each in arg)
-
-
-def _are_notes(context: LoadContext, arg: Any) -> bool:
-    pairs = type(arg) is tuple and all(type(each) is tuple and len(each) == 2 for each in arg)
-    return pairs and _are_names(context, tuple([key for key, _ in arg]))
+def _are_attrs(context: LoadContext, arg: Any) -> bool:
+    are_pairs = type(arg) is tuple and all(type(pair) is tuple and len(pair) == 2 for pair in arg)
+    return are_pairs and all(_is_name(context, key) for key, _ in arg)
 
 
 def _is_column_values(context: LoadContext, arg: Any) -> bool:
@@ -318,7 +314,7 @@ def _are_index_keys(context: LoadContext, arg: Any) -> bool:
 
 
 def _are_all(check: Check) -> Check:
-    return lambda context, arg: type(arg) is tuple and all(check(context, each) for each in arg)
+    return lambda context, arg: type(arg) is tuple and all(check(context, item) for item in arg)
 
 
 def _is_block(context: LoadContext, arg: Any) -> bool:
@@ -327,7 +323,7 @@ def _is_block(context: LoadContext, arg: Any) -> bool:
     return _is_column_values(context, arg[1]) or _is_array_of("biufcMm", 2)(context, arg[1])
 
 
-_WORD_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
+_NAME_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
 _is_closed_side = _is_one_of("left", "right", "both", "neither")
 
 
@@ -344,22 +340,25 @@ CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
     plain: (_is_array_of("biufcMmO"),),
     zoned: (_is_array_of("M"), _is_zone),
     categories: (_is_array_of("i"), _is_searched_index, _has_type(bool)),
-    periods: (_is_array_of("i"), _is_word),
+    periods: (_is_array_of("i"), _is_period_frequency),
     intervals: (_is_index, _is_index, _is_closed_side),
-    index: (_are_index_keys, _is_name, _is_frequency),
+    index: (_are_index_keys, _is_name, _is_index_frequency),
     steps: (_has_type(int), _has_type(int), _has_type(int), _is_name),
-    levels: (_are_all(_is_searched_index), _are_all(_is_array_of("i")), _are_names),
-    column: (_is_column_values, _is_index, _is_name, _are_notes),
-    table: (_are_all(_is_block), _is_index, _is_index, _are_notes),
+    levels: (_are_all(_is_searched_index), _are_all(_is_array_of("i")), _are_all(_is_name)),
+    column: (_is_column_values, _is_index, _is_name, _are_attrs),
+    table: (_are_all(_is_block), _is_index, _is_index, _are_attrs),
     moment: (_is_scalar_of("M"), _is_zone),
     duration: (_is_scalar_of("m"),),
-    period: (_has_type(int), _is_word),
+    period: (_has_type(int), _is_period_frequency),
     interval: (_is_interval_edge, _is_interval_edge, _is_closed_side),
     missing: (_is_one_of("NaT", "NA"),),
 }
 
 
-def _checked_call(function: Callable[..., Any], checks: Sequence[Check]) -> Any:
+def _checked_constructor(function: Callable[..., Any]) -> Constructor:
+    """The stand-in for *function*, which calls it if its arguments pass their `CHECKS`."""
+    checks = CHECKS[function]
+
     def call(context: LoadContext, args: tuple[Any, ...]) -> Any:
         import_pandas()
         if len(args) != len(checks):
@@ -369,13 +368,13 @@ def _checked_call(function: Callable[..., Any], checks: Sequence[Check]) -> Any:
                 raise Refusal(f"{function.__name__} of pandas with a wrong argument {place}")
         if function is texts:
             context.charge(64 * len(args[2]))
-        made = function(*args)
-        if type(made) not in VALUE_TYPES or function is texts:
+        result = function(*args)
+        if type(result) not in VALUE_TYPES or function is texts:
             context.charge(_EMPTY_TABLE_BYTES + _bytes_copied_before(context, args))
-            context.remember_contents(made, args)
-        return made
+            context.remember_contents(result, args)
+        return result
 
-    return call
+    return Constructor(f"pandas' {function.__name__}", call)
 
 
 def _bytes_copied_before(context: LoadContext, args: Any) -> int:
@@ -394,7 +393,4 @@ def _bytes_copied_before(context: LoadContext, args: Any) -> int:
     return size
 
 
-CONSTRUCTORS = {
-    (__name__, each.__name__): Constructor("pandas' " + each.__name__, _checked_call(each, checks))
-    for each, checks in CHECKS.items()
-}
+CONSTRUCTORS = {(__name__, maker.__name__): _checked_constructor(maker) for maker in CHECKS}

@@ -31,7 +31,6 @@ class _ListOfParts(Shape):
     def __init__(self, name: str) -> None:
         self.cls, self.name, self.runs_setstate = list, name, False
         self.slots: dict[str, Any] = {}
-        self.has_only_dict = False
         self.is_safe_key = True
 
     def new(self, args: tuple[Any, ...]) -> list[Any]:
