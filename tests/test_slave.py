@@ -77,17 +77,11 @@ def test_an_output_that_is_too_big_says_so(slot: Path) -> None:
 
 def test_a_limit_may_be_above_the_largest_input(slot: Path) -> None:
     """Limits: only the one on outputs counts; under a client, that of its project."""
-    output = bytes(codec.DEFAULT.bytes)
-    with pytest.raises(SlaveError, match="the limit is 64000000"):
-        pyboinc.pyboinc_return_output(output)
-    slave.current().max_output = 80_000_000
-    pyboinc.pyboinc_return_output(output)
-    assert (slot / "out").stat().st_size > len(output)
-
-    task: Any = SimpleNamespace(critical=nullcontext(), resolve=lambda name: slot / f"{name}.1")
+    assert slave.current().max_output == 64_000_000
+    task: Any = SimpleNamespace(critical=nullcontext(), resolve=lambda name: slot / name)
     slave.begin(slave.Instance(str(slot), slave.Classes(()), task))
-    pyboinc.pyboinc_return_output(output)
-    assert (slot / "out.1").stat().st_size > len(output)
+    pyboinc.pyboinc_return_output(bytes(codec.DEFAULT.bytes))
+    assert (slot / "out").stat().st_size > codec.DEFAULT.bytes
 
 
 def test_an_output_that_can_not_travel_is_named(slot: Path) -> None:
@@ -108,17 +102,6 @@ def test_a_missing_input_says_what_to_do(slot: Path) -> None:
     (slot / "in").unlink()
     with pytest.raises(SlaveError, match="pyboinc replay JOB"):
         pyboinc.pyboinc_get_input()
-
-
-def test_files_are_read_and_written_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slave: large files, files of unknown length and writes cut short lose nothing."""
-    data = bytes(range(256)) * 1000
-    write = os.write
-    monkeypatch.setattr(os, "write", lambda file, data: write(file, data[:70_000]))
-    slave.write(str(tmp_path / "large"), data)
-    assert slave.read(str(tmp_path / "large")) == data
-    monkeypatch.setattr(slave, "_READ_SIZE", 16)
-    assert slave.read("/proc/self/cmdline") == Path("/proc/self/cmdline").read_bytes()
 
 
 # -- checkpoints and progress

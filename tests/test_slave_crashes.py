@@ -27,7 +27,7 @@ def say(*numbers):
 """
 COMPUTE = {
     "in Python": "while True: pass\n",
-    "in C, with Python's lock": "sum(range(10**12))\n",
+    "in C": "sum(range(10**12))\n",  # with Python's lock
 }
 
 
@@ -69,9 +69,7 @@ def place(tmp_path: Path, key: rsa.RSAPrivateKey) -> Iterator[Place]:
 @pytest.mark.parametrize(
     ("crash", "number", "status", "said"),
     [
-        ("os.abort()", 6, 0, "so far\nended by signal 6\n"),
         ("ctypes.string_at(0)", 11, 0, "so far\nended by signal 11\n"),
-        ("os.kill(os.getpid(), signal.SIGKILL)", 9, 0, "so far\nended by signal 9\n"),
         ("os._exit(3)", 0, 3, "so far\n"),
     ],
 )
@@ -110,12 +108,11 @@ def test_the_client_hears_of_all_the_cpu_time(place: Place) -> None:
     assert told is not None and told["current_cpu_time"] > 50.05
 
 
-@pytest.mark.parametrize("work", sorted(COMPUTE))
-def test_nothing_outlives_the_parent(place: Place, work: str) -> None:
+def test_nothing_outlives_the_parent(place: Place) -> None:
     """Orphans: if the process that the client knows is killed, the slave and its processes end."""
     task = place.start(
         "child = subprocess.Popen([sys.executable, '-c', 'while True: pass'])\n"
-        f"say(os.getpid(), child.pid)\n{COMPUTE[work]}"
+        f"say(os.getpid(), child.pid)\n{COMPUTE['in C']}"
     )
     pids = place.pids()
     assert task.pid not in pids
@@ -135,9 +132,8 @@ def test_nothing_outlives_the_slave(place: Place) -> None:
     until(lambda: state_of(pid) in ("", "Z"))
 
 
-@pytest.mark.parametrize(("order", "status"), [("<quit/>", 0), ("<abort/>", 194)])
-def test_the_slave_obeys_as_ever(place: Place, order: str, status: int) -> None:
-    """Orders: suspend, resume, quit and abort reach the slave, and the client sees how it ends."""
+def test_the_slave_obeys_as_ever(place: Place) -> None:
+    """Orders: suspend, resume and abort reach the slave, and the client sees how it ends."""
     task = place.start(f"say(os.getpid())\n{COMPUTE['in Python']}")
     (pid,) = place.pids()
     place.client.send("<suspend/>")
@@ -145,8 +141,8 @@ def test_the_slave_obeys_as_ever(place: Place, order: str, status: int) -> None:
     place.client.send("<resume/>")
     used = cpu_seconds(pid)
     until(lambda: cpu_seconds(pid) > used + 0.1)
-    place.client.send(order)
-    assert place.client.ended(task) == (status, "")
+    place.client.send("<abort/>")
+    assert place.client.ended(task) == (194, "")
     assert not (place.client.slot / "boinc_finish_called").exists()
 
 

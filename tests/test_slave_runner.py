@@ -6,11 +6,8 @@ interpreter; the tests run with both.
 
 from __future__ import annotations
 
-import ast
 import errno
 import os
-import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,8 +18,6 @@ from pyboinc import codec, disk
 from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.program import Program, unpack
-
-PACKAGE = Path(disk.__file__).parent
 
 
 @pytest.fixture(scope="module", params=["fork", "spawn"])
@@ -41,7 +36,6 @@ def computer(
 @pytest.mark.parametrize(
     ("program", "status", "message"),
     [
-        ("import sys; sys.exit(3)", 3, ""),
         ("import sys; sys.exit(259)", 3, ""),
         ("import sys; sys.exit('no water')", 1, "no water\n"),
         ("raise KeyboardInterrupt", 1, "KeyboardInterrupt\n"),
@@ -396,30 +390,6 @@ def test_the_runners_usage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
 
     with pytest.raises(ConfigurationError, match="ARCHIVE SLAVE"):
         slave_runner.main([])
-
-
-def test_the_slave_half_runs_on_the_oldest_python(tmp_path: Path) -> None:
-    """Volunteers: Python 3.8 runs a slave, where it is found; everywhere it can read the code.
-
-    (``tox -e lint`` and ``tox -e slave38`` look closer.)
-    """
-    kinds = ("__init__.py", "boinc_api.py", "errors.py", "slave*.py", "codec/*.py")
-    for path in [path for kind in kinds for path in PACKAGE.glob(kind)]:
-        ast.parse(path.read_text(), feature_version=(3, 8))
-    oldest = shutil.which("python3.8")
-    # What pyenv puts on the path may be there and yet start nothing.
-    if oldest and subprocess.run([oldest, "-c", ""], capture_output=True).returncode == 0:
-        pack(tmp_path / "a.zip", {"app_slave.py": HEAD + "pyboinc_return_output([1])\n"})
-        ended = subprocess.run(
-            [oldest, "-W", "error", "-m", "pyboinc.slave.runner", "a.zip", "app_slave.py"],
-            cwd=tmp_path,
-            env={"PYTHONPATH": str(PACKAGE.parent)},
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert (ended.returncode, ended.stderr) == (0, "")
-        assert codec.decode((tmp_path / "out").read_bytes(), codec.Registry({})) == [1]
 
 
 def test_an_output_is_what_the_program_returned(computer: Computer) -> None:

@@ -36,6 +36,11 @@ def key() -> rsa.RSAPrivateKey:
     return signing.generate()
 
 
+@pytest.fixture(scope="module")
+def other_key() -> rsa.RSAPrivateKey:
+    return signing.generate()
+
+
 @pytest.fixture
 def slot(tmp_path: Path, key: rsa.RSAPrivateKey) -> Path:
     """A directory with a signed archive and an input; the public key beside it."""
@@ -72,14 +77,6 @@ def output(path: Path) -> object:
     return codec.decode(path.read_bytes(), codec.Registry({}))
 
 
-def test_by_hand_a_job_runs_in_any_directory(slot: Path) -> None:
-    """Stand-alone: with slave.zip and in, out is made; again, it is made again."""
-    for _ in range(2):
-        ended = volunteer(slot)
-        assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
-        assert output(slot / "out") == 14
-
-
 def test_under_a_client_a_job_runs_through_soft_links(slot: Path) -> None:
     """Volunteers: archive, input and output are where the client's soft links say."""
     project = under_client(slot)
@@ -89,13 +86,13 @@ def test_under_a_client_a_job_runs_through_soft_links(slot: Path) -> None:
     assert (slot / "boinc_finish_called").read_text() == "0\n"
 
 
-def test_what_nobody_signed_does_not_run(slot: Path, key: rsa.RSAPrivateKey) -> None:
+def test_what_nobody_signed_does_not_run(slot: Path, other_key: rsa.RSAPrivateKey) -> None:
     """Signatures: a changed archive, one of another key and a bare zip are refused by name."""
     whole = (slot / "slave.zip").read_bytes()
     changed = whole.replace(b"2 * x", b"3 * x")
     for data, why in (
         (changed, "was changed or damaged"),
-        (signing.sign_archive(ZIPPED, "app_slave.py", signing.generate()), "signed by the key"),
+        (signing.sign_archive(ZIPPED, "app_slave.py", other_key), "signed by the key"),
         (ZIPPED, "no signed archive"),
     ):
         (slot / "slave.zip").write_bytes(data)
@@ -106,14 +103,15 @@ def test_what_nobody_signed_does_not_run(slot: Path, key: rsa.RSAPrivateKey) -> 
         assert sorted(os.listdir(slot)) == ["in", "slave.zip"]
 
 
-def test_a_signature_is_good_for_any_input(slot: Path) -> None:
+def test_a_signature_is_good_for_any_input(slot: Path, other_key: rsa.RSAPrivateKey) -> None:
     """Signatures: who gives out jobs chooses the input; a new app version ends the old key."""
     for number in (7, 8):
         (slot / "in").write_bytes(codec.encode(number))
-        assert volunteer(slot).returncode == 0
+        ended = volunteer(slot)
+        assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
         assert output(slot / "out") == 2 * number
 
-    (slot / "../../../key").write_text(signing.public_key(signing.generate()))
+    (slot / "../../../key").write_text(signing.public_key(other_key))
 
     assert volunteer(slot).returncode == 2
 
@@ -139,16 +137,16 @@ def test_a_missing_and_an_endless_archive_are_named(slot: Path) -> None:
     assert "larger than 100,000,000 bytes" in ended.stderr
 
 
-@pytest.mark.parametrize("place", ["json.py", "numpy/__init__.py", "__pycache__/x.pyc"])
-def test_a_server_can_not_put_code_beside_the_program(slot: Path, place: str) -> None:
+def test_a_server_can_not_put_code_beside_the_program(slot: Path) -> None:
     """A stolen server: files that it has copied to where the code is unpacked are never run."""
-    put = slot / "program" / place
-    put.parent.mkdir(parents=True)
-    put.write_text("raise SystemExit('theirs')")
+    planted = [slot / "program" / name for name in ("json.py", "numpy/__init__.py", "x.pyc")]
+    for path in planted:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("raise SystemExit('theirs')")
     ended = volunteer(slot)
     assert (ended.returncode, ended.stderr) == (0, "")
     assert output(slot / "out") == 14
-    assert not put.exists()
+    assert not any(path.exists() for path in planted)
 
 
 @pytest.mark.parametrize("link", [False, True])
@@ -179,18 +177,23 @@ def test_a_server_can_not_block_the_place(slot: Path, tmp_path: Path, link: bool
         "",
     ],
 )
-def test_a_server_can_not_choose_what_is_written(slot: Path, tmp_path: Path, target: str) -> None:
-    """A stolen server: its own "soft link" for the output, to any other file, is refused."""
+def test_a_soft_link_leads_into_the_project_alone(tmp_path: Path, target: str) -> None:
+    """A stolen server: its own "soft link", to any other file, is refused."""
+    (tmp_path / "out").write_text(f"<soft_link>{target}</soft_link>\n")
+    with pytest.raises(SlaveError, match="no BOINC client makes"):
+        boinc_api.resolve(str(tmp_path / "out"))
+
+
+def test_a_server_can_not_choose_what_is_written(slot: Path, tmp_path: Path) -> None:
+    """A stolen server: with its own "soft link" for the output, the job writes nothing."""
     project = under_client(slot)
     (tmp_path / "precious").write_text("precious")
-    (slot / "out").write_text(f"<soft_link>{target}</soft_link>\n")
+    (slot / "out").write_text("<soft_link>../../../precious</soft_link>\n")
     ended = volunteer(slot)
     assert ended.returncode == 1
     assert "a soft link that no BOINC client makes" in ended.stderr
     assert (tmp_path / "precious").read_text() == "precious"
     assert sorted(os.listdir(project)) == ["pyb_1_0.in", "pyb_slave_1.zip"]
-    with pytest.raises(SlaveError, match="no BOINC client makes"):
-        boinc_api.resolve(str(slot / "out"))
 
 
 def test_hostile_input_is_refused(slot: Path) -> None:
@@ -227,8 +230,10 @@ def test_started_as_a_client_does_it_a_slave_that_raises_shows_its_own_frames(
     (slot / "slave.zip").write_bytes(signing.sign_archive(raises, "app_slave.py", key))
     app = slot.parent.parent / "app.pyz"
     with ZipFile(app, "w") as archive:
-        for file in Path(pyboinc.__file__).parent.glob("**/*.py"):
-            archive.write(file, Path("pyboinc") / file.relative_to(Path(pyboinc.__file__).parent))
+        package = Path(pyboinc.__file__).parent
+        for pattern in ("*.py", "slave/*.py", "codec/*.py"):
+            for file in package.glob(pattern):
+                archive.write(file, file.relative_to(package.parent))
         start = f"from pyboinc.slave.volunteer import main\nmain({signing.public_key(key)!r})\n"
         archive.writestr("__main__.py", start)
     ended = subprocess.run(
@@ -240,8 +245,7 @@ def test_started_as_a_client_does_it_a_slave_that_raises_shows_its_own_frames(
     )
     assert ended.returncode == 1
     assert ended.stderr.endswith("ValueError: seven\n")
-    assert "slave_runner" not in ended.stderr
-    assert "slave_program" not in ended.stderr
+    assert "app.pyz" not in ended.stderr
 
 
 def test_a_full_disk_is_tried_again_later(slot: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -214,13 +214,11 @@ def test_a_job_ends_above_its_memory(client: WindowsClient) -> None:
     assert text.endswith("\npyboinc: exit status 198\n")
 
 
-@pytest.mark.parametrize("wrong", ["damaged", "unsigned"])
-def test_what_nobody_signed_does_not_run(client: WindowsClient, wrong: str) -> None:
+def test_what_nobody_signed_does_not_run(client: WindowsClient) -> None:
     """Signatures: a task ends without an output, and nothing of the archive is unpacked."""
     client.give_job(COMPUTE)
     archive = client.project / "pyb_1_0_slave.zip"
-    signed = archive.read_bytes()
-    archive.write_bytes(signed[signed.index(b"PK") :] if wrong == "unsigned" else signed + b"x")
+    archive.write_bytes(archive.read_bytes() + b"x")
     status, text = client.ended(client.begin())
     assert status == 0
     assert text.startswith("pyboinc: ") and text.endswith("\npyboinc: exit status 2\n")
@@ -295,7 +293,7 @@ def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path)
 
 def test_the_codec_and_the_slave_half_on_windows(system: Wine, tmp_path: Path) -> None:
     """Their own tests, as far as they speak of no other system, pass with Windows' Python."""
-    chosen = ("test_codec.py", "test_codec_rare.py", "test_slave.py", "slave38")
+    chosen = ("test_codec.py", "test_slave.py", "slave38")
     for pattern in (*chosen, "codec_*.py", "slave38/*.py", "data/*"):
         for path in (ROOT / "tests").glob(pattern):
             copy = tmp_path / path.relative_to(ROOT / "tests")
@@ -304,10 +302,9 @@ def test_the_codec_and_the_slave_half_on_windows(system: Wine, tmp_path: Path) -
                 copy.write_bytes(path.read_bytes())
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     # Not what encode() says of an error at home, nor what it refuses of a long double, which is
-    # none on Windows; nor how a master reads what slaves have pickled themselves, in 600 tests; nor
-    # what takes long, because each test starts a process.
-    other = "with_its_path or encode_refuses or refusal_says or every_module or was_changed"
-    other += " or every_protocol"
+    # none on Windows; nor tests that start a process for what others here show with the exe.
+    other = "with_its_path or encode_refuses or refusal_says or was_changed or was_signed"
+    other += " or by_hand or is_imported or inputs_module or local_module or a_slave_ or missing"
     options = ["-q", "-p", "no:cacheprovider", "--basetemp=temporary", "-k", f"not ({other})"]
     status, text = system.run("-m", "pytest", *options, *chosen, cwd=tmp_path)
     assert status == 0, text

@@ -54,6 +54,7 @@ READ_BY_SLAVES = "read_by_slaves"
 """The folder in ``.pyboinc`` where they all record the user's files that they read."""
 
 _MAX_SEED_NOTES_BYTES = 1024
+
 FILES_FOLDER = "files"
 """The folder of a slot that is the slave's working directory; BOINC's own files are not there."""
 
@@ -67,11 +68,6 @@ PROGRESS_PERIOD_SECONDS = 0.5
 
 MASTER_MARK = "_begins_a_master"
 """An attribute of modules that have called ``pyboinc_master`` when the slave imported them."""
-
-_READ_SIZE = 1 << 16
-_BINARY_FLAG = getattr(os, "O_BINARY", 0)  # Windows would change the ends of lines
-_WRITE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | _BINARY_FLAG
-_CHECKPOINT_MARK = b"PyBOINC checkpoint 1 "
 
 
 class Classes(codec.Registry):
@@ -173,9 +169,9 @@ class Instance:
         return self._input
 
     def _read_input(self) -> bytes:
-        name = f"{self.slot}/{INPUT}"
+        path = self._path_in_slot(INPUT) if self.task is None else self.task.resolve(INPUT)
         try:
-            return read(name if self.task is None else self.task.resolve(INPUT))
+            return read(path)
         except FileNotFoundError:
             from pyboinc.slave.remedies import why_no_input
 
@@ -207,7 +203,7 @@ class Instance:
         if self.task is None:
             self._write_notes(SEED_NOTES, _MAX_SEED_NOTES_BYTES, self._write_seeds)
             # Not atomically, which would take longer: it counts only if this process ends well.
-            name = f"{self.slot}/{OUTPUT}"
+            name = self._path_in_slot(OUTPUT)
             try:
                 write(name, data)
             except OSError:
@@ -263,10 +259,8 @@ class Instance:
 
     def save_checkpoint(self, state: Any) -> None:
         """Save *state*; see :func:`pyboinc_save_checkpoint`."""
-        from zlib import crc32
-
         data = codec.encode(state, "checkpoint", self._checkpoint_classes())
-        checkpoint = b"%s%08x\n" % (_CHECKPOINT_MARK, crc32(data)) + data
+        checkpoint = _checkpoint_header(data) + b"\n" + data
         path = self._path_in_slot(CHECKPOINT)
         if self.task is None:
             write_atomically(path, checkpoint)
@@ -298,18 +292,23 @@ class Instance:
 
     def load_checkpoint(self) -> Any:
         """Return the saved state or None; see :func:`pyboinc_load_checkpoint`."""
-        from zlib import crc32
-
         try:
             header, _, data = read(self._path_in_slot(CHECKPOINT)).partition(b"\n")
         except FileNotFoundError:
             return None
-        if header != b"%s%08x" % (_CHECKPOINT_MARK, crc32(data)):
+        if header != _checkpoint_header(data):
             return None
         try:
             return self._checkpoint_classes().decode(data)
         except RejectedResult:
             return None
+
+
+def _checkpoint_header(data: bytes) -> bytes:
+    """Return the first line of the checkpoint *data*, by whose checksum a torn one is known."""
+    from zlib import crc32
+
+    return b"PyBOINC checkpoint 1 %08x" % crc32(data)
 
 
 _instance: Instance | None = None
@@ -369,7 +368,7 @@ def pyboinc_get_input() -> Any:
     :class:`~pyboinc.errors.SlaveError` if there is no input here, and
     :class:`~pyboinc.errors.RejectedResult` if it is not what a master wrote.
     """
-    return (_instance or current()).get_input()
+    return current().get_input()
 
 
 def pyboinc_return_output(output: Any) -> None:
@@ -382,7 +381,7 @@ def pyboinc_return_output(output: Any) -> None:
     Raises :class:`~pyboinc.errors.EncodeError` for what can not travel, and
     :class:`~pyboinc.errors.SlaveError` if it is too big or the second output.
     """
-    (_instance or current()).return_output(output)
+    current().return_output(output)
 
 
 def pyboinc_fraction_done(fraction: float) -> None:
@@ -428,27 +427,14 @@ def _modules_beside_program() -> list[str]:
 
 def read(path: str) -> bytes:
     """Return the content of the file *path*."""
-    descriptor = os.open(path, os.O_RDONLY | _BINARY_FLAG)
-    try:
-        data = os.read(descriptor, _READ_SIZE)
-        if len(data) == _READ_SIZE:
-            data += os.read(descriptor, os.fstat(descriptor).st_size)
-            while part := os.read(descriptor, _READ_SIZE):
-                data += part
-        return data
-    finally:
-        os.close(descriptor)
+    with open(path, "rb") as file:
+        return file.read()
 
 
 def write(path: str, data: bytes) -> None:
     """Write *data* to the file *path*, in place of what it held."""
-    descriptor = os.open(path, _WRITE_FLAGS, 0o666)
-    try:
-        written = os.write(descriptor, data)
-        while written < len(data):
-            written += os.write(descriptor, memoryview(data)[written:])
-    finally:
-        os.close(descriptor)
+    with open(path, "wb") as file:
+        file.write(data)
 
 
 def write_atomically(path: str, data: bytes) -> None:

@@ -105,18 +105,18 @@ def resolve(name: str) -> str:
     return os.path.join(os.path.dirname(name), os.fsdecode(link.group(1)))
 
 
-def go_on_in_child(slot: str) -> None:
+def supervise_child(slot: str) -> None:
     """Return in a child of this process, which is to run the slave in *slot*.
 
     This process itself waits for the child's end, tells the client of it, and ends.
     """
     task = Task(slot)
-    status = system.status_of_slave()
+    status = system.run_child()
     if status is not None:
-        os._exit(task.tell_end(status))
+        os._exit(task.report_exit(status))
 
 
-def _last_words(status: int) -> str:
+def _describe_exit(status: int) -> str:
     """Return how a slave has ended, as :mod:`pyboinc.backends.client_stderr` reads it."""
     if status < 0:
         return f"{SIGNAL_PREFIX} {-status}"
@@ -213,7 +213,8 @@ class Task:
         self._earlier_cpu_time = self.checkpoint_cpu_time
         self._last_checkpoint = -float("inf")
         self._waiting_checkpoint: tuple[Callable[[], None], float] | None = None
-        self._pid, self._parent_pid = 0 if is_child else os.getpid(), system.parent_pid()
+        self._pid = None if is_child else os.getpid()
+        self._parent_pid = system.parent_pid()
         self._memory_name = self.init_data["comm_obj_name"]
         size = len(CHANNELS) * CHANNEL_SIZE
         try:
@@ -224,9 +225,8 @@ class Task:
 
     def read_init_data(self) -> None:
         """Read ``init_data.xml``, at the start and when the client says that it has changed."""
-        with open(
-            os.path.join(self.slot, INIT_DATA_FILE), encoding="utf-8", errors="replace"
-        ) as file:
+        path = os.path.join(self.slot, INIT_DATA_FILE)
+        with open(path, encoding="utf-8", errors="replace") as file:
             self.init_data = InitData(file.read())
 
     def lock_slot(self) -> None:
@@ -293,28 +293,28 @@ class Task:
         return int(self.init_data.number("client_pid"))
 
     def deadline(self) -> float:
-        """Return when the project no longer waits for this task; 0.0 if that is not known.
+        """Return when the project no longer waits for this task; infinity if that is not known.
 
         The client gives the task an earlier deadline.  It subtracts the time for which it keeps
         work in stock, at least three minutes, and, before BOINC 7, the time slice of a task.
         """
         computation_deadline = self.init_data.number("computation_deadline")
         if computation_deadline <= 0:
-            return 0.0
+            return float("inf")
         stock = max(180.0, 86400 * self.init_data.number("work_buf_min_days"))
         is_old = self.init_data.number("major_version") < 7
         time_slice = 60 * self.init_data.number("cpu_scheduling_period_minutes") if is_old else 0.0
         return computation_deadline + stock + time_slice
 
-    def exceeded_memory(self) -> str:
-        """Return a message if the job takes more memory than it may; otherwise "".
+    def memory_limit_message(self) -> str | None:
+        """Return a message if the job takes more memory than it may.
 
         As in the emulator, processes that the slave has started count, too.
         """
         limit = self.init_data.number("rsc_memory_bound")
         used = system.memory_used() if limit > 0 else 0
         if used <= limit:
-            return ""
+            return None
         return f"memory limit {limit / 1e6:.0f} MB reached (it used {used / 1e6:.0f} MB)"
 
     def is_orphan(self) -> bool:
@@ -366,9 +366,9 @@ class Task:
         """
         self.critical.__enter__()
         self.report_status(overwrite=True)
-        self._leave(FINISHED_FILE, "0\n")
+        self._write_file(FINISHED_FILE, "0\n")
 
-    def tell_end(self, status: int) -> int:
+    def report_exit(self, status: int) -> int:
         """Tell the client how the child that has run the slave has ended; return our exit status.
 
         *status* is the child's, or the number of a signal, below 0.  After errors a client keeps
@@ -385,7 +385,7 @@ class Task:
                 if os.path.exists(output):
                     os.unlink(output)
                 if status != 1:
-                    os.write(2, f"\n{_last_words(status)}\n".encode())
+                    os.write(2, f"\n{_describe_exit(status)}\n".encode())
                 self.finish()
             except (OSError, SlaveError):
                 return status & 0xFF  # then the client has to be told
@@ -393,10 +393,10 @@ class Task:
 
     def exit_temporarily(self, seconds: int, reason: str) -> NoReturn:
         """End this process; the client starts the task again after so many *seconds*."""
-        self._leave(TEMPORARY_EXIT_FILE, f"{seconds}\n{reason}\n")
+        self._write_file(TEMPORARY_EXIT_FILE, f"{seconds}\n{reason}\n")
         os._exit(0)
 
-    def _leave(self, name: str, text: str) -> None:
+    def _write_file(self, name: str, text: str) -> None:
         path = os.path.join(self.slot, name)
         try:
             with open(path, "w", encoding="ascii", errors="replace") as file:

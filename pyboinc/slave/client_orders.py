@@ -55,8 +55,7 @@ class Watcher:
     def __init__(self, task: Task) -> None:
         self._task = task
         self._next_report = 0.0
-        deadline = task.deadline()
-        seconds_left = deadline - time.time() if deadline else float("inf")
+        seconds_left = task.deadline() - time.time()
         if seconds_left <= 0:
             seconds_left = OVERDUE_TASK_SECONDS
         self._deadline = time.monotonic() + seconds_left
@@ -68,9 +67,9 @@ class Watcher:
     def _run(self) -> None:
         while True:
             time.sleep(POLL_SECONDS)
-            self.look()
+            self.poll()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Obey an order if there is one; end if the client is gone."""
         task = self._task
         task.receive("heartbeat")  # it only tells that the client is there; see is_orphan
@@ -85,7 +84,7 @@ class Watcher:
         if now >= self._next_report:
             self._next_report = now + REPORT_SECONDS
             if task.is_orphan():
-                self._leave(0)
+                self._exit(0)
             task.report_status()
             self._check_limits(now)
 
@@ -94,15 +93,14 @@ class Watcher:
 
         A client does not do that for a task that has begun.
         """
-        reason, status = self._task.exceeded_memory(), EXIT_MEMORY_EXCEEDED
-        if not reason and now > self._deadline:
+        reason, status = self._task.memory_limit_message(), EXIT_MEMORY_EXCEEDED
+        if reason is None and now > self._deadline:
             reason = "deadline missed: the project no longer waits for this"
             status = EXIT_TIME_EXCEEDED
-        if reason:
+        if reason is not None:
             with self._task.critical:
                 sys.stderr.write(f"{reason}\n")
-                _flush()
-                self._leave(status)
+                self._flush_and_exit(status)
 
     def _obey(self, order: str) -> None:
         """End this process if *order* is to quit or to abort."""
@@ -112,16 +110,20 @@ class Watcher:
                     self._task.save_waiting_checkpoint()
                 except OSError:
                     pass  # a full disk: the checkpoint before it is still there
-                self._flush_and_leave(0)
+                self._flush_and_exit(0)
         if "<abort/>" in order:
             with self._task.critical:
-                self._flush_and_leave(EXIT_ABORTED)
+                self._flush_and_exit(EXIT_ABORTED)
 
-    def _flush_and_leave(self, status: int) -> NoReturn:
-        _flush()
-        self._leave(status)
+    def _flush_and_exit(self, status: int) -> NoReturn:
+        for stream in (sys.stdout, sys.stderr):
+            try:
+                stream.flush()
+            except (AttributeError, OSError, ValueError):
+                pass  # closed, replaced or None: the slave's own affair
+        self._exit(status)
 
-    def _leave(self, status: int) -> NoReturn:
+    def _exit(self, status: int) -> NoReturn:
         """End this process now, and what the slave has started with it."""
         self._task.process_group.end()
         os._exit(status)
@@ -142,15 +144,7 @@ class Watcher:
             if slept > THROTTLE_SECONDS:
                 nap = min(2 * nap, LONGEST_NAP_SECONDS)
             if self._task.is_orphan():
-                self._leave(0)
+                self._exit(0)
             self._task.receive("heartbeat")
             order = self._task.receive("process_control_request")
             self._obey(order)
-
-
-def _flush() -> None:
-    for stream in (sys.stdout, sys.stderr):
-        try:
-            stream.flush()
-        except (AttributeError, OSError, ValueError):
-            pass  # closed, replaced or None: the slave's own affair

@@ -35,7 +35,7 @@ _FUTURE_FLAGS = sum(
 def run_rest(module: ModuleType, code: CodeType, error: BaseException) -> None:
     """Run the rest of *module*, a master's file, after its *code* has ended with *error*."""
     path, failed_line = code.co_filename, _line_of(code, error)
-    has_begun_master = _note_error(module, failed_line, error)
+    has_begun_master = _handle_error(module, failed_line, error)
     for statement in ast.parse(read(path)).body:
         if statement.lineno <= failed_line or (has_begun_master and not _is_definition(statement)):
             continue
@@ -43,11 +43,13 @@ def run_rest(module: ModuleType, code: CodeType, error: BaseException) -> None:
         compiled = compile(tree, path, "exec", code.co_flags & _FUTURE_FLAGS, dont_inherit=True)
         try:
             exec(compiled, module.__dict__)
-        except (Exception, SystemExit, NoMasterHere) as another:  # noqa: BLE001  # as the first
-            has_begun_master = has_begun_master or _note_error(module, statement.lineno, another)
+        except (Exception, SystemExit, NoMasterHere) as next_error:  # noqa: BLE001  # as the first
+            has_begun_master = has_begun_master or _handle_error(
+                module, statement.lineno, next_error
+            )
 
 
-def _note_error(module: ModuleType, line: int, error: BaseException) -> bool:
+def _handle_error(module: ModuleType, line: int, error: BaseException) -> bool:
     """Mark *module* as a master if *error* says so, otherwise print the error; return which."""
     if isinstance(error, NoMasterHere):
         setattr(module, MASTER_MARK, True)

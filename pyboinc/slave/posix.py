@@ -23,7 +23,7 @@ def parent_pid() -> int:
     return os.getppid()
 
 
-def status_of_slave() -> int | None:
+def run_child() -> int | None:
     """Start a child of this process, and return None there: it is to run the slave.
 
     Here return how the child has ended: its exit status, or the number of a signal, below 0.
@@ -36,20 +36,20 @@ def status_of_slave() -> int | None:
     child = os.fork()
     if child == 0:
         os.close(to_child)
-        _end_with(parent, from_parent)
+        _die_with_parent(parent, from_parent)
         return None
-    _, ended = os.waitpid(child, 0)
+    _, status = os.waitpid(child, 0)
     try:
         os.killpg(child, signal.SIGKILL)
     except OSError:
         pass  # nothing that the slave has started is left
-    if os.WIFEXITED(ended):
-        return os.WEXITSTATUS(ended)
+    if os.WIFEXITED(status):
+        return os.WEXITSTATUS(status)
     time.sleep(1)  # if all processes of the computer are being ended, this one is, too
-    return -os.WTERMSIG(ended)
+    return -os.WTERMSIG(status)
 
 
-def _end_with(parent: int, from_parent: int) -> None:
+def _die_with_parent(parent: int, from_parent: int) -> None:
     """Have Linux kill this process and its group when nobody can write to *from_parent* any more.
 
     They may be in C code, where nothing else stops them.  On macOS only the thread that obeys the

@@ -275,14 +275,13 @@ def _data_files(program: Program) -> list[str]:
     sources: list[str] = []
     for folder, folders, files in os.walk(program.directory, onerror=_raise):
         folders[:] = [name for name in folders if name not in ("__pycache__", PARTS_FOLDER)]
-        for path in [
-            os.path.join(folder, name) for name in {*files} - {PACKAGE_FILE, SEARCH_PATH_FILE}
-        ]:
+        for name in {*files} - {PACKAGE_FILE, SEARCH_PATH_FILE}:
+            path = os.path.join(folder, name)
             (sources if path in modules else data).append(path)
     texts = [read(path) for path in sources]
     for path in sources:
-        name = os.path.basename(path).encode()
-        if path != program.path and any(name in text for text in texts):
+        file_name = os.path.basename(path).encode()
+        if path != program.path and any(file_name in text for text in texts):
             data.append(path)
     return sorted(os.path.relpath(path, program.directory) for path in data)
 
@@ -315,7 +314,7 @@ def copy_or_link(source: str, target: str) -> None:
     try:
         os.makedirs(os.path.dirname(target), exist_ok=True)
         _discard(temporary)  # of a slave that was killed here
-        if status.st_size > _MAX_COPY_BYTES and hasattr(os, "symlink"):
+        if status.st_size > _MAX_COPY_BYTES:
             try:
                 os.symlink(source, temporary)
             except OSError:  # Windows allows it only to some users
@@ -329,8 +328,7 @@ def copy_or_link(source: str, target: str) -> None:
 
 
 def compile_file(path: str) -> CodeType:
-    with open(path, "rb") as file:
-        return compile(file.read(), path, "exec", dont_inherit=True)
+    return compile(read(path), path, "exec", dont_inherit=True)
 
 
 def unpack(archive: str | BinaryIO, directory: str) -> None:
@@ -370,9 +368,7 @@ def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
         raise ValueError(f"a member named {name!r}")
     path = os.path.join(directory, *parts)
     try:
-        with open(path, "rb") as file:
-            is_complete = file.read() == data
-        if is_complete:
+        if read(path) == data:
             if os.stat(path).st_mode & 0o777 != mode:
                 os.chmod(path, mode)
             return
@@ -382,8 +378,7 @@ def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
     temporary = os.path.join(os.path.dirname(directory), f".unpacked.{os.getpid()}.tmp")
     _discard(temporary)  # read-only, if an earlier process with our number was killed here
     try:
-        with open(temporary, "wb") as file:
-            file.write(data)
+        write(temporary, data)
         os.chmod(temporary, mode)
         os.replace(temporary, path)
     except OSError:

@@ -16,23 +16,15 @@ _SYSTEM_FOLDERS = tuple(
 """Folders of the system and of installed programs: their files are never sent."""
 
 
-def remedy(error: BaseException, folders: Sequence[str], is_function: bool = False) -> str:
-    """Return advice for *error* if the program has it only as a slave; otherwise "".
+def remedy(error: BaseException, folders: Sequence[str], is_function: bool = False) -> str | None:
+    """Return advice for *error* if the program has it only as a slave.
 
     *folders* are that of the slave's archive, and its first working directory.  *is_function*: an
     ``Executor`` has called a function.
     """
     not_found = _missing_file_error(error)
     if not_found is not None:
-        command = _missing_command(not_found)
-        advice = _how_to_call(command) if command else _how_to_write(not_found)
-        missing = _users_file_name(not_found, folders)
-        if missing and os.path.exists(os.path.join(folders[0], missing)):
-            advice = (
-                "it was sent, and is not in the current directory: name it by its path from the "
-                f"program, as Path(__file__).parent / {missing!r}"
-            )
-        return advice or (_how_to_send(missing, is_function) if missing else "")
+        return _remedy_for_missing_file(not_found, folders, is_function)
     if isinstance(error, ModuleNotFoundError) and error.name == "pyboinc.slave.functions":
         return "an earlier version's pool has made this job: run its script, which computes it anew"
     if isinstance(error, ModuleNotFoundError) and error.name and "." not in error.name:
@@ -50,7 +42,23 @@ def remedy(error: BaseException, folders: Sequence[str], is_function: bool = Fal
     name = getattr(error, "filename", None)
     if isinstance(error, PermissionError) and str(name).startswith(folders[0] + os.sep):
         return "what was sent with a slave is read-only: let it write into the current directory"
-    return ""
+    return None
+
+
+def _remedy_for_missing_file(
+    error: FileNotFoundError, folders: Sequence[str], is_function: bool
+) -> str | None:
+    missing = _users_file_name(error, folders)
+    if missing and os.path.exists(os.path.join(folders[0], missing)):
+        return (
+            "it was sent, and is not in the current directory: name it by its path from the "
+            f"program, as Path(__file__).parent / {missing!r}"
+        )
+    command = _missing_command(error)
+    advice = _how_to_call(command) if command else _how_to_write(error)
+    if advice is None and missing:
+        return _how_to_send(missing, is_function)
+    return advice
 
 
 def why_no_input() -> str:
@@ -122,34 +130,34 @@ def _last_frame(error: BaseException) -> TracebackType | None:
     return trace
 
 
-def _missing_command(error: FileNotFoundError) -> str:
-    """Return the program that ``subprocess`` could not start; "" if this is another error."""
+def _missing_command(error: FileNotFoundError) -> str | None:
+    """Return the program that ``subprocess`` could not start; None if this is another error."""
     trace = _last_frame(error)
     if trace is None or trace.tb_frame.f_code.co_name not in ("_execute_child", "_posix_spawn"):
-        return ""
+        return None
     is_folder = error.filename == trace.tb_frame.f_locals.get("cwd")
-    return "" if is_folder or not error.filename else os.fsdecode(error.filename)
+    return None if is_folder or not error.filename else os.fsdecode(error.filename)
 
 
-def _how_to_write(error: FileNotFoundError) -> str:
+def _how_to_write(error: FileNotFoundError) -> str | None:
     """Return advice if a file could not be written because its folder is missing."""
     name = error.filename
     if not isinstance(name, str) or os.path.exists(os.path.dirname(name) or "."):
-        return ""
+        return None
     import re
     from traceback import extract_tb
 
     lines = [frame.line or "" for frame in extract_tb(error.__traceback__)]
     if not re.search(r"""["'][wax][bt+]*["']""", "\n".join(lines)):
-        return ""
+        return None
     return (
         f"there is no folder {os.path.dirname(name)}: a slave has a directory of its own, which is "
         "removed when it has ended; return what you need, and write it in the master"
     )
 
 
-def _how_to_call(command: str) -> str:
-    """Return advice for starting the program *command*; "" if it is a file that was not sent."""
+def _how_to_call(command: str) -> str | None:
+    """Return advice for starting the program *command*; None if it is a file that was not sent."""
     if os.path.exists(command):
         return (
             f"{command} is there, but not what its first line names: it must be the path of an "
@@ -162,11 +170,11 @@ def _how_to_call(command: str) -> str:
             f"this computer has no program {command}: if it is a file of yours, name its path, as "
             f"in ./{command}; else it has to be installed on each computer"
         )
-    return ""
+    return None
 
 
-def _users_file_name(error: FileNotFoundError, folders: Sequence[str]) -> str:
-    """Return the name of the missing file if it is one of the user's; otherwise "".
+def _users_file_name(error: FileNotFoundError, folders: Sequence[str]) -> str | None:
+    """Return the name of the missing file if it is one of the user's.
 
     If it is in or beside one of *folders*, the name is relative: programs may make absolute paths
     of the current directory or their own, as ``Path(__file__).resolve().parent.parent / "data"``.
@@ -186,4 +194,4 @@ def _users_file_name(error: FileNotFoundError, folders: Sequence[str]) -> str:
     for folder in folders:
         if name.startswith(os.path.join(os.path.dirname(folder), "")):
             name = os.path.relpath(name, folder)
-    return "" if name.startswith(_SYSTEM_FOLDERS) else name
+    return None if name.startswith(_SYSTEM_FOLDERS) else name

@@ -42,9 +42,9 @@ def run(program: Program) -> int:
     ending = "ended"
     instance = slave.current()
     try:
-        _enter(instance.files)
-        if program.data_files:
-            place_data(program, instance.files)
+        os.makedirs(instance.files, exist_ok=True)  # it is there if this job was begun before
+        os.chdir(instance.files)
+        place_data(program, instance.files)
         try:
             program.execute()
         finally:
@@ -75,15 +75,6 @@ def run(program: Program) -> int:
     return status
 
 
-def _enter(directory: str) -> None:
-    """Make *directory* the current one; it is there already if this job was begun before."""
-    try:
-        os.mkdir(directory)
-    except FileExistsError:
-        pass
-    os.chdir(directory)
-
-
 def _exit_status(exit_: SystemExit) -> int:
     """Return the exit status that the interpreter would make of *exit_*."""
     code = exit_.code
@@ -107,7 +98,7 @@ def _print_error(error: BaseException, directory: str, files: str) -> None:
     If the program has failed because it is a slave, the last line says what to do.  For example, a
     file that was not found may be beside the slave at home.
     """
-    error.__traceback__ = _slaves_frames(error.__traceback__)
+    error.__traceback__ = _without_our_frames(error.__traceback__)
     if sys.excepthook is not sys.__excepthook__:
         sys.excepthook(type(error), error, error.__traceback__)
         return
@@ -124,7 +115,7 @@ def _print_error(error: BaseException, directory: str, files: str) -> None:
     stderr.write(message)
 
 
-def _slaves_frames(trace: TracebackType | None) -> TracebackType | None:
+def _without_our_frames(trace: TracebackType | None) -> TracebackType | None:
     """Return *trace* without the frames of this library and of the import machinery."""
     frames = []
     # Not by `__file__`: in a self-contained program the code has other names than the files.
@@ -170,7 +161,7 @@ def start(slot: str, name: str, task: Task | None, max_output: int | None = None
 if __name__ == "__main__":
     try:
         code = main(sys.argv[1:])
-    except PyboincError as problem:
-        sys.stderr.write(f"{problem}\n")
-        code = problem.exit_code
+    except PyboincError as error:
+        sys.stderr.write(f"{error}\n")
+        code = error.exit_code
     os._exit(code)

@@ -106,14 +106,14 @@ def main(public_key: str) -> NoReturn:
     """
     try:
         if os.path.exists("init_data.xml"):
-            from pyboinc.slave.boinc_api import go_on_in_child
+            from pyboinc.slave.boinc_api import supervise_child
 
-            go_on_in_child(os.getcwd())
+            supervise_child(os.getcwd())
         status = run(public_key)
-    except (PyboincError, OSError) as problem:
-        sys.stderr.write(f"pyboinc: {problem}\n")
+    except (PyboincError, OSError) as error:
+        sys.stderr.write(f"pyboinc: {error}\n")
         sys.stderr.flush()
-        status = getattr(problem, "exit_code", 1)
+        status = getattr(error, "exit_code", 1)
     os._exit(status)
 
 
@@ -129,8 +129,8 @@ def command(arguments: Sequence[str]) -> NoReturn:
     """Run :func:`main` with the public key that the command line names."""
     try:
         key = _public_key(arguments)
-    except (ConfigurationError, OSError) as wrong:
-        sys.exit(f"pyboinc: {wrong}")
+    except (ConfigurationError, OSError) as error:
+        sys.exit(f"pyboinc: {error}")
     main(key)
 
 

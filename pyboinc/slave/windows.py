@@ -38,7 +38,7 @@ def parent_pid() -> int:
     return 0
 
 
-def status_of_slave() -> int | None:
+def run_child() -> int | None:
     """Return None in the process that is to run the slave.
 
     If that has failed, the launcher starts another one, to tell the client.  There return how the

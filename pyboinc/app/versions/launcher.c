@@ -268,7 +268,7 @@ static DWORD status_of(HANDLE python)
 }
 
 /* End as *python* does.  If the slave has failed, another Python tells the client so that it is no
-   error for that: see tell_end in pyboinc/slave/boinc_api.py. */
+   error for that: see report_exit in pyboinc/slave/boinc_api.py. */
 static DWORD WINAPI end_with(void *python)
 {
     static wchar_t text[12];

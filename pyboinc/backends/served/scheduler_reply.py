@@ -232,7 +232,7 @@ def _result(assignment: Assignment, version: AppVersion) -> Iterator[str]:
     yield f"    <platform>{version.platform}</platform>"
     yield f"    <version_num>{version.number}</version_num>\n    <plan_class></plan_class>"
     yield f"    <report_deadline>{assignment.deadline:.0f}</report_deadline>"
-    # Slaves that fail have no output: see Task.tell_end in pyboinc.slave.boinc_api.
+    # Slaves that fail have no output: see Task.report_exit in pyboinc.slave.boinc_api.
     yield from _file_reference(assignment.output, "        <optional/>\n")
     yield "    <report_immediately/>\n</result>"
 

@@ -223,7 +223,7 @@ def _parse_result(text: str, stderr_texts: list[str]) -> ReportedResult:
     status = _clamp_to_int32(to_integer(fields.get("exit_status"), 0))
     state = _clamp_to_int32(to_integer(fields.get("state")))
     if state == ClientState.FILES_UPLOADED and not files:
-        # The slave has failed, and its client does not know: see Task.tell_end in pyboinc.slave.
+        # The slave has failed, and its client does not know: see Task.report_exit in pyboinc.slave.
         status, state = 1, ClientState.COMPUTE_ERROR
     return ReportedResult(
         name=clean_line(fields.get("name")),
