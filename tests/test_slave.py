@@ -16,7 +16,7 @@ import pytest
 import pyboinc
 from pyboinc import codec, slave
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
-from pyboinc.slave.calls import jobs
+from pyboinc.slave.calls.call_runner import CallInstance
 
 NOTHING = codec.Registry({})
 
@@ -170,7 +170,7 @@ def test_progress_that_is_none_is_refused(slot: Path, fraction: float) -> None:
     """Progress: a number that says nothing is named."""
     with pytest.raises(SlaveError, match="between 0 and 1"):
         pyboinc.pyboinc_fraction_done(fraction)
-    third = jobs.CallInstance(slave.current(), 2, 10)  # of ten calls in a job of an Executor's
+    third = CallInstance(slave.current(), 2, 10)  # of ten calls in a job of an Executor's
     with pytest.raises(SlaveError, match=f"fraction_done.{fraction}"):
         third.fraction_done(fraction)
 
