@@ -48,14 +48,7 @@ def __getattr__(name: str) -> Any:
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)
     try:
-        if MODULE_BY_NAME[name] in _MASTER_MODULES and IN_SLOT in os.environ:
-            # A slave must not wait until all of a master is imported.
-            value = master_only_stub(name)
-        else:
-            if IN_SLOT not in os.environ and MODULE_BY_NAME[name] in ("backends", *_MASTER_MODULES):
-                import_module("pyboinc.master").refuse_windows()
-                import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
-            value = getattr(import_module("pyboinc." + MODULE_BY_NAME[name]), name)
+        value = _import_name(name)
     except ModuleNotFoundError as error:
         if not (error.name or "").startswith("pyboinc."):
             raise
@@ -69,6 +62,16 @@ def __getattr__(name: str) -> Any:
         _end_by_interrupt()
     setattr(sys.modules["pyboinc"], name, value)
     return value
+
+
+def _import_name(name: str) -> Any:
+    module, in_slave = MODULE_BY_NAME[name], IN_SLOT in os.environ
+    if in_slave and module in _MASTER_MODULES:
+        return master_only_stub(name)  # a slave must not wait until all of a master is imported
+    if not in_slave and module in ("backends", *_MASTER_MODULES):
+        import_module("pyboinc.master").refuse_windows()
+        import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
+    return getattr(import_module("pyboinc." + module), name)
 
 
 def _end_by_interrupt() -> None:

@@ -74,7 +74,6 @@ LONG = {
     "test_contract_programs",
     "test_disk_states",
     "test_journey",
-    "test_masters_on_windows",
     "test_readme",
     "test_same_story",
     "test_served_public_url",

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import shutil
-import subprocess
 import sys
 import textwrap
 from collections.abc import Callable
@@ -12,8 +10,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from source import ROOT
+from masters import Place
 
 from pyboinc import cli
 from pyboinc.app import signing
@@ -31,22 +28,19 @@ def run(*words: object) -> Result:
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A directory with a key pair without a passphrase."""
-    place = tmp_path_factory.mktemp("keys")
+    place = tmp_path_factory.mktemp("keys") / "new"
     made = run("keygen", place, "--no-passphrase")
     assert made.exit_code == 0, made.output
     return place
 
 
-def test_the_directory_of_the_keys_may_be_new(tmp_path: Path) -> None:
+def test_the_directory_of_the_keys_may_be_new(pair: Path) -> None:
     """keygen: it makes the directory, and lets nobody else in."""
-    place = tmp_path / "keys"
-    made = run("keygen", place, "--no-passphrase")
-    assert made.exit_code == 0, made.output
-    assert {path.name for path in place.iterdir()} == {
+    assert {path.name for path in pair.iterdir()} == {
         keygen.PRIVATE_KEY_FILE,
         keygen.PUBLIC_KEY_FILE,
     }
-    assert place.stat().st_mode & 0o777 == 0o700
+    assert pair.stat().st_mode & 0o777 == 0o700
 
 
 def test_a_key_pair_is_made_once(pair: Path) -> None:
@@ -84,20 +78,22 @@ def test_a_passphrase_is_taken_from_a_file(tmp_path: Path) -> None:
         "Open se\u0301same \n".encode(),
     ],
 )
-def test_a_key_opens_with_what_its_owner_typed(tmp_path: Path, saved: bytes) -> None:
+def test_a_key_opens_with_what_its_owner_typed(pair: Path, tmp_path: Path, saved: bytes) -> None:
     """keygen and sign: a passphrase is its letters: no byte-order mark, and accents as usual."""
     words = tmp_path / "words"
     words.write_bytes(saved)
-    assert run("keygen", tmp_path, "--passphrase-file", words).exit_code == 0
-    key = tmp_path / keygen.PRIVATE_KEY_FILE
-    load_pem_private_key(key.read_bytes(), "Open sésame".encode())
+    key, passphrase = tmp_path / "key", keygen.read_passphrase(words, "key", new=True)
+    assert passphrase == "Open sésame"
+    signing.save(signing.load(pair / keygen.PRIVATE_KEY_FILE), key, passphrase)
     for typed in ("Open sésame", "Open se\u0301same "):
         assert signing.load(key, typed)
 
 
-def test_a_key_made_with_a_byte_order_mark_opens(tmp_path: Path) -> None:
+def test_a_key_made_with_a_byte_order_mark_opens(pair: Path, tmp_path: Path) -> None:
     """sign: the first releases took the mark of the file for a part of the passphrase."""
-    signing.save(signing.generate(), tmp_path / "key", "\ufeffopen sesame ")
+    signing.save(
+        signing.load(pair / keygen.PRIVATE_KEY_FILE), tmp_path / "key", "\ufeffopen sesame "
+    )
     assert signing.load(tmp_path / "key", "open sesame ")
 
 
@@ -278,10 +274,7 @@ def test_a_job_directory_knows_what_waits(
     One that is not what was called is refused.
     """
     job = tmp_path / "job"
-    shutil.copytree(ROOT / "examples" / "sum_of_squares", job)
-    subprocess.run(
-        [sys.executable, "app_master.py"], cwd=job, check=True, stdout=subprocess.DEVNULL
-    )
+    assert Place(job).run().code == 0
     monkeypatch.chdir(job)
     signed = run("sign", "--key", pair / keygen.PRIVATE_KEY_FILE, "--yes")
     assert signed.exit_code == 0, signed.output

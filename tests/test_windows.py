@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -18,6 +19,7 @@ from fake_client import FakeClient
 from masters import processes_of
 from served_masters import Crowd, place_of
 from source import ROOT
+from test_masters_on_windows import PROGRAMS
 from wine import WindowsClient, Wine
 
 from pyboinc import close_to, codec
@@ -308,3 +310,16 @@ def test_the_codec_and_the_slave_half_on_windows(system: Wine, tmp_path: Path) -
     options = ["-q", "-p", "no:cacheprovider", "--basetemp=temporary", "-k", f"not ({other})"]
     status, text = system.run("-m", "pytest", *options, *chosen, cwd=tmp_path)
     assert status == 0, text
+
+
+def test_a_master_is_told_what_to_do(system: Wine, tmp_path: Path) -> None:
+    """Windows: all that is imported before the line that says so is there, too."""
+    click = find_spec("click")
+    assert click is not None and click.origin is not None
+    places = [f"Z:{path}" for path in (ROOT, Path(click.origin).parents[1])]
+    (tmp_path / "master.py").write_text(f"import sys\nsys.path[:0] = {places}\n{PROGRAMS[0]}\n")
+    (tmp_path / "command.py").write_text(f"import sys\nsys.path[:0] = {places}\n{PROGRAMS[2]}\n")
+    for name in ("master.py", "command.py"):
+        status, text = system.run(name, cwd=tmp_path)
+        assert (status, text.count("\n")) == (2, 1), text
+        assert "wsl --install" in text

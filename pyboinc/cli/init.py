@@ -90,7 +90,7 @@ def _describe_setting(setting: Setting) -> str:
 
 
 def _example_value(setting: Setting) -> str:
-    default = setting.value_if_not_given()
+    default = setting.default_value()
     if setting.name in _EXAMPLE_VALUES:
         return _EXAMPLE_VALUES[setting.name]
     if isinstance(default, bool | int | float):

@@ -208,24 +208,17 @@ def load(
             for source in sources
             if setting.name in source
         ]
-        default = (setting.value_if_not_given(), "default")
+        default = (setting.default_value(), "default")
         values[setting.name], origins[setting.name] = given_values[0] if given_values else default
     _choose_backend(values, origins)
     check_probabilities(values["fault"], values["failure_rate"])
-    return Settings(
-        values,
-        origins,
-        environ,
-        [
-            *notes_on_flags(argv, program),
-            *notes_on_shared,
-            *notes_on_variables(environ),
-            *notes_on_files,
-        ],
-    )
+    notes = [*notes_on_flags(argv, program), *notes_on_shared]
+    notes += [*notes_on_variables(environ), *notes_on_files]
+    return Settings(values, origins, environ, notes)
 
 
 def _read_value(setting: Setting, given: GivenValue) -> tuple[Any, str]:
+    """Return the parsed value and its origin."""
     try:
         return setting.read(given.value), given.origin
     except ValueError as error:

@@ -144,7 +144,7 @@ def select_flags_for_pyboinc(
     for setting, text in flags:
         if setting.flag not in program.flags:
             flags_for_pyboinc.append((setting, text))
-        elif setting.name not in settled and not setting.yields:
+        elif setting.name not in settled and not setting.yields_to_program:
             shared_flag = f"{setting.flag} is a flag of PyBOINC and of {program.name}"
             try:
                 setting.read(unquoted(text))

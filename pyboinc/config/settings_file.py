@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 from pyboinc.config import limits
@@ -45,17 +45,15 @@ def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
             f"{directory} has {' and '.join(variants)}; keep the settings in one, called"
             f" {FILE_NAME}"
         )
-    name_read = variants[0] if len(variants) == 1 else FILE_NAME
-    names_not_read = [
-        name
-        for name in names
-        if name != name_read and (name in variants or _has_similar_name(name))
+    chosen = variants[0] if len(variants) == 1 else FILE_NAME
+    ignored = [
+        name for name in names if name != chosen and (name in variants or _has_similar_name(name))
     ]
     if "pyproject.toml" in names and _has_tool_table(directory / "pyproject.toml"):
-        names_not_read.append("[tool.pyboinc] in pyproject.toml")
-    names_not_read += _files_in_current_directory(directory)
-    return directory / name_read, [
-        f"{name} is not read: settings stand in {directory / name_read}" for name in names_not_read
+        ignored.append("[tool.pyboinc] in pyproject.toml")
+    ignored += _files_in_current_directory(directory)
+    return directory / chosen, [
+        f"{name} is not read: settings stand in {directory / chosen}" for name in ignored
     ]
 
 
@@ -84,12 +82,12 @@ def _files_in_current_directory(job_directory: Path) -> list[str]:
     They count only for masters that lie there.
     """
     try:
-        here = Path.cwd()
+        cwd = Path.cwd()
     except OSError:  # it was removed
         return []
-    if here == job_directory or here == job_directory.resolve():
+    if cwd == job_directory or cwd == job_directory.resolve():
         return []
-    return [str(here / name) for name in _names_in(here) if _VARIANT_OF_NAME.fullmatch(name)]
+    return [str(cwd / name) for name in _names_in(cwd) if _VARIANT_OF_NAME.fullmatch(name)]
 
 
 def settings_from_file(path: Path) -> dict[str, GivenValue]:
@@ -103,20 +101,24 @@ def settings_from_file(path: Path) -> dict[str, GivenValue]:
             f"{path} can not be read: {error.strerror}; mend that, and run the same command"
         ) from None
     settings: dict[str, GivenValue] = {}
-
-    def add(name: str, value: object, place: str) -> None:
+    for name, value, place in _entries(parse_toml(data, path), path):
         _check_name(name, place, settings)
-        settings[name] = GivenValue(_resolve_path(path, name, value), path.name, place)
+        if name in _PATH_SETTINGS and isinstance(value, str):
+            value = path.parent / Path(value).expanduser()  # relative to the file
+        settings[name] = GivenValue(value, path.name, place)
+    return settings
 
-    for key, value in parse_toml(data, path).items():
+
+def _entries(document: Mapping[str, object], path: Path) -> Iterator[tuple[str, object, str]]:
+    """Yield name and value of each setting in the file *path*, and its place for messages."""
+    for key, value in document.items():
         if key == "limits":
             for name, limit in _check_table(path, key, value, _NAMES_IN_LIMITS).items():
-                add(name, limit, f"{name} in [limits] in {path}")
+                yield name, limit, f"{name} in [limits] in {path}"
         elif key == "faults":
-            add("fault", _check_table(path, key, value, FaultKind), f"[faults] in {path}")
+            yield "fault", _check_table(path, key, value, FaultKind), f"[faults] in {path}"
         else:
-            add(key, value, f"{key} in {path}")
-    return settings
+            yield key, value, f"{key} in {path}"
 
 
 def _check_table(path: Path, key: str, value: object, names: Iterable[str]) -> dict[str, object]:
@@ -148,10 +150,3 @@ def _check_name(name: str, place: str, settings: Mapping[str, GivenValue]) -> No
         raise ConfigurationError(
             f"{place} is given twice, also as {settings[name].place}; keep one"
         )
-
-
-def _resolve_path(path: Path, name: str, value: object) -> object:
-    """Return the *value* of the setting *name*; a relative path starts where the file *path* is."""
-    if name in _PATH_SETTINGS and isinstance(value, str):
-        return path.parent / Path(value).expanduser()
-    return value

@@ -34,7 +34,7 @@ class Setting:
     #: Whether pyboinc.toml may have it; a setting for a single run has no place there.
     in_file: bool = True
     #: Whether the flag is left to a program that has a flag of this name, too.
-    yields: bool = False
+    yields_to_program: bool = False
     #: Explains the default if its value depends on the machine.
     default_text: str = ""
 
@@ -53,14 +53,14 @@ class Setting:
         """True if it is switched on by its name alone."""
         return not self.metavar
 
-    def value_if_not_given(self) -> Any:
+    def default_value(self) -> Any:
         """Return the default, which is computed now if it depends on the machine."""
         return self.default() if callable(self.default) else self.default
 
     @property
     def default_in_words(self) -> str:
         """The default as help texts show it."""
-        return self.default_text or readers.format_value(self.value_if_not_given())
+        return self.default_text or readers.format_value(self.default_value())
 
 
 class GivenValue(NamedTuple):
@@ -100,7 +100,7 @@ SETTINGS: tuple[Setting, ...] = (
         readers.boolean,
         False,
         "send the jobs to the lab that you have joined (pyboinc join)",
-        yields=True,
+        yields_to_program=True,
     ),
     Setting(
         "project_dir",
@@ -294,7 +294,7 @@ SETTINGS: tuple[Setting, ...] = (
         readers.boolean,
         False,
         "show on stderr what each process does, and log each job",
-        yields=True,
+        yields_to_program=True,
     ),
 )
 

@@ -124,7 +124,7 @@ class Wheels:
 
     def _no_wheels_message(self, platform: str, error: str, others: Mapping[str, object]) -> str:
         """Return the message about packages that have no wheels for *platform*."""
-        if others and "reached" not in error:
+        if others:
             error = f"none as old as those for {', '.join(others)}"
         return (
             f"--with {' '.join(self._requirements)}: pip finds no wheels for {platform} and Python "
@@ -171,7 +171,10 @@ class Wheels:
             return None
         lines = process.stderr.strip().splitlines() or ["pip failed"]
         if any("connection broken by" in line for line in lines):
-            return "the package index can not be reached"
+            raise ConfigurationError(
+                f"--with {' '.join(self._requirements)}: the package index can not be reached; "
+                "check the network and pip's settings"
+            )
         return next((line for line in lines if line.startswith("ERROR: ")), lines[-1])
 
 
