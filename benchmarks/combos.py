@@ -116,7 +116,6 @@ class CombosHost(Host):
         "_stream",
         "_suspended",
         "_timer",
-        "_unreported",
         "_up_end",
         "downs",
         "ups",
@@ -130,7 +129,6 @@ class CombosHost(Host):
         self._arrives: Task | None = None
         self._held = False
         self._down_ends = 0.0
-        self._unreported: list[Task] = []
         self._timer = 0
         self._drawn = 0
         self._stream = draws.stream(self._server.seed, self.number, draws.UP)
@@ -260,7 +258,7 @@ class CombosHost(Host):
     def _request(self) -> None:
         server = self._server
         server.measures.messages += 1
-        (task,) = server.send_work(self._record, self._now, 1.0, 1, 0.0, 1.0)
+        (task,) = server.send_work(self._record, self._now, 1.0, 0.0, 1.0)
         self.decide_end(task)
         asks = server.schedule_reply(self._now, 0) + 2 * MESSAGE
         size = task.job.template.input_bytes
@@ -296,6 +294,7 @@ def run(case: Case, seed: int, disk: float = DISK) -> tuple[World, dict[str, flo
         daily_result_quota=0,
         one_result_per_host=0,
         deadline_check=0,
+        jobs_at_a_time=1,
     )
     world = World(Population([group], seed), policies, host_class=CombosHost)
     template = JobTemplate(

@@ -1,21 +1,15 @@
-"""Host-days a second and bytes a host of the simulator, beside SimPy's own rate of events.
+"""Measures the simulator's speed by processor time, in turns with earlier commits.
 
-    python benchmarks/simulator.py [--sizes 1000,10000,100000] [--hours 24] [--policies] [--python]
+    python benchmarks/simulator.py [--against COMMIT...] [--hosts N] [--hours H] [--rounds N]
 
-The workload is that of a published simulator in C, ComBoS (arcos-combos/combos on GitHub, 2016),
-as it was measured on a computer with two cores: quorum 2, tasks of 7.56e12 FLOP, files of a
-kilobyte, speeds Exp(0.1734) GFLOPS within 0.07 to 117.71, availability ``seti-all-iid``, 5 %
-errors, 5 % wrong outputs, hosts that ask for one more job when they have none: about 38 results a
-host-day.  It did 358, 257 and 173 host-days a second at 1,000, 10,000 and 100,000 hosts, with
-63 KB a host.  The bar is ten times that, in at most 4 KB.
+There are two workloads, and each run has a process of its own:
 
-SimPy's own rate is that of bare timeouts with one callback, as many pending as there are hosts,
-in a process of its own right before.  Times are seconds of a processor, for one is all that is
-used; how long a long run took is said besides.
-With --policies the first size is run again with one thing left out at a time: what it costs.
+* *steady*: hosts that ask for one job at a time and never run out of work, about 43 results a
+  host-day.  It is the workload of ComBoS (see ``combos.py``).
+* *planned*: the whole command ``pyboinc simulate``, for a batch of 30 jobs a host with quorum 2,
+  whose clients keep BOINC's buffers.
 
-The engine is the compiled one if this environment has it
-(``python -m pyboinc_simulator.compiled``), then Python's: --python leaves the compiled one out.
+The quickest round counts, because other programs can only make a round slower.
 """
 
 from __future__ import annotations
@@ -26,51 +20,18 @@ import os
 import resource
 import subprocess
 import sys
+import tempfile
 import time
+from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
-# This file is named like the package that it measures, which is not to be found beside it.
-HERE = Path(__file__).resolve().parent
-sys.path[:] = [folder for folder in sys.path if Path(folder).resolve() != HERE]
-sys.path.append(str(HERE.parent / "tests"))
-
-BARS = {1_000: 3500, 10_000: 2500, 100_000: 1700}
-"""Host-days a second."""
-MOST_BYTES = 4096
-
-LEFT_OUT: dict[str, dict[str, float]] = {
-    "daemons that sleep": dict.fromkeys(
-        ("transitioner_interval", "validator_interval", "assimilator_interval", "deleter_interval"),
-        0.0,
-    ),
-    "the data server": {"files": 0.0},
-    "one result per host": {"one_result_per_host": 0.0},
-    "hosts that are off": {"off": 0.0},
-    "errors and wrong outputs": {"bad": 0.0},
-}
+ROOT = Path(__file__).resolve().parent.parent
 
 
-def simpy_rate(pending: int) -> float:
-    """Bare timeouts a second of SimPy, with *pending* of them at any time."""
-    import simpy
-
-    environment = simpy.Environment()
-    count = 0
-
-    def again(_: simpy.events.Event) -> None:
-        nonlocal count
-        count += 1
-        simpy.events.Timeout(environment, 1.0).callbacks.append(again)
-
-    for number in range(pending):
-        simpy.events.Timeout(environment, number / pending).callbacks.append(again)
-    started = time.process_time()
-    environment.run(until=max(3.0, 300_000 / pending))
-    return count / (time.process_time() - started)
-
-
-def simulate(size: int, hours: float, changes: dict[str, float]) -> dict[str, float]:
-    """Run the workload once, and say what it took."""
+def run_steady(hosts: int, hours: float) -> dict[str, float]:
+    """Simulate the steady workload; return host-days a second, and bytes and results a host."""
+    sys.path.append(str(ROOT / "tests"))
     from pyboinc_simulator.volunteers import presets
     from pyboinc_simulator.volunteers.population import HostGroup, Population
     from pyboinc_simulator.world.policies import JobTemplate, Policies
@@ -79,132 +40,118 @@ def simulate(size: int, hours: float, changes: dict[str, float]) -> dict[str, fl
 
     from pyboinc.faults.distributions import constant, exponential
 
-    kilobyte = changes.pop("files", 1024.0)
     group = HostGroup(
-        count=size,
+        count=hosts,
         speed_gflops=exponential(1 / 0.1734).clipped(0.07, 117.71),
-        availability=presets.always() if "off" in changes else presets.seti_all_iid(),
-        error_rate=constant(changes.get("bad", 0.05)),
-        wrong_rate=constant(changes.pop("bad", 0.05)),
+        availability=presets.seti_all_iid(),
+        error_rate=constant(0.05),
+        wrong_rate=constant(0.05),
     )
-    changes.pop("off", None)  # not a policy
-    wishes = {"buffer_min": 0.0, "daily_result_quota": 0, "jobs_at_a_time": 1, "bandwidth": 80e6}
-    wishes["feeder_slots"] = max(100, size // 4)  # nobody is told that there is no work
-    before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    began, started = time.perf_counter(), time.process_time()
-    world = World(Population([group], 1), Policies().with_values(**{**wishes, **changes}))
+    policies = Policies(
+        buffer_min=0.0,
+        daily_result_quota=0,
+        jobs_at_a_time=1,
+        bandwidth=80e6,
+        feeder_slots=max(100, hosts // 4),  # so that no host is told that there is no work
+    )
     template = JobTemplate(
-        flops=7.56e12,
-        min_quorum=2,
-        delay_bound=1e8,
-        input_bytes=kilobyte,
-        output_bytes=kilobyte,
+        flops=7.56e12, min_quorum=2, delay_bound=1e8, input_bytes=1024.0, output_bytes=1024.0
     )
+    presets.seti_all_iid().down.quantile(0.5)  # imports a module, which is not to be timed
+    kilobytes_before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    started = time.process_time()
+    world = World(Population([group], 1), policies)
     never_run_out(world, template)
     world.run(hours * 3600)
     seconds = time.process_time() - started
-    grown = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
-    days = size * hours / 24
+    kilobytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - kilobytes_before
+    host_days = hosts * hours / 24
     return {
-        "rate": days / seconds,
-        "bytes": grown * 1024 / size,
-        "results": world.measures.sent / days,
-        "microseconds": seconds / world.measures.sent * 1e6,
-        "elapsed": time.perf_counter() - began,
+        "rate": host_days / seconds,
+        "bytes": kilobytes * 1024 / hosts,
+        "results": world.measures.sent / host_days,
     }
 
 
-def engines() -> list[str]:
-    """What can be measured here: the compiled engine, if there is one, and Python's."""
-    import pyboinc_simulator
+@dataclass
+class Contestant:
+    """The sources of one commit, and what was measured with them."""
 
-    return ["compiled", "Python"] if pyboinc_simulator.ENGINE == "compiled" else ["Python"]
+    name: str
+    tree: Path
+    bytecode: Path
+    steady_runs: list[dict[str, float]] = field(default_factory=list)
+    planned_seconds: list[float] = field(default_factory=list)
+    planned_days: float = 0.0
 
+    def measure(self, hosts: int, hours: float) -> None:
+        """Run both workloads once."""
+        # Each commit's own copy of this file knows the names that its simulator has.
+        steady = f"benchmarks/simulator.py --apart run {hosts} {hours} {{}}"
+        self.steady_runs.append(self._run_python(steady))
+        planned = f"-m pyboinc simulate --jobs {30 * hosts} --hosts {hosts} --quorum 2 --seeds 1"
+        before = _seconds_of_children()
+        self.planned_days = self._run_python(f"{planned} --json")["points"][0]["days"]["p50"]
+        self.planned_seconds.append(_seconds_of_children() - before)
 
-def apart(engine: str, *arguments: str) -> dict[str, float]:
-    """Measure in a process of its own, so that memory and garbage are those of one run."""
-    command = [sys.executable, __file__, "--apart", *arguments]
-    environment = {**os.environ, "PYBOINC_SIMULATOR": engine.lower()}
-    done = subprocess.run(command, capture_output=True, text=True, check=True, env=environment)
-    found: dict[str, float] = json.loads(done.stdout)
-    return found
+    def _run_python(self, arguments: str) -> Any:
+        environment = {
+            **os.environ,
+            "PYTHONPATH": f"{self.tree}{os.pathsep}{self.tree / 'simulator'}",
+            "PYTHONPYCACHEPREFIX": str(self.bytecode),
+            "OPENBLAS_NUM_THREADS": "1",  # the idle threads of numpy would count as processor time
+            "PYTHONDONTWRITEBYTECODE": "",
+        }
+        command = [sys.executable, "-P", *arguments.split()]
+        return json.loads(subprocess.check_output(command, cwd=self.tree, env=environment))
 
-
-def show(size: int, hours: float, rounds: int, contestants: list[str]) -> None:
-    """Measure one size and print a line for each engine and how it stands to the bars."""
-    events = 0.0
-    runs: dict[str, list[dict[str, float]]] = {engine: [] for engine in contestants}
-    for left in reversed(range(rounds)):  # in turns
-        events = max(events, apart("", "yardstick", str(size))["rate"])
-        if not left:
-            print(f"{size:>9,} hosts: SimPy alone {events:,.0f} events/s", flush=True)
-        for engine in contestants:
-            runs[engine].append(apart(engine, "run", str(size), str(hours), "{}"))
-            if not left:  # at once: with a million hosts the next engine takes an hour
-                show_engine(size, engine, runs[engine], events)
-
-
-def show_engine(size: int, engine: str, runs: list[dict[str, float]], events: float) -> None:
-    """Print the best of an engine's *runs*, beside SimPy's *events* a second."""
-    best = max(runs, key=lambda run: run["rate"])
-    rate, bytes_of_host = best["rate"], min(run["bytes"] for run in runs)
-    took = f", {best['elapsed']:,.0f} s in all" if best["elapsed"] > 60 else ""
-    print(
-        f"{engine:>9}: {rate:,.0f} host-days/s ({best['results']:.1f} results a host-day, "
-        f"{best['microseconds']:.1f} us each{took}), {bytes_of_host:,.0f} bytes a host; a "
-        f"result takes the time of {best['microseconds'] * events / 1e6:.1f} SimPy events"
-    )
-    if size in BARS:
-        word = "met" if rate >= BARS[size] else "MISSED"
-        print(f"{word:>9} the bar of {BARS[size]:,} host-days/s: {rate / BARS[size]:.2f} of it")
-    word = "met" if bytes_of_host <= MOST_BYTES else "MISSED"
-    print(f"{word:>9} the bar of {MOST_BYTES:,} bytes a host", flush=True)
+    def describe(self) -> str:
+        best = max(self.steady_runs, key=lambda run: run["rate"])
+        return (
+            f"{self.name:10} steady: {best['rate']:,.0f} host-days/s, {best['bytes']:,.0f} bytes a"
+            f" host, {best['results']:.3f} results a host-day;"
+            f" planned: {min(self.planned_seconds):.2f} s, {self.planned_days} days"
+        )
 
 
-def show_policies(size: int, hours: float, rounds: int, engine: str) -> None:
-    """What each thing costs: the time of a result with all, less that without it."""
-    wishes: dict[str, dict[str, float]] = {"with all": {}, **LEFT_OUT}
-    everything: dict[str, float] = {}
-    for changes in LEFT_OUT.values():
-        everything |= changes
-    wishes["all of these"] = everything
-    times: dict[str, float] = dict.fromkeys(wishes, float("inf"))
-    for _ in range(rounds):
-        for name, changes in wishes.items():
-            found = apart(engine, "run", str(size), str(hours), json.dumps(changes))
-            times[name] = min(times[name], found["microseconds"])
-    print(f"what each costs, {engine}:")
-    for name, microseconds in times.items():
-        costs = times["with all"] - microseconds
-        said = f"costs {costs:+.1f} us a result" if name != "with all" else ""
-        print(f"  {name:28} {microseconds:6.1f} us a result  {said}", flush=True)
+def _seconds_of_children() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def export_commit(commit: str, directory: Path) -> Path:
+    """Write the files of *commit* into *directory*, and return that."""
+    directory.mkdir()
+    archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
+    subprocess.run(["tar", "x"], input=archive, cwd=directory, check=True)
+    return directory
 
 
 def main() -> None:
-    """Measure what was asked for."""
-    if sys.argv[1:2] == ["--apart"]:
-        what, size, *rest = sys.argv[2:]
-        found = (
-            {"rate": simpy_rate(int(size))}
-            if what == "yardstick"
-            else simulate(int(size), float(rest[0]), json.loads(rest[1]))
-        )
-        print(json.dumps(found))
-        return
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--sizes", default="1000,10000,100000")
-    parser.add_argument("--hours", type=float, default=24.0)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--policies", action="store_true", help="what each one costs")
-    parser.add_argument("--python", action="store_true", help="without the compiled engine")
+    parser.add_argument("--against", nargs="+", default=[], metavar="COMMIT")
+    parser.add_argument("--hosts", type=int, default=1000)
+    parser.add_argument("--hours", type=float, default=24.0, help="of the steady workload")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--apart", nargs=4, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    sizes = [int(one) for one in options.sizes.split(",")]
-    contestants = engines()[-1:] if options.python else engines()
-    for size in sizes:
-        show(size, options.hours, options.rounds if size < 50_000 else 1, contestants)
-    if options.policies:
-        for engine in contestants:
-            show_policies(sizes[0], options.hours, options.rounds, engine)
+    if options.apart:
+        _, hosts, hours, _ = options.apart
+        print(json.dumps(run_steady(int(hosts), float(hours))))
+        return
+    with tempfile.TemporaryDirectory() as temporary:
+        trees = {
+            commit: export_commit(commit, Path(temporary, str(number)))
+            for number, commit in enumerate(options.against)
+        }
+        trees["this tree"] = ROOT
+        bytecode = Path(temporary, "bytecode")
+        contestants = [Contestant(name, tree, bytecode) for name, tree in trees.items()]
+        for _ in range(options.rounds):
+            for contestant in contestants:
+                contestant.measure(options.hosts, options.hours)
+    for contestant in contestants:
+        print(contestant.describe())
 
 
 if __name__ == "__main__":

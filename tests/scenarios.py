@@ -201,13 +201,12 @@ def never_run_out(world: World, template: JobTemplate) -> None:
         transitioner = DAEMONS.index(Daemon.TRANSITIONER)
         change = change.new_state.after(Event.DAEMON_PASS, transitioner)
 
-    def take_one() -> Job:
-        world.outcomes.clear()
+    def take_one() -> None:
         job = Job(next(numbers), template, change.new_state)
         world.measures.workunits += 1
         server.feeder.add(job, change.new_instances)
-        return job
 
+    server.on_outcome = None  # outcomes are only counted
     server.feeder.make_workunit = take_one
 
 

@@ -173,10 +173,12 @@ def test_the_table_says_what_the_rules_say(seed: int) -> None:
             rules.do(event, number)
             hurry(rules)
             state = state.after(event, number).new_state
+            # A daemon's queue may hold a workunit twice, which is harmless only because of this:
+            assert event != Event.DAEMON_PASS or number not in state.daemons_due
             here = without_times(state.workunit, state.results, 0.0)
             assert here == without_times(rules.workunit, rules.results, rules.now)
             work = [has_work(one, rules.workunit, rules.results, rules.now) for one in DAEMONS]
-            assert [bool(state.daemons_due >> n & 1) for n in range(len(DAEMONS))] == work
+            assert [n in state.daemons_due for n in range(len(DAEMONS))] == work
 
 
 def test_without_intervals_nobody_waits_for_a_daemon(seed: int) -> None:

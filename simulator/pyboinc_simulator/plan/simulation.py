@@ -25,6 +25,7 @@ from pyboinc_simulator.volunteers.population import GIGA
 from pyboinc_simulator.world.world import World
 
 if TYPE_CHECKING:
+    from pyboinc.project import Assimilation
     from pyboinc_simulator.volunteers.population import Population
     from pyboinc_simulator.world.jobs import HostRecord, Job
 
@@ -72,6 +73,7 @@ class _Simulation:
         self.jobs_begun = 0
         self.host_recorder = _HostRecorder(self.population, self.world) if record_hosts else None
         self.world.server.on_event = self._record
+        self.world.server.on_outcome = self._record_outcome
         self.finished: dict[int, float] = {}  # when each job was first done or had failed, in order
         self.failed: set[int] = set()
         self.samples: list[JobCounts] = []
@@ -93,7 +95,6 @@ class _Simulation:
         self._sample()
         while len(self.finished) < plan.jobs and world.now < time_limit and not world.clock.is_idle:
             world.run(min(world.now + sampling_interval, time_limit))
-            self._take_outcomes()
             self._sample()
             if len(self.samples) > MAX_SAMPLES:
                 del self.samples[1::2]
@@ -116,15 +117,12 @@ class _Simulation:
             host_activities={} if self.host_recorder is None else self.host_recorder.until(end),
         )
 
-    def _take_outcomes(self) -> None:
-        for outcome in self.world.outcomes:
-            job = outcome.job.sequence
-            self.finished.setdefault(job, outcome.time)
-            if outcome.instance is None:
-                self.failed.add(job)
-            else:
-                self.failed.discard(job)  # a late result has replaced the failure
-        self.world.outcomes.clear()
+    def _record_outcome(self, job: Job, assimilation: Assimilation) -> None:
+        self.finished.setdefault(job.sequence, self.world.now)
+        if assimilation.instance is None:
+            self.failed.add(job.sequence)
+        else:
+            self.failed.discard(job.sequence)  # a late result has replaced the failure
 
     def _sample(self) -> None:
         done, failed = self.world.measures.done, len(self.failed)

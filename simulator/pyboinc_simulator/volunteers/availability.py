@@ -16,10 +16,8 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from itertools import count
 from typing import Protocol
 
 from pyboinc.errors import ConfigurationError
@@ -92,20 +90,14 @@ class Availability:
             return (up_until if up_until < leaves_at else max(leaves_at, start)), math.inf
         return up_until, (down_until if down_until < FOREVER else math.inf)
 
-    def _later_up_times(self) -> Iterator[tuple[float, float]]:
-        """The start and the end of each up-time after the present one."""
-        start, next_cycles = self.down_until, self._next_cycles
-        for index in count():
-            if start == math.inf:
-                return
-            if index < len(next_cycles):
-                up_until, down_until = next_cycles[index]
-            else:
-                up_until, down_until = self._cycle(self._cycle_number + 1 + index, start)
-                if index < _MAX_REMEMBERED_CYCLES:
-                    next_cycles.append((up_until, down_until))
-            yield start, up_until
-            start = down_until
+    def _later_cycle(self, index: int, start: float) -> tuple[float, float]:
+        """The *index*-th cycle after the present one, counted from 0, which begins at *start*."""
+        if index < len(self._next_cycles):
+            return self._next_cycles[index]
+        cycle = self._cycle(self._cycle_number + 1 + index, start)
+        if index < _MAX_REMEMBERED_CYCLES:
+            self._next_cycles.append(cycle)
+        return cycle
 
     def advance_to(self, time: float) -> None:
         """Move to *time*, which is never before the one moved to last."""
@@ -132,22 +124,25 @@ class Availability:
         """The earliest time from now on at which the host is up; inf: never again."""
         if self._now < self.up_until:
             return self._now
-        return next(
-            (start for start, up_until in self._later_up_times() if start < up_until), math.inf
-        )
+        index, start = 0, self.down_until
+        while start < math.inf:
+            up_until, down_until = self._later_cycle(index, start)
+            if start < up_until:
+                break
+            index, start = index + 1, down_until
+        return start
 
     def time_of_uptime(self, uptime: float) -> float:
         """The time, not before now, at which *uptime* will be reached; inf: never."""
-        time = uptime - self.uptime_offset
-        if time <= self.up_until:
-            return time if time > self._now else self._now
-        uptime_offset, previous_end = self.uptime_offset, self.up_until
-        for start, up_until in self._later_up_times():
-            uptime_offset += previous_end - start
-            if uptime - uptime_offset <= up_until:
-                return max(uptime - uptime_offset, self._now)
-            previous_end = up_until
-        return math.inf
+        offset, up_until, down_until = self.uptime_offset, self.up_until, self.down_until
+        index = 0
+        while uptime - offset > up_until:
+            if down_until == math.inf:
+                return math.inf
+            offset += up_until - down_until
+            up_until, down_until = self._later_cycle(index, down_until)
+            index += 1
+        return max(uptime - offset, self._now)
 
 
 # ---------------------------------------------------------------- models

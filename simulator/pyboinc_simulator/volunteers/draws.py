@@ -65,13 +65,7 @@ def streams(seed: int, hosts: NDArray[np.integer], purpose: int) -> WordArray:
     return _mix_array(_mix_array(hosts.astype(np.uint64) + first) + np.uint64(purpose))
 
 
-def uniforms(streams: WordArray, n: int) -> FloatArray:
-    """The *n*-th number of each of many streams: element i is ``uniform(streams[i], n)``."""
-    step = np.uint64(((n + 1) * GOLDEN) & _MASK)
-    return (_mix_array(streams + step) >> np.uint64(11)).astype(np.float64) * _UNIT_SCALE
-
-
-def uniform_row(stream: int, first: int, count: int) -> FloatArray:
-    """*count* numbers of one stream, beginning with the *first*: cheaper than one by one."""
-    steps = np.arange(first + 1, first + count + 1, dtype=np.uint64) * np.uint64(GOLDEN)
-    return (_mix_array(steps + np.uint64(stream)) >> np.uint64(11)).astype(np.float64) * _UNIT_SCALE
+def uniforms(streams: WordArray, n: int | NDArray[np.integer]) -> FloatArray:
+    """:func:`uniform` for arrays, which are broadcast against each other."""
+    steps = (np.array(n, np.uint64, ndmin=1) + np.uint64(1)) * np.uint64(GOLDEN)
+    return (_mix_array(streams + steps) >> np.uint64(11)).astype(np.float64) * _UNIT_SCALE

@@ -7,15 +7,19 @@ SimPy can live on the same clock.
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator, Sized
+from collections.abc import Callable, Iterator, Sized
 from contextlib import contextmanager
 from heapq import heappop, heappush, heapreplace
 from math import inf
+from typing import Any
 
 import simpy
 from simpy.events import URGENT
 
 __all__ = ["Alarm", "Clock", "gc_paused"]
+
+_Entry = tuple[float, int, int, Any]
+"""An entry of a queue, as SimPy has them: time, priority, event number and event."""
 
 
 @contextmanager
@@ -33,7 +37,7 @@ def gc_paused() -> Iterator[None]:
 class Alarm:
     """Something that happens again and again, such as all that a host does.
 
-    It is in SimPy's queue like an event, but needs no new object for each time.
+    It is queued like an event, but needs no new object for each time.
     """
 
     __slots__ = ()
@@ -47,49 +51,63 @@ class Clock:
     """Virtual time in seconds, from 0 on.
 
     SimPy schedules by delays, and ``now + (time - now)`` differs from *time* in the last bit: a
-    task would not quite be finished when its event comes.  So :meth:`set` puts the time itself
-    into SimPy's queue.
+    task would not quite be finished when its event comes.  So the time itself is put into
+    the queue.  There are two queues, so that the many events of daemons, which are due within
+    seconds, need not pass those of all hosts on their way in and out.
     """
 
     def __init__(self) -> None:
         self.environment = simpy.Environment()
         self.now = 0.0
-        self._queue: list[tuple[float, int, int, object]] = self.environment._queue  # type: ignore[assignment] # whose priorities are whole numbers
+        self._simpy_queue: list[_Entry] = self.environment._queue  # type: ignore[assignment] # whose priorities are whole numbers
+        self._alarms: list[_Entry] = []
         self._event_numbers = self.environment._eid
         self._event_numbers_used = 0
 
     def set(self, alarm: Alarm, time: float) -> None:
         """Let *alarm* ring at *time*, or now if that is past; it must not be set already."""
-        now = self.now
-        heappush(
-            self._queue, (time if time > now else now, URGENT, next(self._event_numbers), alarm)
-        )
+        heappush(self._alarms, (max(time, self.now), URGENT, next(self._event_numbers), alarm))
+
+    def call_soon(self, callback: Callable[[], None], time: float) -> None:
+        """Call *callback* once at *time*, which is near and not past."""
+        heappush(self._simpy_queue, (time, URGENT, next(self._event_numbers), callback))
 
     def run_until(self, time: float, stop_when: Sized = ()) -> None:
         """Run all events up to *time*, or until *stop_when* is not empty.
 
         The clock then stands at the last event; :meth:`advance_to` moves it on.
         """
-        queue, environment, numbers = self._queue, self.environment, self._event_numbers
+        alarms, simpy_queue = self._alarms, self._simpy_queue
+        environment, numbers = self.environment, self._event_numbers
         with gc_paused():
-            while True:  # Python 3.11 runs `while queue` slower, as long as this is called once
-                if not queue or stop_when:
-                    break
-                now, _, _, event = queue[0]
+            while True:  # Python 3.11 does not optimise a loop with a condition in its first call
+                if stop_when:
+                    return
+                if simpy_queue and (not alarms or simpy_queue[0] < alarms[0]):
+                    now, _, _, event = simpy_queue[0]
+                    if now > time:
+                        return
+                    self.now = environment._now = now
+                    if callable(event):
+                        heappop(simpy_queue)
+                        event()
+                    else:
+                        environment.step()  # raises what a process has raised
+                    continue
+                if not alarms:
+                    return
+                now, _, _, alarm = alarms[0]
                 if now > time:
-                    break
+                    return
                 # An alarm may wake a process of SimPy's, which then reads SimPy's own time.
                 self.now = environment._now = now
-                if not isinstance(event, Alarm):
-                    environment.step()  # raises what a process has raised
-                    continue
-                next_time = event.ring(now)
+                next_time = alarm.ring(now)
                 # It is still the first in the queue: whatever was set meanwhile comes after it.
                 if next_time == inf:
-                    heappop(queue)
+                    heappop(alarms)
                 else:
                     next_time = next_time if next_time > now else now
-                    heapreplace(queue, (next_time, URGENT, next(numbers), event))
+                    heapreplace(alarms, (next_time, URGENT, next(numbers), alarm))
 
     def advance_to(self, time: float) -> None:
         """Set the clock to *time*; nothing may be due before it."""
@@ -98,7 +116,7 @@ class Clock:
 
     @property
     def is_idle(self) -> bool:
-        return not self._queue
+        return not self._alarms and not self._simpy_queue
 
     @property
     def event_count(self) -> int:

@@ -6,7 +6,7 @@ bound share one event, which is the next of their deadlines.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import deque
 from collections.abc import Callable
 from math import ceil, inf
 
@@ -17,7 +17,7 @@ from pyboinc_simulator.world.state_table import DAEMONS, Event, StateChange
 _DAEMON_PASS = int(Event.DAEMON_PASS)  # a plain number is quicker than a member of an enumeration
 
 
-class SimulatedDaemon(Alarm):
+class SimulatedDaemon:
     """The transitioner, validator, assimilator or file deleter, by its *number* in DAEMONS.
 
     It wakes every *interval* seconds; if that is 0, it never sleeps.  *apply_change* is called with
@@ -37,32 +37,29 @@ class SimulatedDaemon(Alarm):
         """When it first wakes: not when the other daemons do."""
         self._apply_change = apply_change
         self._number = number
-        self._bit = 1 << number
-        """Its bit in WorkunitState.daemons_due and Job.queued_daemons."""
         self.queue: list[Job] = []
+        """The workunits that its next pass looks at; it does no harm if one is there twice."""
         self._wakes_at = -1.0
         """When it wakes next; or when it last woke, if its queue has been empty since."""
 
     def schedule_pass(self) -> None:
         """Set the next pass, because the first workunit is about to be queued."""
-        now, interval, first = self._clock.now, self._interval, self._first_wakes_at
+        now = self._clock.now
         if self._wakes_at < now:
-            self._wakes_at = now
-            if interval:
-                self._wakes_at = ceil((now - first) / interval) * interval + first
-        self._clock.set(self, self._wakes_at)
+            interval, first = self._interval, self._first_wakes_at
+            time = ceil((now - first) / interval) * interval + first if interval else now
+            self._wakes_at = time if time > now else now
+        self._clock.call_soon(self._run_pass, self._wakes_at)
 
-    def ring(self, now: float) -> float:
+    def _run_pass(self) -> None:
         """Do one pass over the queue; the next one is set when something is queued."""
-        number, bit, apply_change = self._number, self._bit, self._apply_change
-        queue, self.queue = self.queue, []
+        number, queue, apply_change = self._number, self.queue, self._apply_change
+        self.queue = []
         for job in queue:
-            job.queued_daemons -= bit
             state = job.state
-            if state.daemons_due & bit:
-                changes = state.changes[_DAEMON_PASS]
-                apply_change(job, changes.get(number) or state.after(_DAEMON_PASS, number))
-        return inf
+            if number in state.daemons_due:
+                change = state.changes[_DAEMON_PASS].get(number)
+                apply_change(job, change or state.after(_DAEMON_PASS, number))
 
 
 class Deadlines(Alarm):
@@ -80,16 +77,22 @@ class Deadlines(Alarm):
         self._delay_bound = delay_bound
         self._all_deadlines = all_deadlines
         self._on_missed = on_missed
-        self.tasks: OrderedDict[Task, None] = OrderedDict()  # finds its first item at once
-        """The instances that are awaited."""
+        self.tasks: dict[Task, None] = {}
+        """The instances that are awaited, as an ordered set."""
+        self._oldest: deque[Task] = deque()
+        """An earlier copy of these: a dict is slow to find its first key after many deletions."""
 
     def ring(self, now: float) -> float:
         """Call *on_missed* with each instance whose deadline has passed."""
         while self.tasks:
-            first = next(iter(self.tasks))
-            if first.deadline > now:
-                return first.deadline
-            del self.tasks[first]
-            self._on_missed(first)
+            if not self._oldest:
+                self._oldest.extend(self.tasks)
+            task = self._oldest[0]
+            if task in self.tasks:
+                if task.deadline > now:
+                    return task.deadline
+                task.stop_awaiting()
+                self._on_missed(task)
+            self._oldest.popleft()
         del self._all_deadlines[self._delay_bound]
         return inf

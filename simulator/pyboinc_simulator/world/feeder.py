@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from pyboinc_simulator.world.jobs import NO_HOST, Job
+from pyboinc_simulator.world.jobs import NO_HOST, Job, Task
 
 _PASS_SECONDS: Final = 0.05
 """How long one pass of the feeder over the database takes (our assumption)."""
@@ -22,26 +22,28 @@ class Feeder:
     """Unsent results: *size* slots that hosts are served from, and a queue for each priority."""
 
     def __init__(self, size: int, interval: float) -> None:
-        self.slots: deque[tuple[Job, int]] = deque()
-        """What the scheduler sees: workunits and the numbers of their instances."""
-        self.make_workunit: Callable[[], object] | None = None
-        """Called when there is nothing to send, if it is set; returns None if it makes none."""
+        self.slots: deque[Task] = deque()
+        """The instances that the scheduler sees."""
+        self.make_workunit: Callable[[], None] | None = None
+        """Adds a workunit when there is nothing to send, for work without end."""
         self.sleeps_from = self.sleeps_until = 0.0
         """When it sleeps next; at any other time its slots are as full as can be."""
         self._size = size
         self._interval = interval
-        self._queues: dict[int, deque[tuple[Job, int]]] = {}
+        self._queue_of_priority: dict[int, deque[Task]] = {}
+        self._queues: list[deque[Task]] = []
+        """The same queues, beginning with the highest priority."""
 
     def add(self, job: Job, instances: tuple[int, ...]) -> None:
         """Queue new instances of a workunit."""
-        queue = self._queues.get(job.template.priority)
-        if queue is None:
-            self._queues[job.template.priority] = queue = deque()
-            self._queues = dict(sorted(self._queues.items(), reverse=True))
-        host_numbers = job.host_numbers
+        queues, priority = self._queue_of_priority, job.template.priority
+        if priority not in queues:
+            queues[priority] = deque()
+            self._queues = [queues[key] for key in sorted(queues, reverse=True)]
+        queue = queues[priority]
         for instance in instances:
-            host_numbers.append(NO_HOST)
-            queue.append((job, instance))
+            job.host_numbers.append(NO_HOST)
+            queue.append(Task(job, instance))
 
     def fill_slots(self, now: float) -> None:
         """Do the passes that the feeder would have done until *now*, when it does not sleep."""
@@ -53,13 +55,15 @@ class Feeder:
             last_pass = now if now - woke <= _PASS_SECONDS else woke
         self.sleeps_from = last_pass + _PASS_SECONDS
         self.sleeps_until = self.sleeps_from + self._interval
-        missing = self._size - len(self.slots)
-        while missing > 0:
-            for queue in self._queues.values():
-                while queue and missing > 0:
-                    job, instance = entry = queue.popleft()
-                    if instance in job.state.unsent:
-                        missing -= 1
-                        self.slots.append(entry)
-            if missing > 0 and (self.make_workunit is None or self.make_workunit() is None):
+        slots = self.slots
+        while True:
+            for queue in self._queues:
+                while queue:
+                    if len(slots) == self._size:
+                        return
+                    task = queue.popleft()
+                    if task.instance in task.job.state.unsent:
+                        slots.append(task)
+            if len(slots) == self._size or self.make_workunit is None:
                 return
+            self.make_workunit()

@@ -10,6 +10,7 @@ off at that moment, the event comes when it is on again.
 
 from __future__ import annotations
 
+from bisect import insort_left
 from math import inf
 from operator import attrgetter
 from typing import Final
@@ -18,7 +19,7 @@ from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.availability import Availability
 from pyboinc_simulator.world.clock import Alarm
 from pyboinc_simulator.world.jobs import NEVER_REPORTED, Task
-from pyboinc_simulator.world.reliability import INSTANCES_PER_DRAW, Reliability
+from pyboinc_simulator.world.reliability import Reliability
 from pyboinc_simulator.world.server import Server
 from pyboinc_simulator.world.state_table import FIRST_ERROR
 
@@ -37,9 +38,9 @@ class Host(Alarm):
 
     __slots__ = (
         "_backoff_stream",
-        "_events_drawn",
-        "_finished",
-        "_next_events",
+        "_full_buffer",
+        "_min_buffer",
+        "_next_reports",
         "_queue",
         "_queued_seconds",
         "_record",
@@ -47,20 +48,20 @@ class Host(Alarm):
         "_refusals_in_a_row",
         "_reliability",
         "_report_at",
+        "_reports_drawn",
         "_request_at",
         "_running",
         "_server",
         "_sum_of_finish_uptimes",
+        "_unreported",
         "availability",
         "cores",
         "downstream",
-        "error_rate",
         "joins_at",
         "latency",
         "leaves_at",
         "number",
         "upstream",
-        "wrong_rate",
     )
 
     def __init__(
@@ -70,28 +71,31 @@ class Host(Alarm):
         properties: tuple[float, ...],
         availability: Availability,
         reliability: Reliability,
+        first_reports: bytearray,
     ) -> None:
         self.number = number
         flops, cores, self.joins_at, self.leaves_at, *others = properties
-        self.error_rate, self.wrong_rate, self.downstream, self.upstream, self.latency = others
+        self.downstream, self.upstream, self.latency = others
         self.cores = int(cores)
         self.availability = availability
         self._server = server
         self._record = server.register(number, flops, self.cores)
+        self._min_buffer = server.policies.buffer_min * self.cores
+        self._full_buffer = (server.policies.buffer_min + server.policies.buffer_extra) * self.cores
         self._reliability = reliability
-        self._events_drawn = 0
-        """Of how many instances it was drawn how they end."""
-        self._next_events = bytearray()
+        self._reports_drawn = len(first_reports)
+        """For how many instances a report was drawn."""
+        self._next_reports = first_reports
         """What it will report of its next instances: a byte for each, the next one last."""
         self._running: list[Task] = []
-        """Tasks on its processors; the last one will be finished first."""
+        """Tasks on its processors, in the order in which they will be finished."""
         self._sum_of_finish_uptimes = 0.0
         """The sum of the uptimes at which these will be finished."""
         self._queue: list[Task] = []
         """Tasks that have not been started."""
         self._queued_seconds = 0.0
         """The processor time that these need."""
-        self._finished: list[Task] = []
+        self._unreported: list[Task] = []
         """Tasks that are finished and have not been reported."""
         self._report_at = inf
         """When these must be reported, if no request for work comes before."""
@@ -108,156 +112,162 @@ class Host(Alarm):
         if reliability.decide_end is not None:
             end = reliability.decide_end(task.job, task.instance, self._record)
             task.event, task.seconds, min_report_delay, task.is_reported_twice = end
-            task.earliest_report = self._server.clock.now + min_report_delay
+            task.reportable_at = self._server.clock.now + min_report_delay
             return
-        if not self._next_events:
-            self._next_events = reliability.draw_events(
-                self.number, self._events_drawn, self.error_rate, self.wrong_rate
-            )
-            self._events_drawn += INSTANCES_PER_DRAW
-        task.event = self._next_events.pop()
+        if not self._next_reports:
+            self._next_reports = reliability.later_reports(self.number, self._reports_drawn)
+            self._reports_drawn += len(self._next_reports)
+        task.event = self._next_reports.pop()
 
     # The host's life: from one moment at which something is due to the next.
 
     def ring(self, now: float) -> float:
         """Do what is due, and return when something is due next."""
-        availability, running = self.availability, self._running
+        availability = self.availability
         if now >= availability.up_until:
-            if now >= self.leaves_at:
-                return self._leave()
             availability.advance_to(now)
-        up_until = availability.up_until
-        uptime = (now if now < up_until else up_until) + availability.uptime_offset
-        while running and running[-1].finish_uptime <= uptime + _ROUNDING_SECONDS:
-            self._finish_task(running.pop(), now)
-        next_time = self._run_client(now, uptime) if now < up_until else availability.next_up_time()
-        return self.leaves_at if self.leaves_at < next_time < inf else next_time
-
-    def _finish_task(self, task: Task, now: float) -> None:
-        """Upload the output of a finished task, which then waits to be reported."""
-        # If nothing is running, the sum is 0, whatever rounding has made of it.
-        self._sum_of_finish_uptimes = (
-            self._sum_of_finish_uptimes - task.finish_uptime if self._running else 0.0
-        )
-        if task.event == NEVER_REPORTED:
-            return
-        server, uploaded_at = self._server, now
-        if task.event < FIRST_ERROR and (size := task.job.template.output_bytes):
-            uploaded_at = server.data_server.schedule_transfer(now, size, self.upstream)
-            uploaded_at += self.latency
-        if uploaded_at < task.earliest_report:
-            uploaded_at = task.earliest_report
-        task.uploaded_at = uploaded_at
-        self._finished.append(task)
-        report_by = task.deadline - server.policies.deadline_margin
-        if report_by > uploaded_at + server.policies.report_delay:
-            report_by = uploaded_at + server.policies.report_delay
-        elif report_by < uploaded_at:
-            report_by = uploaded_at
-        task.report_by = report_by
-        if report_by < self._report_at:
-            self._report_at = report_by
-
-    def _run_client(self, now: float, uptime: float) -> float:
-        """Contact the server and start tasks, as needed; return when something is due next."""
+            if not availability.is_up:
+                return self._stay_off(now)
+        uptime = now + availability.uptime_offset
+        finished = self._finish_tasks(now, uptime)
         running, queue = self._running, self._queue
         elapsed = now - self.joins_at
         on_fraction = uptime / elapsed if uptime < elapsed else 1.0
         if on_fraction < 0.1:
             on_fraction = 0.1  # as sched/sched_send.cpp has it
-        min_buffer = self._server.policies.buffer_min * self.cores * on_fraction
-        backlog = 0.0
-        if running or queue:
-            backlog = self._queued_seconds + self._sum_of_finish_uptimes - len(running) * uptime
+        min_buffer = self._min_buffer * on_fraction
+        backlog = self._backlog(uptime) if running or queue else 0.0
         if backlog < min_buffer + _ROUNDING_SECONDS and now >= self._request_at:
-            self._report_finished(now)
+            self._report(finished, now)
             self._request_work(now, backlog, on_fraction)
-        elif now >= self._report_at:
-            self._report_finished(now)
-            self._server.schedule_reply(now, 0)
+        else:
+            self._postpone_reports(finished)
+            if now >= self._report_at:
+                self._report([], now)
+                self._server.schedule_reply(now, 0)
         if queue:
             self._start_tasks(now, uptime)
-        # Now all is done that was due.  What is due next?
-        next_time = self._report_at
-        if running:
-            availability, finish_uptime = self.availability, running[-1].finish_uptime
-            finish = finish_uptime - availability.uptime_offset
-            if finish > availability.up_until:
-                finish = availability.time_of_uptime(finish_uptime)
-            if finish < next_time:
-                next_time = finish
-        if queue and len(running) < self.cores and queue[0].downloaded_at < next_time:
-            next_time = queue[0].downloaded_at
-        if min_buffer:
-            low_at = self._buffer_is_low_at(uptime, min_buffer)
-            return low_at if low_at < next_time else next_time
-        # Without a buffer it asks for work when its last task is finished.
-        return next_time if running or queue else min(next_time, self._request_at)
+        return self._next_due(uptime, min_buffer)
 
-    def _report_finished(self, now: float) -> None:
-        """Send the scheduler a request that reports the finished tasks."""
-        server, finished = self._server, self._finished
+    def _stay_off(self, now: float) -> float:
+        """Return when the computer is on again; if it has left, it never reports anything."""
+        if now >= self.leaves_at:
+            for tasks in (self._running, self._queue, self._unreported):
+                tasks.clear()
+            return inf
+        self._postpone_reports(self._finish_tasks(now, self.availability.uptime))
+        return self.availability.next_up_time()
+
+    def _backlog(self, uptime: float) -> float:
+        """The processor time that its tasks still need."""
+        return self._queued_seconds + self._sum_of_finish_uptimes - len(self._running) * uptime
+
+    def _next_due(self, uptime: float, min_buffer: float) -> float:
+        """When it next reports, finishes or starts a task, asks for work, or leaves."""
+        running, queue, due = self._running, self._queue, self._report_at
+        if running:
+            availability = self.availability
+            finish = running[0].finish_uptime - availability.uptime_offset
+            if finish > availability.up_until:
+                finish = availability.time_of_uptime(running[0].finish_uptime)
+            if finish < due:
+                due = finish
+        if queue and len(running) < self.cores and queue[0].downloaded_at < due:
+            due = queue[0].downloaded_at
+        if min_buffer > 0.0:
+            low_at = self._buffer_is_low_at(uptime, min_buffer)
+            if low_at < due:
+                due = low_at
+        elif not running and not queue:  # without a buffer, it asks when it has nothing to do
+            due = min(due, self._request_at)
+        return self.leaves_at if due > self.leaves_at and due < inf else due
+
+    def _finish_tasks(self, now: float, uptime: float) -> list[Task]:
+        """Upload the outputs of the tasks that are finished; return those that it will report."""
+        running, finished = self._running, []
+        while running and running[0].finish_uptime <= uptime + _ROUNDING_SECONDS:
+            task = running.pop(0)
+            # If nothing is running, the sum is 0, whatever rounding has made of it.
+            self._sum_of_finish_uptimes = (
+                self._sum_of_finish_uptimes - task.finish_uptime if running else 0.0
+            )
+            if task.event == NEVER_REPORTED:
+                continue
+            uploaded_at = now
+            if task.event < FIRST_ERROR and (size := task.job.template.output_bytes) > 0.0:
+                uploaded_at = self._server.data_server.schedule_transfer(now, size, self.upstream)
+                uploaded_at += self.latency
+            if uploaded_at > task.reportable_at:
+                task.reportable_at = uploaded_at
+            finished.append(task)
+        return finished
+
+    def _postpone_reports(self, finished: list[Task]) -> None:
+        """Keep tasks for the next request, which comes after a delay or before their deadlines."""
+        policies = self._server.policies
+        for task in finished:
+            self._unreported.append(task)
+            report_at = task.reportable_at + policies.report_delay
+            if task.deadline - policies.deadline_margin < report_at:
+                report_at = max(task.deadline - policies.deadline_margin, task.reportable_at)
+            if report_at < self._report_at:
+                self._report_at = report_at
+
+    def _report(self, finished: list[Task], now: float) -> None:
+        """Send the scheduler a request that reports the tasks just *finished* and earlier ones."""
+        server = self._server
         server.measures.messages += 1
-        if finished:
-            self._finished, self._report_at = [], inf
-            for task in finished:
-                if task.uploaded_at > now + _UPLOAD_MARGIN_SECONDS:
-                    self._finished.append(task)
-                    self._report_at = min(self._report_at, task.report_by)
-                    continue
+        if self._report_at < inf:
+            finished = self._unreported + finished
+            self._unreported, self._report_at = [], inf
+        for task in finished:
+            if task.reportable_at > now + _UPLOAD_MARGIN_SECONDS:
+                self._postpone_reports([task])
+                continue
+            server.take_report(self._record, task)
+            if task.is_reported_twice:
                 server.take_report(self._record, task)
-                if task.is_reported_twice:
-                    server.take_report(self._record, task)
         if self._queue:
             self._abort_unneeded()
 
     def _request_work(self, now: float, backlog: float, on_fraction: float) -> None:
         """Ask for work with this request, and download the input of what is sent.
 
-        *backlog* is the processor time that the host's tasks still need, *on_fraction* the share of
-        time that it is on.
+        *on_fraction* is the share of time that the host is on.
         """
         server = self._server
-        policies = server.policies
-        full_buffer = (policies.buffer_min + policies.buffer_extra) * self.cores
-        seconds, max_jobs = full_buffer - backlog / on_fraction, policies.jobs_at_a_time
-        tasks = server.send_work(self._record, now, seconds, max_jobs, backlog, on_fraction)
+        seconds = self._full_buffer - backlog / on_fraction
+        tasks = server.send_work(self._record, now, seconds, backlog, on_fraction)
         reply_at = server.schedule_reply(now, len(tasks)) if server.replies_take_time else now
         if not tasks:
             self._back_off(reply_at)
             return
         self._refusals_in_a_row = 0
-        self._request_at = reply_at + policies.fetch_period
+        self._request_at = reply_at + server.policies.fetch_period
         for task in tasks:
-            if self._next_events:
-                task.event = self._next_events.pop()
+            if self._next_reports:
+                task.event = self._next_reports.pop()
             else:
                 self.decide_end(task)
-            task.downloaded_at = reply_at
-            if size := task.job.template.input_bytes:
+            if (size := task.job.template.input_bytes) > 0.0:
                 arrival = server.data_server.schedule_transfer(reply_at, size, self.downstream)
                 task.downloaded_at = arrival + self.latency
+            else:
+                task.downloaded_at = reply_at
             self._queued_seconds += task.seconds
-        self._queue += tasks
-
-    def _leave(self) -> float:
-        """Leave the project for ever, and report nothing."""
-        for tasks in (self._running, self._queue, self._finished):
-            tasks.clear()
-        return inf
+            self._queue.append(task)
 
     def _buffer_is_low_at(self, uptime: float, min_buffer: float) -> float:
         """When it must ask for work, because its buffer is low.
 
         That is infinity if a task will be finished before, because the end of a task changes it.
         """
-        running = self._running
-        backlog = self._queued_seconds + self._sum_of_finish_uptimes - len(running) * uptime
+        running, backlog = self._running, self._backlog(uptime)
         if backlog < min_buffer + _ROUNDING_SECONDS:
             return self._request_at
         if running:
             low_uptime = uptime + (backlog - min_buffer) / len(running)
-            if low_uptime < running[-1].finish_uptime:
+            if low_uptime < running[0].finish_uptime:
                 return self.availability.time_of_uptime(low_uptime)
         return inf
 
@@ -285,23 +295,23 @@ class Host(Alarm):
         If the input of the next task will arrive while the computer is still on, the task is
         started in advance, because no other task can come before it.
         """
-        running, queue, availability = self._running, self._queue, self.availability
+        running, queue = self._running, self._queue
         while queue and len(running) < self.cores:
             task = queue[0]
-            downloaded_at = task.downloaded_at
-            if downloaded_at <= now:
+            if task.downloaded_at <= now:
                 start_uptime = uptime
-            elif downloaded_at < availability.up_until:
-                start_uptime = downloaded_at + availability.uptime_offset
+            elif task.downloaded_at < self.availability.up_until:
+                start_uptime = task.downloaded_at + self.availability.uptime_offset
             else:
                 return
             del queue[0]
             self._queued_seconds = self._queued_seconds - task.seconds if queue else 0.0
             task.finish_uptime = start_uptime + task.seconds
             self._sum_of_finish_uptimes += task.finish_uptime
-            running.append(task)
-            if len(running) > 1:
-                running.sort(key=_finish_uptime, reverse=True)
+            if running:
+                insort_left(running, task, key=_finish_uptime)
+            else:
+                running.append(task)
 
 
 _finish_uptime = attrgetter("finish_uptime")

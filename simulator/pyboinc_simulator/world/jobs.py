@@ -23,7 +23,6 @@ class Job:
     __slots__ = (
         "flops",
         "host_numbers",
-        "queued_daemons",
         "sequence",
         "state",
         "template",
@@ -34,8 +33,6 @@ class Job:
         self.template = template
         self.flops = template.flops
         self.state = state
-        self.queued_daemons = 0
-        """The daemons that have it in their queues (bits, as in WorkunitState.daemons_due)."""
         self.host_numbers: list[int] = []
         """The host of each instance, by its number."""
 
@@ -63,20 +60,23 @@ class HostRecord:
         "instances_sent_before",
         "last_request_day",
         "last_sent_at",
+        "max_jobs",
         "number",
         "quota",
     )
 
-    def __init__(self, number: int, flops: float, cores: int, quota: int) -> None:
+    def __init__(self, number: int, flops: float, cores: int, max_jobs: int, quota: int) -> None:
         self.number = number
         self.flops = flops
         self.cores = cores
+        self.max_jobs = max_jobs
+        """How many jobs it may get in one reply."""
         self.quota = quota
         """How many jobs each of its processors may get in a day."""
         self.last_request_day = 0
         """The day of its last request."""
         self.instances_sent = 0
-        """How many instances it was ever sent."""
+        """How many instances it was ever sent; counted, like what follows, if a policy needs it."""
         self.instances_sent_before = 0
         """How many of these were sent before that day."""
         self.last_sent_at = -inf
@@ -104,43 +104,42 @@ DecideEnd = Callable[[Job, int, HostRecord], EndOnHost]
 
 
 class Task:
-    """One instance on its host, which decides how the instance will end."""
+    """One instance of a workunit; the host that it is sent to decides how it will end."""
 
     __slots__ = (
+        "awaited_among",
         "deadline",
         "downloaded_at",
-        "earliest_report",
         "event",
         "finish_uptime",
         "instance",
-        "is_awaited",
         "is_reported_twice",
         "job",
-        "report_by",
+        "reportable_at",
         "seconds",
-        "uploaded_at",
     )
 
+    seconds: float
+    """The processor time that it needs; known, like all that follows, when it is sent."""
+    deadline: float
+    awaited_among: dict[Task, None] | None
+    """The instances whose deadlines are watched; None when it was reported or is late."""
     event: int
     """What its host will report: a value of Event, or NEVER_REPORTED."""
     downloaded_at: float
     """When its input has been downloaded."""
     finish_uptime: float
     """The uptime of its host at which it will be finished; known when it is started."""
-    uploaded_at: float
-    """When its output has been uploaded; known when it is finished."""
 
-    report_by: float
-    """When it must be reported at the latest; known when it is finished."""
-
-    def __init__(self, job: Job, instance: int, seconds: float, deadline: float) -> None:
+    def __init__(self, job: Job, instance: int) -> None:
         self.job = job
         self.instance = instance
-        self.seconds = seconds
-        """The processor time that it needs."""
-        self.deadline = deadline
-        self.is_awaited = True
-        """Whether it has neither been reported nor missed its deadline."""
-        self.earliest_report = 0.0
-        """Its host does not report it before this time."""
+        self.reportable_at = 0.0
+        """When its output has been uploaded, or later if its host holds the report back."""
         self.is_reported_twice = False
+
+    def stop_awaiting(self) -> None:
+        """Stop watching its deadline, because it was reported or is late."""
+        if self.awaited_among is not None:
+            del self.awaited_among[self]
+            self.awaited_among = None

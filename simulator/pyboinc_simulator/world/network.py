@@ -22,13 +22,10 @@ class DataServer:
         """Begin a transfer of *size* bytes as soon as possible; return when it will be finished."""
         duration = size / self._bandwidth
         self.busy_seconds += duration
-        start = self._free_at if self._free_at > now else now
-        self._free_at = end = start + duration
-        if host_bandwidth < inf:
-            end_at_host = now + size / host_bandwidth
-            if end_at_host > end:
-                return end_at_host
-        return end
+        self._free_at = end = (self._free_at if self._free_at > now else now) + duration
+        if host_bandwidth == inf:
+            return end
+        return max(end, now + size / host_bandwidth)
 
     def busy_share(self, now: float) -> float:
         """The share of the time until *now* in which it was busy."""

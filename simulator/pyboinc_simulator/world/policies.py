@@ -18,7 +18,7 @@ DAY: Final = 86400.0
 MAX_SERVERS: Final = 1_000_000
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)  # without slots, attributes that have defaults are slow to read
 class Policies:
     """How a project's server and the clients of all hosts work."""
 
@@ -117,7 +117,7 @@ class Policies:
         return replace(self, **typed)
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, slots=True)
 class JobTemplate:
     """What jobs have in common, as BOINC's templates say it; see pyboinc.project.create_workunit.
 

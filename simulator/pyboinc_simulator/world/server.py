@@ -8,7 +8,6 @@ results of each host, and hands outcomes to the batch's owner.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from pyboinc.project import Assimilation, create_workunit
 from pyboinc_simulator.volunteers import draws
@@ -16,7 +15,7 @@ from pyboinc_simulator.world import trust
 from pyboinc_simulator.world.clock import Clock
 from pyboinc_simulator.world.daemons import Deadlines, SimulatedDaemon
 from pyboinc_simulator.world.feeder import Feeder
-from pyboinc_simulator.world.jobs import HostRecord, Job, JobOutcome, Task
+from pyboinc_simulator.world.jobs import HostRecord, Job, Task
 from pyboinc_simulator.world.measures import Measures
 from pyboinc_simulator.world.network import DataServer
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
@@ -30,8 +29,7 @@ from pyboinc_simulator.world.state_table import (
 
 _SEND = int(Event.SEND)  # a plain number is quicker than a member of an enumeration
 
-_UNLIMITED_JOBS: Final = 1 << 30
-"""How many jobs a client takes at a time if it asks for seconds of work."""
+_EVENT_NAMES = [event.name.lower() for event in Event]
 
 
 class Server:
@@ -53,18 +51,13 @@ class Server:
         """Called with every event of an instance, and with the end of each workunit."""
         self.clock = clock
         self.measures = measures
-        self.outcomes: list[JobOutcome] = []
-        """Workunits that were assimilated since this list was last emptied."""
+        self.on_outcome: Callable[[Job, Assimilation], None] | None = None
+        """Called with each workunit that is assimilated."""
         self.seed = seed
-        daemons = [
+        self._daemons = [
             SimulatedDaemon(clock, number, interval, self.apply_change)
             for number, interval in enumerate(intervals)
         ]
-        self._daemons_of_bits = [
-            [daemon for number, daemon in enumerate(daemons) if bits >> number & 1]
-            for bits in range(1 << len(daemons))
-        ]
-        """The daemons that each value of WorkunitState.daemons_due stands for."""
         self._deadlines: dict[float, Deadlines] = {}
         self.max_delay_bound = 0.0
         """The longest delay bound of all instances that were sent (s)."""
@@ -84,7 +77,11 @@ class Server:
 
     def register(self, number: int, flops: float, cores: int) -> HostRecord:
         """Make the record of a host; they come in the order of their numbers."""
-        record = HostRecord(number, flops, cores, self.policies.daily_result_quota)
+        policies = self.policies
+        max_jobs = policies.max_wus_to_send * cores
+        if policies.jobs_at_a_time:
+            max_jobs = min(max_jobs, policies.jobs_at_a_time)
+        record = HostRecord(number, flops, cores, max_jobs, policies.daily_result_quota)
         self.hosts.append(record)
         return record
 
@@ -120,12 +117,11 @@ class Server:
                 self._count_verdicts(job, change.verdicts)
             if change.assimilation is not None:
                 self._record_outcome(job, change.assimilation)
-        if newly_due := state.daemons_due & ~job.queued_daemons:
-            job.queued_daemons |= newly_due
-            for daemon in self._daemons_of_bits[newly_due]:
-                if not daemon.queue:
-                    daemon.schedule_pass()
-                daemon.queue.append(job)
+        for number in state.daemons_due:
+            daemon = self._daemons[number]
+            if not daemon.queue:
+                daemon.schedule_pass()
+            daemon.queue.append(job)
 
     def _count_verdicts(self, job: Job, verdicts: tuple[tuple[int, bool], ...]) -> None:
         measures = self.measures
@@ -151,7 +147,7 @@ class Server:
             host.consecutive_valid = 0
 
     def _record_outcome(self, job: Job, assimilation: Assimilation) -> None:
-        """Count a workunit that is done or has failed, and keep its outcome for its owner."""
+        """Count a workunit that is done or has failed, and tell its owner."""
         measures, instance = self.measures, assimilation.instance
         if instance is None:
             measures.failed += 1
@@ -162,20 +158,19 @@ class Server:
                 measures.wrong += 1
         if self.on_event is not None:
             self.on_event("failed" if instance is None else "done", job, None, None)
-        self.outcomes.append(JobOutcome(job, instance, assimilation.output, self.clock.now))
+        if self.on_outcome is not None:
+            self.on_outcome(job, assimilation)
 
     # Hosts that report.
 
     def take_report(self, host: HostRecord, task: Task) -> None:
         """Take a host's report of an instance."""
-        job, event, measures = task.job, task.event, self.measures
+        job, instance, event = task.job, task.instance, task.event
+        measures, state = self.measures, job.state
         if self.on_event is not None:
-            self.on_event(Event(event).name.lower(), job, task.instance, host)
-        state, instance = job.state, task.instance
+            self.on_event(_EVENT_NAMES[event], job, instance, host)
         change = state.changes[event].get(instance) or state.after(event, instance)
-        if task.is_awaited:
-            task.is_awaited = False
-            del self._deadlines[job.template.delay_bound].tasks[task]
+        task.stop_awaiting()
         if change.is_report_ignored:
             measures.ignored += 1
         elif event < FIRST_ERROR:
@@ -188,39 +183,34 @@ class Server:
             measures.flops_errors += task.seconds * host.flops
             host.quota = trust.quota_after_error(host.quota)
             host.consecutive_valid = 0
-        if change.has_effects or change.new_state.daemons_due:
-            self.apply_change(job, change)
-        else:
-            job.state = change.new_state
+        self.apply_change(job, change)
 
     def unneeded(self, tasks: list[Task]) -> list[Task]:
         """Those of *tasks*, which a client has not started, that it is told to abort."""
         return [
             task
             for task in tasks
-            if not task.is_awaited or task.instance in task.job.state.unneeded
+            if task.awaited_among is None or task.instance in task.job.state.unneeded
         ]
 
     def take_abort(self, host: HostRecord, task: Task) -> None:
         """Take the report of an instance that a client was told to abort, which wasted nothing."""
         if self.on_event is not None:
             self.on_event("abort", task.job, task.instance, host)
-        if task.is_awaited:
-            task.is_awaited = False
-            del self._deadlines[task.job.template.delay_bound].tasks[task]
+        task.stop_awaiting()
         self.measures.aborted += 1
         self.handle_event(task.job, Event.ERROR, task.instance)
 
-    def _watch_deadlines(self, delay_bound: float, first: float) -> Deadlines:
-        """Watch the deadlines of instances with this delay bound, the *first* of which is given."""
+    def _watch_deadlines(self, first: Task) -> Deadlines:
+        """Begin to watch the deadlines of instances that have the delay bound of *first*."""
+        delay_bound = first.job.template.delay_bound
         self.max_delay_bound = max(self.max_delay_bound, delay_bound)
         deadlines = Deadlines(delay_bound, self._deadlines, self._miss_deadline)
         self._deadlines[delay_bound] = deadlines
-        self.clock.set(deadlines, first)
+        self.clock.set(deadlines, first.deadline)
         return deadlines
 
     def _miss_deadline(self, task: Task) -> None:
-        task.is_awaited = False
         job = task.job
         host = self.hosts[job.host_numbers[task.instance]]
         if self.on_event is not None:
@@ -233,59 +223,50 @@ class Server:
     # Hosts that ask for work.
 
     def send_work(
-        self,
-        host: HostRecord,
-        now: float,
-        seconds: float,
-        max_jobs: int,
-        backlog: float,
-        on_fraction: float,
+        self, host: HostRecord, now: float, seconds: float, backlog: float, on_fraction: float
     ) -> list[Task]:
-        """Give *host* work for *seconds* of its processors, at most *max_jobs* jobs.
+        """Give *host* work for *seconds* of its processors.
 
-        If *max_jobs* is 0, any number will do.  *backlog* is how many seconds of work it already
-        has, *on_fraction* the share of time that it is on.
+        *backlog* is how many seconds of work it already has, *on_fraction* the share of time that
+        it is on.
         """
-        if self._limits_hosts or max_jobs != 1:
-            max_jobs = self._max_jobs(host, now, max_jobs or _UNLIMITED_JOBS)
         tasks: list[Task] = []
+        max_jobs = self._jobs_allowed(host, now) if self._limits_hosts else host.max_jobs
         if max_jobs <= 0 or now < self.outage_until:
             return tasks
         feeder = self.feeder
-        if not feeder.sleeps_from < now < feeder.sleeps_until:
+        if now >= feeder.sleeps_until or now <= feeder.sleeps_from:
             feeder.fill_slots(now)
         slots = feeder.slots
-        not_for_host: list[tuple[Job, int]] = []
+        not_for_host: list[Task] = []
         while slots and seconds > 0.0:
-            job, instance = entry = slots.popleft()
-            if instance not in job.state.unsent:
+            task = slots.popleft()
+            job = task.job
+            if task.instance not in job.state.unsent:
                 continue
-            duration = job.flops / host.flops
+            task.seconds = duration = job.flops / host.flops
             if (host.number in job.host_numbers and self._is_kept_for_other_hosts(job)) or (
                 backlog > 0.0
                 and self._checks_deadlines
                 and backlog / host.cores + duration > job.template.delay_bound * on_fraction
             ):
-                not_for_host.append(entry)
+                not_for_host.append(task)
                 continue
             if self._replicates_adaptively and job.state.workunit.target_nresults == 1:
                 self._replicate_unless_trusted(host, job)
-            tasks.append(self._send_instance(host, job, instance, now, duration))
+            self._send_instance(host, task, now)
+            tasks.append(task)
             if len(tasks) == max_jobs:
                 break
             backlog += duration
             seconds -= duration / on_fraction
         if not_for_host:
             slots.extendleft(reversed(not_for_host))
-        if tasks:
-            host.last_sent_at = now
-            self.measures.sent += len(tasks)
         return tasks
 
-    def _max_jobs(self, host: HostRecord, now: float, wanted: int) -> int:
-        """How many jobs a host may get now, if it wants as many as *wanted*."""
-        policies = self.policies
-        max_jobs = min(wanted, policies.max_wus_to_send * host.cores)
+    def _jobs_allowed(self, host: HostRecord, now: float) -> int:
+        """How many jobs a host may get now."""
+        policies, max_jobs = self.policies, host.max_jobs
         if policies.daily_result_quota:
             day = int(now / DAY)
             if day != host.last_request_day:
@@ -305,22 +286,22 @@ class Server:
         hosts, all_hosts = job.host_numbers, len(self.hosts)
         return len(hosts) <= all_hosts or len(set(hosts)) <= all_hosts
 
-    def _send_instance(
-        self, host: HostRecord, job: Job, instance: int, now: float, duration: float
-    ) -> Task:
+    def _send_instance(self, host: HostRecord, task: Task, now: float) -> None:
+        job, instance = task.job, task.instance
         state = job.state
         job.state = (state.changes[_SEND].get(instance) or state.after(_SEND, instance)).new_state
         job.host_numbers[instance] = host.number
-        host.instances_sent += 1
+        if self._rates_hosts:
+            host.instances_sent += 1
+            host.last_sent_at = now
+        self.measures.sent += 1
         if self.on_event is not None:
             self.on_event("send", job, instance, host)
         delay_bound = job.template.delay_bound
-        task = Task(job, instance, duration, now + delay_bound)
-        deadlines = self._deadlines.get(delay_bound)
-        if deadlines is None:
-            deadlines = self._watch_deadlines(delay_bound, task.deadline)
-        deadlines.tasks[task] = None
-        return task
+        task.deadline = now + delay_bound
+        deadlines = self._deadlines.get(delay_bound) or self._watch_deadlines(task)
+        task.awaited_among = awaited = deadlines.tasks
+        awaited[task] = None
 
     def _replicate_unless_trusted(self, host: HostRecord, job: Job) -> None:
         stream = draws.stream(self.seed, host.number, draws.TRUST)

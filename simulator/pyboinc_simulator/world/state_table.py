@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from pyboinc.project import (
@@ -92,6 +93,9 @@ RIGHT_OUTPUT, UNUSABLE_OUTPUT = "right", "garbage"
 
 DAEMONS = DEFAULT_ORDER
 
+_workunit_values = attrgetter(*Workunit.__slots__)
+_result_values = attrgetter(*Result.__slots__)
+
 
 class StateChange:
     """What an event does to a workunit.
@@ -132,8 +136,8 @@ class WorkunitState:
 
     ``changes[event]`` has the changes that :meth:`after` has worked out, by number.
     ``unsent`` has the instances that may be sent, and ``unneeded`` those that clients are told to
-    abort unless they have started them.  ``daemons_due`` says which daemons have something to do:
-    bit n stands for the n-th of DAEMONS.
+    abort unless they have started them.  ``daemons_due`` has the daemons that have something to do,
+    by their places in DAEMONS.
     """
 
     __slots__ = ("_table", "changes", "daemons_due", "results", "unneeded", "unsent", "workunit")
@@ -142,7 +146,7 @@ class WorkunitState:
         self.workunit = workunit
         self.results = results
         self._table = table
-        self.changes: list[dict[int, StateChange]] = [{} for _ in Event]
+        self.changes: list[dict[int, StateChange]] = [{} for _ in range(len(Event))]
         sendable = results if may_send("", workunit, results) else ()
         self.unsent = tuple(
             row.instance for row in sendable if row.server_state == ServerState.UNSENT
@@ -150,8 +154,8 @@ class WorkunitState:
         self.unneeded = tuple(
             row.instance for row in results if abort_request(workunit, row) is not AbortRequest.NONE
         )
-        self.daemons_due = sum(
-            1 << number
+        self.daemons_due = tuple(
+            number
             for number, daemon in enumerate(DAEMONS)
             if has_work(daemon, workunit, results, 0.0)
         )
@@ -195,8 +199,7 @@ class StateTable:
         if self._instant_daemons:
             workunit, results, assimilations = settle(workunit, results, 0.0, valid=_is_usable)
             assimilation = assimilations[-1] if assimilations else assimilation
-        else:
-            workunit, results = _skip_idle_passes(*_without_times(workunit, results))
+        workunit, results = _skip_idle_passes(*_without_times(workunit, results))
         return StateChange(
             self._find_state(workunit, results),
             tuple(row.instance for row in results[len(results_before) :]),
@@ -207,8 +210,7 @@ class StateTable:
 
     def _find_state(self, workunit: Workunit, results: Results) -> WorkunitState:
         """The one state with these rows, which is made if no workunit has been in it."""
-        workunit, results = _without_times(workunit, results)
-        key = _row_values(workunit), *map(_row_values, results)
+        key = _workunit_values(workunit), *map(_result_values, results)
         state = self._states.get(key)
         if state is None:
             state = self._states[key] = WorkunitState(workunit, results, self)
@@ -223,7 +225,7 @@ def _skip_idle_passes(workunit: Workunit, results: Results) -> tuple[Workunit, R
     """
     if workunit.delivered and all(_is_closed(row) for row in results):
         workunit, results, _ = settle(workunit, results, 0.0, valid=_is_usable)
-        return workunit, results
+        return _without_times(workunit, results)
     if workunit.transition_time <= 0.0:
         passed, rows = transition(workunit, results, 0.0)
         passed.transition_time = 0.0
@@ -332,7 +334,3 @@ def _without_times(workunit: Workunit, results: Sequence[Result]) -> tuple[Worku
         row.sent_time = None if row.sent_time is None else 0.0
         row.received_time = None if row.received_time is None else 0.0
     return updated, tuple(rows)
-
-
-def _row_values(row: Workunit | Result) -> tuple[Any, ...]:
-    return tuple([getattr(row, name) for name in row.__slots__])

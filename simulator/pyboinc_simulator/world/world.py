@@ -19,6 +19,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from pyboinc.project import Assimilation
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.clock import Clock, gc_paused
 from pyboinc_simulator.world.host import Host
@@ -34,8 +35,6 @@ _HOST_PROPERTIES = (
     "cores",
     "joins_at",
     "leaves_at",
-    "error_rate",
-    "wrong_rate",
     "downstream",
     "upstream",
     "latency",
@@ -63,8 +62,10 @@ class World:
         self.measures = Measures()
         self.reliability = Reliability(population, decide_end)
         self.server = Server(self.clock, policies, self.measures, population.seed)
-        self.outcomes = self.server.outcomes
+        self.server.on_outcome = self._keep_outcome
+        self._outcomes: list[JobOutcome] = []
         columns = [_values(getattr(population, name)) for name in _HOST_PROPERTIES]
+        first_reports = self.reliability.first_reports()
         with gc_paused():
             self.hosts = [
                 host_class(
@@ -73,6 +74,7 @@ class World:
                     properties,
                     population.availability(number),
                     self.reliability,
+                    next(first_reports),
                 )
                 for number, properties in enumerate(zip(*columns, strict=True))
             ]
@@ -108,19 +110,22 @@ class World:
         *max_idle_seconds*, because then nothing will ever happen.  By default that is 100 days more
         than it takes until all hosts have joined and the longest delay bound is over.
         """
-        while not self.outcomes:
+        while not self._outcomes:
             idle_seconds = max_idle_seconds
             if idle_seconds is None:
                 idle_seconds = 100 * DAY + self._last_joins_at + self.server.max_delay_bound
             activity, pause = self._activity(), min(until, self.now + idle_seconds)
-            self.clock.run_until(pause, self.outcomes)
-            if not self.outcomes:
+            self.clock.run_until(pause, self._outcomes)
+            if not self._outcomes:
                 self.clock.advance_to(pause)
                 if self.now >= until or activity == self._activity():
                     break
-        outcomes = self.outcomes.copy()
-        self.outcomes.clear()
+        outcomes = self._outcomes.copy()
+        self._outcomes.clear()
         return outcomes
+
+    def _keep_outcome(self, job: Job, assimilation: Assimilation) -> None:
+        self._outcomes.append(JobOutcome(job, assimilation.instance, assimilation.output, self.now))
 
     def _activity(self) -> tuple[int, ...]:
         """Counts of which at least one grows whenever anything happens."""
