@@ -57,6 +57,14 @@ def test_thousands_of_quick_calls_are_a_few_jobs(project: StandIn, tmp_path: Pat
     assert inputs < 150_000, "the table is in an archive, which its two jobs share"
 
 
+def call_time(job_seconds: dict[int, float]) -> CallTime:
+    """What is known after jobs with these numbers of calls have taken so long."""
+    known = CallTime()
+    for calls, seconds in job_seconds.items():
+        known.note(calls, seconds)
+    return known
+
+
 def test_a_job_has_minutes_of_work_that_fit_its_limits(tmp_path: Path) -> None:
     """A few calls are a job each; many share one, within what the user allows."""
 
@@ -65,33 +73,33 @@ def test_a_job_has_minutes_of_work_that_fit_its_limits(tmp_path: Path) -> None:
 
     usual = sizes()
     assert usual.needs_trial(100) and not usual.needs_trial(99)
-    speeds = [CallTime(), *(CallTime({2: 2 * seconds}) for seconds in (1e-4, 1, 60, 1000))]
-    assert [usual.calls_in_job(speed, 10**5) for speed in speeds] == [1, 2_000, 300, 5, 1]
-    two = CallTime({3: 6.0})
+    speeds = [CallTime(), *(call_time({2: 2 * seconds}) for seconds in (1e-4, 1, 60, 1000))]
+    assert [usual.calls_in_job(speed, 10**5, 0) for speed in speeds] == [1, 2_000, 300, 5, 1]
+    two = call_time({3: 6.0})
     assert usual.limits(two, 150) == {"fpops": 300 * 4e9} and usual.limits(CallTime(), 1) == {}
-    assert sizes(delay_bound=600).calls_in_job(CallTime({2: 2.0}), 10**5) == 60
+    assert sizes(delay_bound=600).calls_in_job(call_time({2: 2.0}), 10**5, 0) == 60
     assert sizes(fpops=1e9).limits(two, 150) == {"fpops": 150e9}
 
 
 def test_what_a_job_does_once_is_no_part_of_a_call(tmp_path: Path) -> None:
     """Importing a package, for example: calls share a job, although each seems to take long."""
-    assert CallTime({1: 2.0}).seconds == 2.0
-    assert CallTime({1: 2.0, 5: 2.4}).seconds == pytest.approx(0.1)
-    assert CallTime({1: 2.0, 5: 1.9}).seconds == pytest.approx(1e-5)
-    assert CallTime({1: 0.0, 2: 2.0}).seconds == 1.0
+    assert call_time({1: 2.0}).seconds == 2.0
+    assert call_time({1: 2.0, 5: 2.4}).seconds == pytest.approx(0.1)
+    assert call_time({1: 2.0, 5: 1.9}).seconds == pytest.approx(1e-5)
+    assert call_time({1: 0.0, 2: 2.0}).seconds == 1.0
     here = JobSizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
     assert [
-        here.calls_in_job(CallTime(times), 1000) for times in ({2: 4.0}, {1: 2.0}, {1: 60.0})
+        here.calls_in_job(call_time(times), 1000, 0) for times in ({2: 4.0}, {1: 2.0}, {1: 60.0})
     ] == [*(1, 4, 1)]
 
 
 def test_short_calls_share_a_job_here_and_long_ones_are_shared_out(tmp_path: Path) -> None:
     """A job costs some milliseconds by itself; but no worker is to be without one."""
     here = JobSizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
-    assert [here.calls_in_job(CallTime({40: 0.001}), *of) for of in ((40, 0), (20, 1), (2, 0))] == [
-        *(20, 20, 1)
-    ]
-    assert here.calls_in_job(CallTime({40: 4.0}), 40) == 7
+    assert [
+        here.calls_in_job(call_time({40: 0.001}), *of) for of in ((40, 0), (20, 1), (2, 0))
+    ] == [*(20, 20, 1)]
+    assert here.calls_in_job(call_time({40: 4.0}), 40, 0) == 7
 
 
 SIGNED = """

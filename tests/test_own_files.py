@@ -1,8 +1,8 @@
 """What the calls of jobs write appears in the program's folders as if they had run one by one.
 
 Jobs are real here: forks of a job server, each with its own view of the folder, and a master's part
-that puts in place what they wrote.  Where no system call of the kernel's is refused, ``keep_apart``
-returns something: so it tells itself whether these tests can run.
+that puts in place what they wrote.  ``isolate_folders`` itself tells whether the system lets these
+tests run.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from pyboinc import disk
 from pyboinc.errors import JobDirectoryError
 from pyboinc.worker import overlays
 from pyboinc.worker.files_in_place import FilesInPlace
-from pyboinc.worker.own_files import MOST, Change, keep_apart
+from pyboinc.worker.own_files import MAX_INLINE_BYTES, Change, isolate_folders
 
 Call = Callable[[], object]
 Job = tuple[Any, list[Change]]
@@ -98,7 +98,7 @@ class Program:
     def _serve(self, calls: Sequence[Call], results: Path) -> None:
         results.mkdir()
         os.chdir(self.here)
-        own = keep_apart(self.folders, [".pyboinc"], str(self.scratch))
+        own = isolate_folders(self.folders, [".pyboinc"], str(self.scratch))
         assert own is not None
 
         def work(number: int) -> None:
@@ -109,7 +109,7 @@ class Program:
 
         for number in range(len(calls)):
             assert ended_well(fork(partial(work, number)))
-            own.make_ready()
+            own.reset()
 
     def run(self, *calls: Call) -> list[Any]:
         """Do the *calls* at once, and put in place what they wrote, as a master does."""
@@ -171,7 +171,7 @@ def has_namespaces() -> bool:
 
         def look() -> None:
             os.chdir(folder)
-            assert keep_apart([folder], [], f"{folder}/own") is not None
+            assert isolate_folders([folder], [], f"{folder}/own") is not None
 
         return ended_well(fork(look))
 
@@ -518,7 +518,7 @@ def test_what_is_edited_between_two_jobs_is_seen(program: Program) -> None:
 
     def serve() -> None:
         os.chdir(program.folder)
-        own = keep_apart(program.folders, [".pyboinc"], str(program.scratch))
+        own = isolate_folders(program.folders, [".pyboinc"], str(program.scratch))
         assert own is not None
 
         def work(found: tuple[str, bool]) -> None:
@@ -526,7 +526,7 @@ def test_what_is_edited_between_two_jobs_is_seen(program: Program) -> None:
             assert (read("config"), os.path.exists("made/x")) == found
 
         assert ended_well(fork(partial(work, ("one\n", False))))
-        own.make_ready()
+        own.reset()
         ready()
         go_on()
         assert ended_well(fork(partial(work, ("two\n", True))))
@@ -575,8 +575,8 @@ def all_kinds(number: int) -> None:
         os.remove("table.bin")
         os.mkdir("table.bin")
     os.symlink("rows.csv", f"link{number}")
-    write(f"large{number}", "." * MOST)
-    write("rows", f"{number}\n" + "." * MOST, "a")
+    write(f"large{number}", "." * MAX_INLINE_BYTES)
+    write("rows", f"{number}\n" + "." * MAX_INLINE_BYTES, "a")
 
 
 def copy_tree(source: Path, target: Path) -> None:
@@ -612,7 +612,7 @@ def test_a_master_killed_at_any_step_doubles_nothing(program: Program) -> None:
 
     assert put()
     expected = program.tree()
-    assert expected["rows"][1].count(b".") == 2 * MOST  # type: ignore[index]
+    assert expected["rows"][1].count(b".") == 2 * MAX_INLINE_BYTES  # type: ignore[index]
     step, is_whole = 0, False
     while not is_whole:
         copy_tree(as_before, program.folder)
@@ -684,7 +684,7 @@ def large_files(program: Program) -> list[Path]:
     return [path for path in program.scratch.rglob("*") if path.is_file() and path.stat().st_size]
 
 
-@pytest.mark.parametrize("size", [10, MOST + 1])
+@pytest.mark.parametrize("size", [10, MAX_INLINE_BYTES + 1])
 def test_a_file_that_is_written_as_it_was(program: Program, size: int) -> None:
     """Files: it belongs to that call, too, which puts it back; what others add to it stays."""
     path = program.folder / "same.txt"
@@ -692,7 +692,7 @@ def test_a_file_that_is_written_as_it_was(program: Program, size: int) -> None:
     program.run(again)
     [(_, first)], [(_, changes)] = program.jobs(again), program.jobs(again)
     assert [(each.name, each.start) for each in changes] == [("same.txt", -1)]
-    if size < MOST:
+    if size < MAX_INLINE_BYTES:
         assert changes[0].content == b"x" * size + b"\n"
     path.unlink()
     assert program.files().put("job 1", changes)
@@ -705,12 +705,12 @@ def test_a_file_that_is_written_as_it_was(program: Program, size: int) -> None:
 def test_a_large_file_is_moved_and_not_kept_twice(program: Program) -> None:
     """Files: it counts as there if a later call has written it anew, until somebody changes it."""
     large = program.folder / "fields"
-    jobs = program.jobs(*(partial(write, "fields", str(n) * MOST) for n in range(2)))
+    jobs = program.jobs(*(partial(write, "fields", str(n) * MAX_INLINE_BYTES) for n in range(2)))
     assert sum(len(pickle.dumps(changes)) for _, changes in jobs) < 1000
     for number in range(2):
         assert program.files().put(str(number), jobs[number][1])
     assert large_files(program) == []
-    assert large.read_text() == "1" * MOST + "\n"
+    assert large.read_text() == "1" * MAX_INLINE_BYTES + "\n"
     files = program.files()
     assert [files.put(str(n), jobs[n][1], is_earlier=True) for n in range(2)] == [True, True]
     large.write_text("another")
@@ -795,7 +795,7 @@ def test_what_is_mounted_in_a_folder_stays_real(program: Program) -> None:
         overlays._mount("", f"{program.folder}/data", 0, "tmpfs")
         os.chdir(program.folder)
         write("data/x", "real")
-        own = keep_apart(program.folders, [".pyboinc"], str(program.scratch))
+        own = isolate_folders(program.folders, [".pyboinc"], str(program.scratch))
         if own is None:  # a user's namespace may not hide what is mounted there
             assert os.geteuid()
             return
@@ -831,7 +831,7 @@ def test_where_a_step_is_refused_nothing_changes(program: Program) -> None:
         os.chdir(program.folder)
         before = [os.readlink(f"/proc/self/ns/{name}") for name in ("mnt", "user")]
         overlays._call_c_function = refused
-        assert keep_apart(program.folders, [], str(program.scratch)) is None
+        assert isolate_folders(program.folders, [], str(program.scratch)) is None
         assert [os.readlink(f"/proc/self/ns/{name}") for name in ("mnt", "user")] == before
         write("x", step)
 
@@ -848,7 +848,7 @@ def test_folders_that_can_not_be_covered(tmp_path: Path, folder: str) -> None:
 
     def run() -> None:
         os.chdir(tmp_path)
-        assert keep_apart([folder], [], f"{tmp_path}/own") is None
+        assert isolate_folders([folder], [], f"{tmp_path}/own") is None
         assert os.getcwd() == str(tmp_path)
 
     assert ended_well(fork(run))

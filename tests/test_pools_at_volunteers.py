@@ -391,11 +391,12 @@ def test_what_is_not_as_at_home_is_said_before_it_is_sent(tmp_path: Path) -> Non
 
 
 LONG = """
-import time
+import signal, time
+import polars
 from pyboinc import Executor
-from pyboinc.executor import function_for_volunteers, trials
+from pyboinc.executor import local_runner, trials
 
-trials.MAX_TRIAL_SECONDS = function_for_volunteers.MAX_TRIAL_SECONDS = 1
+trials.MAX_TRIAL_SECONDS = local_runner.MAX_TRIAL_SECONDS = 1
 
 def wait(seconds):
     with open("table.txt") as file:
@@ -403,18 +404,28 @@ def wait(seconds):
     time.sleep(seconds)
     return factor
 
+def wait_in_c(seconds):
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])
+    time.sleep(seconds)
+    return 8
+
 if __name__ == "__main__":
     with Executor() as pool:
-        print(pool.submit(wait, 3).result())
+        futures = [pool.submit(function, 2.5) for function in (wait, wait_in_c)]
+        print(*(future.result() for future in futures))
 """
 
 
 def test_a_first_call_that_takes_long(tmp_path: Path) -> None:
-    """Volunteers: it is ended, and begun as theirs; what it has read until then travels."""
-    ran = run(Place(tmp_path, {"fit.py": LONG, "table.txt": "7"}), "fit.py")
-    assert ran.stdout == "7\n"
-    assert "a call of wait() takes long, so only its beginning was tried here" in ran.stderr
-    assert "  files         fit.py (411 bytes), table.txt (1 bytes)" in said(ran)
+    """Volunteers: it is ended, and begun as theirs; what it has read until then travels.
+
+    That holds for a program that survives no fork, too.  A call that no signal ends is killed.
+    """
+    ran = run(Place(tmp_path, {"fit.py": LONG, "table.txt": "7", "polars.py": ""}), "fit.py")
+    assert ran.stdout == "7 8\n"
+    for name in ("wait", "wait_in_c"):
+        assert f"a call of {name}() takes long, so only its beginning was tried" in ran.stderr
+    assert "table.txt (1 bytes)" in ran.stderr
 
 
 DATABASE = """

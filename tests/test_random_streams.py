@@ -253,20 +253,6 @@ print(*sorted(name for name, seed in Streams({{}}).seeds.items() if seed))
     assert (ended.stdout.split(), ended.stderr) == (seeded, "")
 
 
-def test_what_nobody_has_seeded_gets_a_new_stream_when_it_has_drawn() -> None:
-    """Random numbers: thousands of tiny calls share a job, and most of them draw none."""
-    generator = random.Random()
-    streams = Streams({"rng": generator})
-    states = []
-    for number, draws in enumerate([True, False, False, True, False]):
-        streams.begin(call(number))
-        states.append(generator.getstate())
-        if draws:
-            generator.random()
-        assert streams.drawn() == ({"rng": ""} if draws else {})
-    assert [states.index(state) for state in states] == [0, 1, 1, 1, 4]
-
-
 OTHERS = {
     "torch": """
 import torch

@@ -18,7 +18,7 @@ from pyboinc.executor.call_replay import DEBUG_FILE, FUNCTION_FILE, SLOT_VARIABL
 from pyboinc.jobdir import output_of
 from pyboinc.jobdir.spool_and_journal import SpooledCall
 from pyboinc.slave import INPUT
-from pyboinc.slave.calls.call_runner import CALLS_BUDGET, KEY_BYTES, calls_and_attachments
+from pyboinc.slave.calls.call_runner import CALLS_BUDGET, calls_and_attachments, split_keys
 from pyboinc.slave.calls.script import EDITION_FILE
 
 
@@ -37,8 +37,7 @@ def prepare_slot(batch: StoredBatch, call: SpooledCall, slot: Path, pdb: bool) -
     if len(calls) > 1:
         which = "the first that raised an exception" if tracebacks else "the first"
         echo(f"pyboinc: of the {len(calls)} calls of this job, {which}", err=True)
-    key = keys[KEY_BYTES * number : KEY_BYTES * (number + 1)]
-    single_call: Any = key, ([calls[number]], {})
+    single_call: Any = split_keys(keys)[number], ([calls[number]], {})
     job_input = codec.encode(single_call, "a call", codec.Registry({}), CALLS_BUDGET)
     with ZipFile(batch.directory.bundle_path(call.bundle)) as archive:
         edition = archive.read(EDITION_FILE).decode()

@@ -120,7 +120,7 @@ def _manifest(
         "name": function.name,
         "arguments": program_arguments() if needs.sends_arguments else [],
         "environment": _environment(needs.reads),
-        "generator_states": dict(function.streams.states),
+        "generator_states": dict(function.runner.streams.states),
         "needs": asdict(needs),
         "package_settings": list(function.package_settings),
         "output_folders": needs.output_folders,
@@ -138,6 +138,7 @@ def _summary(
     """Return lines that tell the user everything that is in the archive."""
     program = function.program
     environment = manifest["environment"]
+    sends_named_files = manifest["needs"]["sends_named_files"]
     return what_travels.summary(
         f"{function.name}() takes this to {function.computers}",
         {
@@ -147,9 +148,7 @@ def _summary(
             "variables": what_travels.variables(function.sent_variables()),
             "arguments": [" ".join(manifest["arguments"])],
             "environment": [f"{name}={value}" for name, value in environment.items()],
-            "each call": ["the files that it names"]
-            if manifest["needs"]["sends_named_files"]
-            else [],
+            "each call": ["the files that it names"] if sends_named_files else [],
             "they need": function.packages(),
         },
     )

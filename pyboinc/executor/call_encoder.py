@@ -28,7 +28,7 @@ from pyboinc.codec.shapes import Functions, Shape, shape_of
 from pyboinc.errors import EncodeError
 from pyboinc.executor.program_calls import Arguments
 from pyboinc.executor.program_state import is_users_path
-from pyboinc.slave.calls import portable_paths
+from pyboinc.slave.calls import PLAIN_TYPES, portable_paths
 from pyboinc.slave.calls.call_runner import (
     CALLS_BUDGET,
     EncodedNamespace,
@@ -39,7 +39,6 @@ from pyboinc.slave.calls.call_runner import (
 LARGE_VALUE_BYTES = 1 << 12
 """From this size on a value is encoded separately."""
 
-_PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 _PLAIN_VALUE_BYTES = 9
 """How many bytes a plain value in a list counts."""
 
@@ -78,7 +77,17 @@ class _PathEncoder(Registry):
         return portable_paths.decode_path(name, self._job_directory)
 
 
-class CallEncoder(_PathEncoder):
+class AllClasses(Registry):
+    """A registry of every class that the program has."""
+
+    def find_shape(self, module: str, name: str) -> Shape | None:
+        """Return how to rebuild objects of the class with this name."""
+        cls = loaded(module, name)
+        # Trusted: calls come with a signed archive, so `__setstate__` may run.
+        return shape_of(cls, trusted=True) if isinstance(cls, type) else None
+
+
+class CallEncoder(_PathEncoder, AllClasses):
     """Encodes calls.
 
     ``uses`` counts the calls that name each large value, and each file.  ``definitions`` has the
@@ -144,7 +153,7 @@ class CallEncoder(_PathEncoder):
         path = getattr(definition, "__qualname__", "")
         name = f"{module}:{path}"
         if not path or loaded(module, path) is not definition:
-            known_names = (name for name, each in self.definitions.items() if each is definition)
+            known_names = (name for name, known in self.definitions.items() if known is definition)
             name = next(known_names, f"{type(definition).__name__}-{len(self.definitions):032}")
         self.definitions[name] = definition
         return name
@@ -157,12 +166,6 @@ class CallEncoder(_PathEncoder):
         """Return the classes whose objects calls hold."""
         return [cls for cls, shape in [*self.by_class.items()] if type(shape) is not Functions]
 
-    def find_shape(self, module: str, name: str) -> Shape | None:
-        """Return how to rebuild objects of any class of the program."""
-        cls = loaded(module, name)
-        # Trusted: calls come with a signed archive, so `__setstate__` may run.
-        return shape_of(cls, trusted=True) if isinstance(cls, type) else None
-
     def part(self, name: str) -> Any:
         """Return the program's own object that a call names."""
         if name in self._call_values:
@@ -171,7 +174,7 @@ class CallEncoder(_PathEncoder):
 
     def part_name(self, item: Any) -> str | None:
         """Return the name of *item* if calls only name it; None if they hold it."""
-        if type(item) in _PLAIN_TYPES and type(item) not in (str, bytes):
+        if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
             return None
         if isinstance(item, re.Pattern | logging.Logger) or _is_unnamed_function(item):
             return self.add_definition(item)
@@ -248,7 +251,7 @@ def _plain_data_size(item: Any) -> int:
         items = [*item, *item.values()] if cls in MAPPINGS else item
         size = _PLAIN_VALUE_BYTES * len(items)
         is_large = size >= LARGE_VALUE_BYTES
-        return size if is_large and _PLAIN_TYPES.issuperset(map(type, items)) else 0
+        return size if is_large and PLAIN_TYPES.issuperset(map(type, items)) else 0
     if cls.__module__.partition(".")[0] not in ("numpy", "pandas"):
         return 0
     if hasattr(cls, "nbytes"):

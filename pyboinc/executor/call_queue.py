@@ -18,7 +18,8 @@ from pyboinc import codec
 from pyboinc.app.bundle import Bundle
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.job_sizes import CallTime
-from pyboinc.executor.program_calls import Call, JobOutput, ProgramFunction
+from pyboinc.executor.program_calls import Call, JobOutput
+from pyboinc.executor.program_function import ProgramFunction
 from pyboinc.master.calls import Calls
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.function_keys import display_name
@@ -77,7 +78,7 @@ class CallQueue:
             if (later := todo.pop()) not in valid:
                 valid.add(later)
                 todo += [earlier for earlier, other in pairs if other == later]
-        return {bytes.fromhex(each) for each in valid}
+        return {bytes.fromhex(key) for key in valid}
 
     def prepare_archive(self, _: Iterable[Call]) -> Bundle:
         """Return the archive for a job with these calls."""
@@ -85,14 +86,14 @@ class CallQueue:
 
     # Earlier results.
 
-    def explain_new_calls(self) -> str:
-        """Return why calls are made anew though there are earlier ones; "" if that was said."""
+    def explain_new_calls(self) -> str | None:
+        """Return, once, why calls are made anew though there are earlier ones."""
         if self._has_explained:
-            return ""
+            return None
         self._has_explained = True
         parts = self._earlier.changed_parts(self.function)
         if not parts:
-            return ""
+            return None
         parts = [part for part in parts if part != self.name] or parts  # that leads to the others
         names = shorten_list([*dict.fromkeys(map(display_name, parts))], _MAX_NAMES_SHOWN)
         return f"{self.name}() is computed anew: since the last run {names} changed"
@@ -168,12 +169,12 @@ class CallQueue:
         """Whether *call* is computed only for the check."""
         return self._check is not None and call is self._check.call
 
-    def compare(self, output: JobOutput | None, number: int = 0) -> str:
+    def compare(self, output: JobOutput | None, number: int = 0) -> str | None:
         """Compare a result of the check's call with the earlier one.
 
         It is that with this *number* in the *output* of a job; None if the job has failed.  If the
         first one differs, the call is computed once more, to see whether it does so each time.
-        Return what to tell the user.
+        Return what to tell the user, if anything.
         """
         check = self._check
         assert check is not None
@@ -186,7 +187,7 @@ class CallQueue:
             check.repeated_keys = keys
             check.call = replace(check.call, future=Future())
             self.waiting.appendleft(check.call)
-            return ""
+            return None
         is_valid = all(keys[name] != check.repeated_keys.get(name) for name in differing)
         self._check = None
         self.new_calls += check.postponed
@@ -195,12 +196,9 @@ class CallQueue:
             return f"{self.name}() is computed anew: it gives another result than before"
         with self._checks_path.open("a", encoding="ascii") as file:
             file.write(f"{check.edition.hex()} {self.function.edition_key.hex()}\n")
-        return ""
+        return None
 
     # Jobs.
-
-    def measure(self) -> None:
-        """Do nothing: jobs on this computer soon tell how long a call takes."""
 
     def take_calls(self, max_calls: int) -> list[Call]:
         """Take up to *max_calls* that wait, for the next job; drop those that were cancelled."""
@@ -228,12 +226,15 @@ class CallQueue:
 
     def encode_input(self, calls: list[Call], _: Bundle) -> bytes:
         """Return the input of a job with these *calls*."""
+        return self._encode(calls, {})
+
+    def _encode(self, calls: list[Call], attachments: dict[str, bytes]) -> bytes:
         contents: Any = [call.content for call in calls]
-        are_plain = all(type(each) is tuple and each for each in contents)
-        if are_plain and len({*map(len, contents)}) == 1:
+        are_plain = all(type(content) is tuple and content for content in contents)
+        if are_plain and not attachments and len({*map(len, contents)}) == 1:
             # A list for each argument is read a hundred times faster than a tuple for each call.
             contents = list(map(list, zip(*contents, strict=True)))
         else:
-            contents = contents, {}
+            contents = contents, attachments
         keys = b"".join(call.key for call in calls)
         return codec.encode((keys, contents), f"the calls of {self.name}()", codec.Registry({}))

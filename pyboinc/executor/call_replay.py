@@ -19,7 +19,8 @@ from pyboinc import slave
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.inbox import FunctionCall
-from pyboinc.executor.program_calls import JobOutput, ProgramFunction, unseal_output
+from pyboinc.executor.program_calls import JobOutput, unseal_output
+from pyboinc.executor.program_function import ProgramFunction
 from pyboinc.jobdir import JobDirectory
 from pyboinc.worker import program_copy
 
@@ -89,7 +90,7 @@ class Replay:
         slave.begin(instance)
         status = 1
         try:
-            function.compute(on_error=self._open_debugger)
+            function.runner.compute(on_error=self._open_debugger)
             status = 0
         finally:
             for stream in filter(None, (sys.stdout, sys.stderr)):

@@ -48,8 +48,8 @@ def decode_exception(encoded: tuple[Any, ...], decode: Callable[[bytes], Any]) -
             raise RejectedResult("an exception that is none")
         arguments, attributes = decoded
     arguments = tuple(
-        decode_exception(each, decode) if _is_encoded_exception(each) else each
-        for each in arguments  # those of an ExceptionGroup are exceptions, too
+        decode_exception(item, decode) if _is_encoded_exception(item) else item
+        for item in arguments  # those of an ExceptionGroup are exceptions, too
     )
     return module, name, arguments, attributes, traceback_text
 
@@ -68,9 +68,9 @@ def _make_exception(cls: type[BaseException], arguments: tuple[Any, ...]) -> Bas
     The arguments of an ``ExceptionGroup`` are its message, and the encoded exceptions in it.
     """
     if issubclass(cls, BaseExceptionGroup):
-        inner = [rebuild_exception(each) for each in arguments if _is_encoded_exception(each)]
+        inner = [rebuild_exception(item) for item in arguments if _is_encoded_exception(item)]
         arguments = "".join(map(str, arguments[:1])), inner
-    base = next(each for each in cls.__mro__ if each.__module__ == "builtins")
+    base = next(base for base in cls.__mro__ if base.__module__ == "builtins")
     try:
         error = base.__new__(cls, *arguments)
         base.__init__(error, *arguments)  # type: ignore[misc]  # that of the built-in class
@@ -97,6 +97,6 @@ def check_output(output: Any) -> None:
     """Raise :class:`RejectedResult` if *output* is not what a job with calls returns."""
     if type(output) is not tuple or tuple(map(type, output)) not in _OUTPUT_TYPES:
         raise RejectedResult("it is not what a function's slave returns")
-    for number, each in output[1].items():
-        if type(number) is not int or not _is_encoded_exception(each):
+    for number, item in output[1].items():
+        if type(number) is not int or not _is_encoded_exception(item):
             raise RejectedResult("an exception that is none")

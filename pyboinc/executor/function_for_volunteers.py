@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import signal
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -13,19 +12,17 @@ from pathlib import Path
 from threading import Lock
 from typing import Any
 
-from pyboinc import slave
 from pyboinc.codec.registry import is_result_class
 from pyboinc.errors import EncodeError
-from pyboinc.executor import surroundings
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
-from pyboinc.executor.program_calls import Arguments, Call, ProgramFunction
+from pyboinc.executor.local_runner import TrialRunner
+from pyboinc.executor.program_calls import Arguments, Call
 from pyboinc.executor.program_files import ProgramFiles
+from pyboinc.executor.program_function import ProgramFunction
 from pyboinc.executor.program_state import pickle_with_variables
-from pyboinc.executor.trials import MAX_TRIAL_SECONDS
 from pyboinc.executor.unwrapping import unwrap
 from pyboinc.reuse.object_keys import Reached, is_users
 from pyboinc.slave.calls.random_streams import generators_in, state_digest
-from pyboinc.worker.own_files import OwnFiles
 from pyboinc.worker.processes import LINUX
 
 _NUMBERS = frozenset({int, float, complex, bool, type(None)})
@@ -49,7 +46,7 @@ class SentCall(Call):
 class FunctionForVolunteers(ProgramFunction):
     """A function with what volunteers need to call it; a copy of the program tries some calls."""
 
-    counts_named_files_as_read = False
+    runner_class = TrialRunner
 
     computers = "volunteers' computers"
     """Where the calls go, for messages."""
@@ -181,23 +178,3 @@ class FunctionForVolunteers(ProgramFunction):
             encoder.encode(None, ((result,), {}), [], self.name)
             self._result_classes = encoder.classes()
             self.pickle_definitions()
-
-    def compute(
-        self,
-        own_files: OwnFiles | None = None,
-        on_error: Callable[[BaseException], object] | None = None,
-    ) -> None:
-        """Do the present job, a trial, and end its call if that takes too long."""
-        if on_error is None:
-            signal.signal(signal.SIGALRM, _end_trial)
-            signal.alarm(MAX_TRIAL_SECONDS)
-            surroundings.write(self._unwrapped_function, self.initializer, slave.current().slot)
-        super().compute(own_files, on_error)
-
-
-class _TrialTimeout(BaseException):
-    """Ends a call that is only tried."""
-
-
-def _end_trial(*_: object) -> None:
-    raise _TrialTimeout

@@ -7,7 +7,8 @@ import threading
 import time
 from collections.abc import Sequence
 
-from pyboinc.executor.program_calls import Call, ProgramFunction
+from pyboinc.executor.program_calls import Call
+from pyboinc.executor.program_function import ProgramFunction
 
 FunctionCall = tuple[ProgramFunction, Call]
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Mapping
-from types import MappingProxyType
 
 from pyboinc.backends import Job
 from pyboinc.config import Settings
@@ -52,13 +50,11 @@ _MAX_ERRORS_HERE = 2
 
 
 class CallTime:
-    """How long a call of a function takes.
+    """How long a call of a function takes."""
 
-    *job_seconds* is the time that jobs have taken, by their numbers of calls.
-    """
-
-    def __init__(self, job_seconds: Mapping[int, float] = MappingProxyType({})) -> None:
-        self._job_seconds = dict(job_seconds)
+    def __init__(self) -> None:
+        #: how long jobs have taken, by their numbers of calls
+        self._job_seconds: dict[int, float] = {}
         self._jobs_done = 0
 
     @property
@@ -123,7 +119,7 @@ class JobSizes:
         """Whether to measure some of the *waiting* calls on this computer before jobs are made."""
         return waiting >= _MIN_CALLS_FOR_TRIAL and not self.is_here and not self._is_simulated
 
-    def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int = 0) -> int:
+    def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
         """Return how many of the *waiting* calls make the next job.
 
         On this computer each worker is to have one, so it matters how many jobs are not done yet.

@@ -85,7 +85,7 @@ class _Pickler(pickle.Pickler):
     """Pickles functions without a name by value: lambdas, and those within other functions."""
 
     def reducer_override(self, value: Any) -> Any:
-        if type(value) is types.FunctionType and _is_unnamed(value):
+        if _is_unnamed_function(value):
             cells = value.__closure__ and [cell.cell_contents for cell in value.__closure__]
             defaults = value.__defaults__, value.__kwdefaults__
             code = marshal.dumps(value.__code__)
@@ -93,11 +93,14 @@ class _Pickler(pickle.Pickler):
         return NotImplemented
 
 
-def _is_unnamed(function: types.FunctionType) -> bool:
-    target: Any = sys.modules.get(function.__module__)
-    for name in function.__qualname__.split("."):
+def _is_unnamed_function(value: Any) -> bool:
+    """Whether *value* is a function that its module does not have by name, such as a lambda."""
+    if type(value) is not types.FunctionType:
+        return False
+    target: Any = sys.modules.get(value.__module__)
+    for name in value.__qualname__.split("."):
         target = getattr(target, name, None)
-    return target is not function
+    return target is not value
 
 
 def _rebuild_function(
@@ -127,9 +130,19 @@ def load_saved(path: str) -> Any:
         return pickle.load(file)
 
 
-class CallPickler(_Pickler):
-    """Pickles the arguments of a call, with large arrays as files in *folder*."""
+def dump_call(call: Any, folder: str) -> bytes:
+    """Return a pickle of *call*; its large arrays are saved as files in *folder*."""
+    file = io.BytesIO()
+    _CallPickler(file, folder).dump(call)
+    return file.getvalue()
 
+
+def load_call(data: bytes) -> Any:
+    """Return what :func:`dump_call` has pickled, with its own copy of each array."""
+    return _CallUnpickler(io.BytesIO(data)).load()
+
+
+class _CallPickler(_Pickler):
     def __init__(self, file: io.BytesIO, folder: str) -> None:
         super().__init__(file, 5)
         self._folder = folder
@@ -141,9 +154,7 @@ class CallPickler(_Pickler):
         return None
 
 
-class CallUnpickler(pickle.Unpickler):
-    """Reads what :class:`CallPickler` has written."""
-
+class _CallUnpickler(pickle.Unpickler):
     def persistent_load(self, path: str) -> Any:
         with open(path, "rb") as file:
             return pickle.load(file)

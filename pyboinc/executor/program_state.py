@@ -38,7 +38,7 @@ _SENTINELS = {
 """Objects that dataclasses compare by identity, such as ``MISSING``, by ``id``."""
 
 _LOCK_FACTORIES: dict[type, Any] = {
-    type(each()): each for each in (threading.Lock, threading.RLock)
+    type(make()): make for make in (threading.Lock, threading.RLock)
 }
 
 
@@ -86,7 +86,7 @@ class _Pickler(pickle.Pickler):
 
     def __init__(self, file: io.BytesIO, generators: Mapping[str, Any], folder: str) -> None:
         super().__init__(file, 4)
-        self._generators = {id(each): name for name, each in generators.items()}
+        self._generators = {id(item): name for name, item in generators.items()}
         self._folder = folder
 
     def persistent_id(self, value: Any) -> Any:

@@ -12,11 +12,11 @@ from typing import Any
 from pyboinc import codec
 from pyboinc.app.bundle import Bundle
 from pyboinc.backends.local import choose_isolation
-from pyboinc.codec.class_checks import loaded
-from pyboinc.codec.shapes import Shape, shape_of
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult
 from pyboinc.executor import surroundings
+from pyboinc.executor.call_encoder import AllClasses
+from pyboinc.executor.local_runner import MAX_TRIAL_SECONDS
 from pyboinc.executor.program_calls import JobOutput
 from pyboinc.executor.surroundings import PACKAGE_SEPARATOR
 from pyboinc.printed import excerpt, shorten_list
@@ -26,9 +26,6 @@ from pyboinc.slave.calls.call_runner import CALLS_BUDGET
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import STDERR
 from pyboinc.worker.worker import EndedInstance, Worker
-
-MAX_TRIAL_SECONDS = 30
-"""Calls that take longer are ended, and only compared as far as they came."""
 
 _MAX_NAMES_SHOWN = 3
 
@@ -50,8 +47,8 @@ class Trial:
         """Whether its calls took too long, and were ended."""
         return self.seconds >= MAX_TRIAL_SECONDS
 
-    def difference(self, there: Trial) -> str:
-        """Return how the results differ from those of *there*, a volunteer's job; "" if not."""
+    def difference(self, there: Trial) -> str | None:
+        """Return how the results differ from those of *there*, a volunteer's job, or None."""
         # A fork of the program ends its job after a call that has written files.
         calls_done = min(len(self.output.results), len(there.output.results))
         for number in range(calls_done):
@@ -70,7 +67,7 @@ class Trial:
             text_there = _result_text(there.output, number)
             cause = self._likely_cause(there)
             return f"{self.name}() gives {text_here} here, and {text_there} there{cause}"
-        return ""
+        return None
 
     def _differing_surroundings(self, there: Trial) -> list[str]:
         keys = there.surroundings
@@ -92,22 +89,13 @@ class Trial:
         )
 
 
-class _AnyClass(codec.Registry):
-    """Knows every class of the program."""
-
-    def find_shape(self, module: str, name: str) -> Shape | None:
-        """Return how to rebuild an object of the class with this name."""
-        cls = loaded(module, name)
-        return shape_of(cls, trusted=True) if isinstance(cls, type) else None
-
-
 def _is_same_value(first: Any, second: Any) -> bool:
     """Whether two results are equal; equal tables may have different keys."""
     if key_of(first) == key_of(second):
         return True
-    classes = _AnyClass({})
+    classes = AllClasses({})
     try:
-        data = [codec.encode(each, "a result", classes, CALLS_BUDGET) for each in (first, second)]
+        data = [codec.encode(item, "a result", classes, CALLS_BUDGET) for item in (first, second)]
         return codec.same_value(data[0], data[1], classes, CALLS_BUDGET)
     except (EncodeError, RejectedResult):
         return False

@@ -14,7 +14,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, cast
 
-from pyboinc import codec
 from pyboinc.app.archive_size import MAX_ARCHIVE_BYTES
 from pyboinc.app.bundle import Bundle
 from pyboinc.app.include_patterns import IncludedFiles
@@ -110,7 +109,7 @@ class VolunteerCallQueue(CallQueue):
     def _pack_and_try(self, shared_values: Mapping[str, bytes], first_call: SentCall) -> Bundle:
         """Return an archive with which the *first_call* and some others work as they do here.
 
-        What it has to have besides the program is found out by the way.
+        The trials also show what it needs besides the program.
         """
         if not LINUX:  # the program can't be forked, so there is nothing to compare with
             self._needs = Needs(
@@ -151,7 +150,7 @@ class VolunteerCallQueue(CallQueue):
         self._needs = needs
         return archive
 
-    def _compare(self, archive: Bundle, here: Trial, *calls: SentCall) -> tuple[Trial, str]:
+    def _compare(self, archive: Bundle, here: Trial, *calls: SentCall) -> tuple[Trial, str | None]:
         """Do *calls* as a volunteer's computer will; return that trial, and how it differs.
 
         It may be that results differ each time, for example because they tell the time.  That is no
@@ -160,7 +159,7 @@ class VolunteerCallQueue(CallQueue):
         there = self._trials.run(archive, self.encode_input(list(calls), archive))
         difference = here.difference(there)
         if difference and here.difference(self._call_here(*calls)):
-            difference = ""
+            difference = None
         return there, difference
 
     def _add_need(self, first_call: SentCall, here: Trial, there: Trial) -> bool:
@@ -181,16 +180,15 @@ class VolunteerCallQueue(CallQueue):
         """Return up to this *number* of the calls that wait, evenly spread, the last one first."""
         waiting = cast("deque[SentCall]", self.waiting)
         number = min(number, _MAX_CALLS_TRIED, len(waiting))
-        return [waiting[-1 - len(waiting) * each // number] for each in range(number)]
+        return [waiting[-1 - len(waiting) * step // number] for step in range(number)]
 
     def _call_here(self, *calls: SentCall) -> Trial:
         """Have a copy of the program do some calls, and note how long they take."""
-        archive = self.function.archive
         local_calls = [cast("Call", call.local_call) for call in calls]
-        job_input = super().encode_input(local_calls, archive)
-        trial = self._trials.run(archive, job_input, self.function.state_folder)
+        job_input = self._encode(local_calls, {})
+        trial = self._trials.run(self.function.archive, job_input, self.function.state_folder)
         if self._trials.are_timed:
-            self.call_time.note(len(trial.output.results), trial.seconds)
+            self.call_time.note(max(1, len(trial.output.results)), trial.seconds)
         return trial
 
     def _notes(self, here: Trial, there: Trial) -> Iterator[str]:
@@ -226,7 +224,8 @@ class VolunteerCallQueue(CallQueue):
 
         Files that only this call names are left out.
         """
-        self.function.allow_classes_in(here.output.results[0])
+        if here.output.results:  # there is none if the call had to be killed
+            self.function.allow_classes_in(here.output.results[0])
         reads = without_written(here.output.records[0].reads) if here.output.records else {}
         uses = self.function.encoder.uses
         named_files = {self._file_name(path) for path in first_call.files}
@@ -242,7 +241,9 @@ class VolunteerCallQueue(CallQueue):
     def _output_folders(self, here: Trial) -> list[str]:
         """Return the folders into which calls have written, but for those that they have made."""
         changes = {
-            os.path.join(self.function.writable_folders[change.folder], change.name): change.kind
+            os.path.join(
+                self.function.runner.writable_folders[change.folder], change.name
+            ): change.kind
             for change in here.output.file_changes
         }
         new_folders = {path for path, kind in changes.items() if kind == FOLDER}
@@ -296,9 +297,4 @@ class VolunteerCallQueue(CallQueue):
             for name, value in call.large_values.items()
             if name not in archive.parts
         }
-        attachments |= self._attached_files(calls)
-        if not attachments:
-            return super().encode_input(calls, archive)
-        contents = [call.content for call in calls], attachments
-        keys = b"".join(call.key for call in calls)
-        return codec.encode((keys, contents), f"the calls of {self.name}()", codec.Registry({}))
+        return self._encode(calls, attachments | self._attached_files(calls))

@@ -40,7 +40,7 @@ def variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
     """Return the name of each variable, with its value or what it is."""
     return [
         f"{name if module == '__main__' else f'{module}.{name}'}{_describe_value(value)}"
-        for (module, name), value in sorted(values.items(), key=lambda each: each[0])
+        for (module, name), value in sorted(values.items(), key=lambda item: item[0])
         if not isinstance(value, ModuleType) and getattr(value, "__name__", "") != name
     ]
 

@@ -68,4 +68,4 @@ def keys_of_function(function: Callable[..., object]) -> tuple[dict[str, str], b
 def keys_of_variables(function: Callable[..., object], names: Container[str]) -> dict[str, str]:
     """Return a key for the value of each variable in *names* that *function* uses."""
     variables = Dependencies(function).variables
-    return {name: key_of(each.value).hex() for name, each in variables.items() if name in names}
+    return {name: key_of(item.value).hex() for name, item in variables.items() if name in names}

@@ -138,7 +138,7 @@ class Listener:
     def _switch_to(self, recorder: Recorder | None) -> Recorder | None:
         """Give the present recorder what the kernel has seen; replace it, and return it."""
         before, self.recorder = self.recorder, None
-        files = [*self._files_opened.take_all()] if self._files_opened else []
+        files = [*self._files_opened.read_events()] if self._files_opened else []
         if before is not None and files:
             before.note_opened(files)
         self.recorder = recorder
@@ -176,7 +176,7 @@ class Listener:
         if self._files_opened is not None and folder not in self._folders_seen:
             self._folders_seen.add(folder)
             if may_be_data(folder):
-                self._files_opened.look_into(folder)
+                self._files_opened.add_folder(folder)
 
     def _on_listing(self, recorder: Recorder, path: Any = None) -> None:
         if isinstance(path, int):

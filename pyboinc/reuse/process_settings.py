@@ -90,14 +90,14 @@ def process_settings() -> dict[str, Variable]:
 def settings_of(modules: Set[str]) -> dict[str, Any]:
     """Return these settings as far as *modules* have them, and which warnings are errors.
 
-    But not the working directory: who reads a file by a relative name is heard.
+    The working directory is left out: it is recorded when a call opens a relative path.
     """
     found = {
         name: variable.value
         for name, variable in process_settings().items()
         if _SETTINGS[name].module in modules - {"os"} and not isinstance(variable.value, Unset)
     }
-    errors = [each for each in warnings.filters if each[0] == "error"]
+    errors = [rule for rule in warnings.filters if rule[0] == "error"]
     return {**found, "the warnings that are errors": errors}
 
 

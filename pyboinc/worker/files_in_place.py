@@ -27,12 +27,12 @@ from pyboinc.worker.own_files import (
     FILE,
     FOLDER,
     LINK,
-    MOST,
+    MAX_INLINE_BYTES,
     REMOVED,
     SHARED,
     WHOLE,
     Change,
-    same_beginning,
+    common_prefix_digest,
 )
 
 _UNFINISHED_NAME = ".pyboinc-part"
@@ -152,10 +152,10 @@ class FilesInPlace:
         if was_appended and not is_begun:
             return True
         if change.before and is_begun:
-            return same_beginning(path, path, change.start) != change.before
+            return common_prefix_digest(path, path, change.start) != change.before
         if change.start == 0 and is_begun:
             with open(path, "rb") as file, _open_content(change.content) as part:
-                return file.readline(MOST) == part.readline(MOST)
+                return file.readline(MAX_INLINE_BYTES) == part.readline(MAX_INLINE_BYTES)
         return False
 
     def _append_to_record(self, job: str, steps: Sequence[_Step]) -> None:
@@ -187,11 +187,10 @@ class FilesInPlace:
         self._first_missing_part.pop(key, None)
 
 
-def discard(changes: Iterable[Change]) -> None:
-    """Remove the large files of a result that is not used."""
-    for change in changes:
-        if change.kind == FILE and isinstance(change.content, str):
-            disk.remove(Path(change.content))
+def _remove_content_file(change: Change) -> None:
+    """Remove the file that holds the content of a large *change*."""
+    if isinstance(change.content, str):
+        disk.remove(Path(change.content))
 
 
 def _file_key(change: Change) -> str:
@@ -230,11 +229,13 @@ def _fingerprint(path: str, start: int, length: int) -> str:
         return os.readlink(path)
     if not stat.S_ISREG(status.st_mode):
         return "folder"
-    if not length or (length == WHOLE and status.st_size > MOST):
+    if not length or (length == WHOLE and status.st_size > MAX_INLINE_BYTES):
         return f"{status.st_size} {status.st_mtime_ns}"
     with open(path, "rb") as file:
         file.seek(start)
-        return _digest(file.read(MOST if length == WHOLE else min(length, MOST)))
+        return _digest(
+            file.read(MAX_INLINE_BYTES if length == WHOLE else min(length, MAX_INLINE_BYTES))
+        )
 
 
 def _digest(data: bytes) -> str:
@@ -256,7 +257,7 @@ def _apply(path: str, change: Change, bytes_done: int) -> int:
             os.mkdir(path)
         os.chmod(path, change.mode | 0o700)
     elif change.kind == FILE and _others_have_changed(path, change):
-        discard([change])
+        _remove_content_file(change)
     elif change.kind in (FILE, LINK):
         new = _write_new_file(path, change)
         if os.path.isdir(path) and not os.path.islink(path):
@@ -272,7 +273,7 @@ def _append(path: str, change: Change, bytes_done: int) -> int:
         part.seek(bytes_done)
         shutil.copyfileobj(part, file)
     os.chmod(path, change.mode)
-    discard([change])
+    _remove_content_file(change)
     return start
 
 
@@ -280,7 +281,7 @@ def _others_have_changed(path: str, change: Change) -> bool:
     """Whether somebody has changed a file to which the job has written only what was there."""
     if not (change.before and os.path.isfile(path)):
         return False
-    return same_beginning(path, path, os.path.getsize(path)) != change.before
+    return common_prefix_digest(path, path, os.path.getsize(path)) != change.before
 
 
 def _write_new_file(path: str, change: Change) -> str:

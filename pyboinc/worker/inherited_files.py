@@ -1,7 +1,7 @@
-"""Lets jobs write into files that the program has open, such as its log, as they print.
+"""Captures what a job writes to files that it has inherited open, such as the program's log.
 
-A job is a fork, so it has these files, too, at the same place in them.  What it writes there is
-part of its result: the program gets it once, also when an earlier run has computed that.
+A job is a fork, so it shares these descriptors with the program.  What it writes to them becomes
+part of its result instead, so the program writes it exactly once, also if the result is reused.
 """
 
 from __future__ import annotations
@@ -21,76 +21,91 @@ class OpenFile(NamedTuple):
     path: str
 
 
-Texts = Mapping[OpenFile, bytes]
-"""What was written into files that a program has open."""
+LogTexts = Mapping[OpenFile, bytes]
+"""What a call has written to each inherited file."""
 
 
-def files_open(*modes: int) -> Iterator[OpenFile]:
-    """Yield those that this process has open in one of these *modes*, as :data:`os.O_RDONLY`.
+def list_open_files(*modes: int) -> Iterator[OpenFile]:
+    """Yield the regular files that this process has open in one of these access *modes*.
 
-    Its standard streams, and what PyBOINC keeps, are left out.
+    Standard streams and PyBOINC's own files are left out.
     """
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         try:
-            is_meant = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE in modes
-            if descriptor > 2 and is_meant and stat.S_ISREG(os.fstat(descriptor).st_mode):
+            has_mode = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE in modes
+            if descriptor > 2 and has_mode and stat.S_ISREG(os.fstat(descriptor).st_mode):
                 path = os.readlink(f"/proc/self/fd/{descriptor}")
                 if "/.pyboinc/" not in path:
                     yield OpenFile(descriptor, path)
-        except OSError:  # it was open for that list
+        except OSError:  # the descriptor of the listing itself
             continue
 
 
-class OwnEnds:
-    """The files that the program only writes, with other ends for this process.
+class LogCapture:
+    """Redirects the write-only files of this process into memory.
 
-    What it reads and writes, as a database, is the same for all.
+    Files that are also open for reading, such as databases, stay shared with the program.
     """
 
     def __init__(self) -> None:
-        self._starts: dict[OpenFile, int] = {}
-        self._real: dict[int, int] = {}
-        for file in list(files_open(os.O_WRONLY)):
-            start = os.lseek(file.descriptor, 0, os.SEEK_CUR)
-            if fcntl.fcntl(file.descriptor, fcntl.F_GETFL) & os.O_APPEND:
-                start = os.fstat(file.descriptor).st_size
-            self._real[file.descriptor] = os.dup(file.descriptor)
-            self._starts[file] = start
-            own = os.memfd_create("end")
-            os.ftruncate(own, start)  # so that who asks where the file ends is told as at home
-            os.lseek(own, start, os.SEEK_SET)
-            fcntl.fcntl(own, fcntl.F_SETFL, os.O_APPEND)
-            os.dup2(own, file.descriptor, os.get_inheritable(file.descriptor))
-            os.close(own)
+        self._offsets: dict[OpenFile, int] = {}
+        self._originals: dict[int, int] = {}
+        for file in list(list_open_files(os.O_WRONLY)):
+            self._redirect(file)
 
-    def take(self) -> Texts:
-        """Return what was written since the last time."""
-        found = {}
-        for file, start in self._starts.items():
-            if length := os.fstat(file.descriptor).st_size - start:
-                found[file] = os.pread(file.descriptor, length, start)
-                os.ftruncate(file.descriptor, start)
-        return found
+    def _redirect(self, file: OpenFile) -> None:
+        offset = os.lseek(file.descriptor, 0, os.SEEK_CUR)
+        if fcntl.fcntl(file.descriptor, fcntl.F_GETFL) & os.O_APPEND:
+            offset = os.fstat(file.descriptor).st_size
+        self._originals[file.descriptor] = os.dup(file.descriptor)
+        self._offsets[file] = offset
+        buffer = os.memfd_create("log")
+        os.ftruncate(buffer, offset)  # so that tell() answers as it does in the program
+        os.lseek(buffer, offset, os.SEEK_SET)
+        fcntl.fcntl(buffer, fcntl.F_SETFL, os.O_APPEND)
+        replace_descriptor(file.descriptor, buffer)
 
-    def give_back(self, descriptor: int) -> None:
-        """Let this process have the real file: it is a lock, for all calls."""
-        if descriptor in self._real:
-            os.dup2(self._real.pop(descriptor), descriptor, os.get_inheritable(descriptor))
-            self._starts = {file: at for file, at in self._starts.items() if file[0] != descriptor}
+    def take(self) -> LogTexts:
+        """Return what was written since the last call, and empty the buffers."""
+        texts = {}
+        for file, offset in self._offsets.items():
+            if length := os.fstat(file.descriptor).st_size - offset:
+                texts[file] = os.pread(file.descriptor, length, offset)
+                os.ftruncate(file.descriptor, offset)
+        return texts
+
+    def restore(self, descriptor: int) -> None:
+        """Stop capturing *descriptor*, so that it refers to the real file again."""
+        if descriptor in self._originals:
+            os.dup2(self._originals.pop(descriptor), descriptor, os.get_inheritable(descriptor))
+            self._offsets = {
+                file: offset
+                for file, offset in self._offsets.items()
+                if file.descriptor != descriptor
+            }
 
 
-def write(texts: Texts) -> None:
-    """Write *texts* where this program has the files open now, be it with another date's name."""
+def replace_descriptor(descriptor: int, replacement: int) -> None:
+    """Make *descriptor* refer to the file of *replacement*, and close *replacement*."""
+    os.dup2(replacement, descriptor, os.get_inheritable(descriptor))
+    os.close(replacement)
+
+
+def write_logs(texts: LogTexts) -> None:
+    """Write *texts* to the files that this program has open.
+
+    A name may differ in its digits from that in an earlier run, as logs are often named by date.
+    """
     for file, text in texts.items():
-        now = list(files_open(os.O_WRONLY))
-        alike = [each for each in now if each.path == file.path]
-        alike += [each for each in now if _without_digits(each) == _without_digits(file)]
-        if alike:
-            os.write(alike[0].descriptor, text)
-        elif os.path.isfile(file.path):  # it has closed it since
+        open_files = list(list_open_files(os.O_WRONLY))
+        matches = [other for other in open_files if other.path == file.path]
+        matches += [other for other in open_files if _strip_digits(other) == _strip_digits(file)]
+        if matches:
+            os.write(matches[0].descriptor, text)
+        elif os.path.isfile(file.path):  # the program has closed it since
             with open(file.path, "ab") as closed:
                 closed.write(text)
 
 
-def _without_digits(file: OpenFile) -> str:
+def _strip_digits(file: OpenFile) -> str:
     return re.sub(r"\d", "", file.path)

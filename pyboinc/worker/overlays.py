@@ -1,8 +1,7 @@
 """Mounts overlays on folders, which only this process and its children see (Linux).
 
-What they write there goes into another folder, and the real one stays as it is.  Mounting needs
-rights that a user normally has not.  He has them in a namespace of his own, but not every system
-lets him make one.
+Writes go to an upper layer, and the real folder stays as it is.  Mounting needs capabilities that
+ordinary users only have in a user namespace, which not every system lets them create.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class Overlay(NamedTuple):
     number: int
     path: str
     own: str
-    """The folder with the files that were written since."""
+    """The upper layer: the files that were written since it was mounted."""
     real: str
     """Where the real folder is, which the overlay hides."""
 
@@ -59,7 +58,7 @@ def enter_namespace() -> None:
     _mount("", "/", _RECURSIVE | _SLAVE)
 
 
-def cover(folders: Iterable[str], shared: Iterable[str], scratch: str) -> dict[int, Overlay]:
+def mount_all(folders: Iterable[str], shared: Iterable[str], scratch: str) -> dict[int, Overlay]:
     """Mount overlays on *folders*; return each by the device that its files seem to be on.
 
     What is *shared* or mounted in the folders stays as it is.  What is written goes into the empty
@@ -104,7 +103,7 @@ def _mount_overlay(overlay: Overlay, shared: list[str]) -> None:
             last_mounted = inner
 
 
-def as_programs_see(path: str) -> str:
+def visible_path(path: str) -> str:
     """Return the path by which programs know *path*, which may be in a folder with an overlay."""
     for real, folder in _covered.items():
         if path.startswith(f"{real}/"):
@@ -117,25 +116,25 @@ def refresh(overlay: Overlay) -> None:
     _mount("", overlay.path, _REMOUNT)
 
 
-def give_up_rights() -> None:
-    """Give up the rights that a user has in his own namespace.
+def drop_capabilities() -> None:
+    """Drop the capabilities that this process has in its user namespace.
 
-    With them this process could write to files that the user has protected from himself.
+    With them it could write to the user's read-only files.
     """
     if os.geteuid():
         _call_c_function("capset", struct.pack("Ii", 0x20080522, 0), bytes(24))
 
 
-def took_a_place(own: str) -> bool:
-    """Whether the folder *own* in an overlay was made where another one had been removed."""
+def is_opaque(own: str) -> bool:
+    """Whether the folder *own* in an overlay replaces a real folder that was removed."""
     try:
         return os.getxattr(own, "user.overlay.opaque") == b"y"
     except OSError:
         return False
 
 
-def is_ours(path: str) -> bool:
-    """Whether an overlay can copy *path*; a user's namespace has only his own user and group."""
+def can_copy(path: str) -> bool:
+    """Whether an overlay can copy *path*; a user namespace maps only our own user and group."""
     status = os.stat(path)
     return not os.geteuid() or (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
 
@@ -144,7 +143,7 @@ def _folders_of_others(path: str) -> list[str]:
     """Return the folders in *path* that belong to others, but to which we may write."""
     with os.scandir(path) as entries:
         folders = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
-    return [folder for folder in folders if not is_ours(folder) and os.access(folder, os.W_OK)]
+    return [folder for folder in folders if not can_copy(folder) and os.access(folder, os.W_OK)]
 
 
 def _mount_points() -> list[str]:
@@ -156,13 +155,13 @@ def _mount_points() -> list[str]:
     ]
 
 
-_library = cache(partial(ctypes.CDLL, None, use_errno=True))
+_libc = cache(partial(ctypes.CDLL, None, use_errno=True))
 """The C library, loaded once for a process and its children."""
 
 
 def _call_c_function(name: str, *arguments: Any) -> None:
     """Call the function *name* of the C library; raises ``OSError`` if it fails."""
-    if getattr(_library(), name)(*arguments):
+    if getattr(_libc(), name)(*arguments):
         number = ctypes.get_errno()
         raise OSError(number, f"{name}: {os.strerror(number)}")
 

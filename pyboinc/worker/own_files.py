@@ -1,18 +1,18 @@
-"""Gives each job a view of its own of the program's files; what its calls write is seen afterwards.
+"""Gives each job a private view of the program's folders, and collects what it writes there.
 
-    job server:  own = keep_apart(folders, [".pyboinc"], scratch)  # once; None: not on this system
-    job:         own.begin()  # then the calls
-                 changes = own.changes()  # is sent with the result
-    job server:  own.make_ready()  # when that job has ended
+    job server:  own = isolate_folders(folders, [".pyboinc"], scratch)  # once; None if unsupported
+    job:         own.begin()  # before the calls
+                 changes = own.changes()  # sent with the result
+    job server:  own.reset()  # when that job has ended
     master:      FilesInPlace(folders, record).put(job, changes)  # see files_in_place.py
 
-A server does one job at a time, and has one overlay for all: to mount another takes milliseconds,
-to empty it for the next job a tenth of one.
+A job server does one job at a time, and reuses its overlays: emptying one is far quicker than
+mounting one.
 
-Files that are changed in place (databases, ``np.memmap``), locks and sockets are the real ones: an
-audit hook hears Python open them, and puts a link there.  It does not hear libraries in C and other
-programs.  What these change in place counts as written anew, so that of two jobs at once only one's
-change stays, unless :meth:`OwnFiles.share` was told; so does what two programs append at once.
+Files that are changed in place (databases, ``np.memmap``), locks and sockets stay shared: an audit
+hook sees Python open them, and links to the real file.  The hook does not see C libraries and other
+programs.  What these change in place or append counts as written anew, so of two concurrent jobs
+only one keeps its change.
 """
 
 from __future__ import annotations
@@ -33,15 +33,16 @@ from urllib.parse import unquote
 from pyboinc.removal import remove
 from pyboinc.worker import overlays
 from pyboinc.worker.folder_watcher import FolderWatcher
-from pyboinc.worker.inherited_files import OwnEnds
+from pyboinc.worker.inherited_files import LogCapture, replace_descriptor
 from pyboinc.worker.overlays import Overlay
 
 REMOVED, FOLDER, LINK, FILE, SHARED = "removed", "folder", "link", "file", "shared"
 
-MOST = 1 << 20
-"""Bytes of files that travel in the changes of a job; what is more stays in files."""
+MAX_INLINE_BYTES = 1 << 20
+"""How many bytes of content the changes of a job hold; more is left in files."""
 
 WHOLE = -1
+"""The ``start`` of a change that replaces the whole file."""
 
 _blake2b = partial(blake2b, digest_size=16)
 
@@ -64,80 +65,89 @@ class Change(NamedTuple):
     With :data:`WHOLE` it says that the file was there, and has been written as it was.
     """
 
-    def has_written(self) -> bytes | str:
-        """Return the content, or what stands for it: the digest that its file is named by."""
+    def content_or_digest(self) -> bytes | str:
+        """Return the content; if that is in a file, the digest by which the file is named."""
         is_in_file = self.kind == FILE and isinstance(self.content, str)
         return os.path.basename(str(self.content)).partition("-")[0] if is_in_file else self.content
 
 
-def keep_apart(folders: Iterable[str], shared: Iterable[str], scratch: str) -> OwnFiles | None:
-    """Let each job that this process forks have files of its own in *folders*, if the system can.
+class _Paths(NamedTuple):
+    """The paths of a file: as the job sees it, in the upper layer, and in the real folder."""
 
-    What is *shared* there, by paths from the folders or whole ones, all see as it is.  The folder
-    *scratch* is for all such processes alone, best on the same disk.  Remove it when none is left
-    and all is in place.  This process stands in ``/`` then, or, if it gets None, is as it was.
+    visible: str
+    own: str
+    real: str
+
+
+def isolate_folders(folders: Iterable[str], shared: Iterable[str], scratch: str) -> OwnFiles | None:
+    """Give each job that this process forks a private view of *folders*.
+
+    Return None, and change nothing, if the system does not allow it.  Otherwise the working
+    directory becomes ``/``.  *shared* paths, absolute or relative to the folders, are not covered.
+    *scratch* holds what jobs write, best on the same disk; it may be removed when all of that is in
+    place, and no job server is left.
     """
     if not sys.platform.startswith("linux"):
         return None
     folders, shared = list(folders), list(shared)
-    opened = FolderWatcher(folders)  # now: nobody may look into an overlay between jobs
+    watcher = FolderWatcher(folders)  # now: overlays are not touched between jobs
     child = os.fork()
-    if child == 0:  # tries it: a step may be refused after others that can't be undone
+    if child == 0:  # a trial: a step may fail after others that can't be undone
         try:
-            OwnFiles(folders, shared, scratch, opened).check()
+            OwnFiles(folders, shared, scratch, watcher).check()
             os._exit(0)
         finally:
             os._exit(1)
     if os.waitpid(child, 0)[1]:
         return None
-    return OwnFiles(folders, shared, scratch, opened)
+    return OwnFiles(folders, shared, scratch, watcher)
 
 
 class OwnFiles:
-    """The files of one job after the other; raises ``OSError`` where the system refuses a step."""
+    """The private files of one job at a time; raises ``OSError`` where the system refuses a step."""
 
     def __init__(
-        self, folders: Iterable[str], shared: Iterable[str], scratch: str, opened: FolderWatcher
+        self, folders: Iterable[str], shared: Iterable[str], scratch: str, watcher: FolderWatcher
     ) -> None:
-        self._opened = opened
-        self._here = os.getcwd()
-        self._starts: dict[str, int] = {}
-        self._room = MOST
-        self._hearing = threading.local()
+        self._watcher = watcher
+        self._working_directory = os.getcwd()
+        self._append_offsets: dict[str, int] = {}
+        self._inline_bytes_left = MAX_INLINE_BYTES
+        self._hook_state = threading.local()
         self._scratch = f"{os.path.realpath(scratch)}/{secrets.token_hex(8)}"
         os.makedirs(self._scratch)
         overlays.enter_namespace()
-        self._overlays = overlays.cover(folders, shared, self._scratch)
-        os.chdir("/")  # an overlay does not look again at a folder that somebody stands in
+        self._overlays = overlays.mount_all(folders, shared, self._scratch)
+        os.chdir("/")  # an overlay does not refresh a folder that is a working directory
         if not self._overlays:
             raise FileNotFoundError
 
     def check(self) -> None:
-        """Raise an error if a new folder looks like one in another's place (before Linux 5.15)."""
+        """Raise an error if the kernel marks every new folder as opaque (before Linux 5.15)."""
         self.begin()
-        self._opened.end()
+        self._watcher.end()
         for overlay in self._overlays.values():
             with suppress(PermissionError):
                 os.mkdir(f"{overlay.path}/.pyboinc-new")
-                if overlays.took_a_place(f"{overlay.own}/.pyboinc-new"):
+                if overlays.is_opaque(f"{overlay.own}/.pyboinc-new"):
                     raise NotImplementedError
 
     def begin(self) -> None:
-        """Begin a job in this process: it sees the folders as they are, and writes for itself."""
-        os.chdir(self._here)
-        overlays.give_up_rights()
-        self.ends = OwnEnds()
+        """Begin a job in this process: it sees the folders as they are, and writes privately."""
+        os.chdir(self._working_directory)
+        overlays.drop_capabilities()
+        self.logs = LogCapture()
         self._has_locked = False
-        self._opened.begin()
-        sys.addaudithook(self._hear)
+        self._watcher.begin()
+        sys.addaudithook(self._audit_hook)
 
-    def make_ready(self) -> None:
-        """Forget the last job, in the process that forks jobs.
+    def reset(self) -> None:
+        """Discard the files of the last job; the job server calls this.
 
-        Between two jobs nobody looks into the folders here, so the next one sees them as they are
-        when it begins.  To wait for the kernel only then takes longer than many calls.
+        Nothing accesses the overlays between jobs, so the next one sees the folders as they are
+        when it begins.  Refreshing them only then would delay it by more than many calls take.
         """
-        self._opened.end()
+        self._watcher.end()
         self._clear()
         for overlay in self._overlays.values():
             overlays.refresh(overlay)
@@ -153,54 +163,59 @@ class OwnFiles:
 
     def changes(self) -> list[Change]:
         """Return what the job has written, at its end."""
-        found = [each for overlay in self._overlays.values() for each in self._written(overlay, "")]
+        changes: list[Change] = []
+        for overlay in self._overlays.values():
+            changes += self._changes_in(overlay, "")
         self._clear()
-        return found
+        return changes
 
-    def _written(self, overlay: Overlay, inside: str) -> Iterator[Change]:
-        for each in sorted(os.listdir(f"{overlay.own}/{inside}")):
-            name = inside + each
+    def _changes_in(self, overlay: Overlay, prefix: str) -> Iterator[Change]:
+        for entry in sorted(os.listdir(f"{overlay.own}/{prefix}")):
+            name = prefix + entry
             own, real = f"{overlay.own}/{name}", f"{overlay.real}/{name}"
             status = os.lstat(own)
             kind, mode = stat.S_IFMT(status.st_mode), stat.S_IMODE(status.st_mode)
-            if kind == stat.S_IFCHR:  # so an overlay notes it
+            if kind == stat.S_IFCHR:  # a whiteout
                 yield Change(REMOVED, overlay.number, name)
             elif kind == stat.S_IFLNK and (target := os.readlink(own)) == real:
                 yield Change(SHARED, overlay.number, name)
             elif kind == stat.S_IFLNK:
                 yield Change(LINK, overlay.number, name, content=target)
             elif kind == stat.S_IFDIR:
-                if is_new := overlays.took_a_place(own):
+                if is_new := overlays.is_opaque(own):
                     yield Change(REMOVED, overlay.number, name)
                 if is_new or mode != _mode(real):
                     yield Change(FOLDER, overlay.number, name, mode)
-                _open_up(own, mode, 0o700)
-                yield from self._written(overlay, f"{name}/")
+                _add_permissions(own, mode, 0o700)
+                yield from self._changes_in(overlay, f"{name}/")
             elif kind == stat.S_IFREG:
-                _open_up(own, mode, 0o400)
-                start, before = self._start(f"{overlay.path}/{name}", own, real)
+                _add_permissions(own, mode, 0o400)
+                start, before = self._find_append_offset(f"{overlay.path}/{name}", own, real)
                 if start < status.st_size or mode != _mode(real):
                     content = self._content(own, max(start, 0), status.st_size)
                     yield Change(FILE, overlay.number, name, mode, start, content, before)
 
-    def _start(self, path: str, own: str, real: str) -> tuple[int, str]:
-        """Return where the job's own text begins, and, if nobody heard that, what is before it."""
-        start = heard = self._starts.get(path, WHOLE)
-        if heard == WHOLE and os.path.isfile(real):
+    def _find_append_offset(self, path: str, own: str, real: str) -> tuple[int, str]:
+        """Return the ``start`` and ``before`` of the change to a file; see :class:`Change`."""
+        start = self._append_offsets.get(path, WHOLE)
+        was_observed = start != WHOLE
+        if not was_observed and os.path.isfile(real):
             start = os.path.getsize(real) or WHOLE
         if start <= 0:
             return start, ""
-        before = same_beginning(own, real, start)
-        if before and heard == WHOLE and os.path.getsize(own) == start:
-            return WHOLE, before
-        return (start, before if heard == WHOLE else "") if before else (WHOLE, "")
+        prefix_digest = common_prefix_digest(own, real, start)
+        if prefix_digest is None:
+            return WHOLE, ""
+        if was_observed:
+            return start, ""
+        return WHOLE if os.path.getsize(own) == start else start, prefix_digest
 
     def _content(self, own: str, start: int, end: int) -> bytes | str:
         """Return what a file has from *start* on; if that is much, the path of a file with it."""
         with open(own, "rb") as file:
             file.seek(start)
-            if end - start <= self._room:
-                self._room -= end - start
+            if end - start <= self._inline_bytes_left:
+                self._inline_bytes_left -= end - start
                 return file.read()
             name = f"{file_digest(file, _blake2b).hexdigest()}-{secrets.token_hex(8)}"
             if start == 0:
@@ -211,141 +226,135 @@ class OwnFiles:
                     shutil.copyfileobj(file, rest)
         return f"{self._scratch}/{name}"
 
-    def share(self, path: str) -> None:
-        """Put the real file at *path*, there or not, unless the job has written one of its own."""
-        if (place := self._place(path)) and not os.path.lexists(place[1]):
-            _link(place[0], place[2])
-
-    def has(self, path: str) -> bool:
-        """Whether the job has made what is at *path* for itself, and it is not the real one."""
-        try:
-            place = self._place(path)
-        except OSError:
-            return False
-        return place is not None and os.path.exists(place[1]) and not os.path.islink(place[1])
+    def has_private_copy(self, path: str) -> bool:
+        """Whether the job has written a file of its own at *path*."""
+        with suppress(OSError):
+            if paths := self._resolve(path):
+                return os.path.exists(paths.own) and not os.path.islink(paths.own)
+        return False
 
     def is_untouched(self, path: str) -> bool:
         """Whether *path* leads to a real file that the job neither changes nor shares."""
-        try:
-            place = self._place(path)
-        except OSError:
-            return False
-        return place is not None and not os.path.lexists(place[1])
+        with suppress(OSError):
+            if paths := self._resolve(path):
+                return not os.path.lexists(paths.own)
+        return False
 
-    def opened(self) -> Iterator[str]:
-        """Yield the real files that were opened since the last time, and are not shared."""
-        return filter(self.is_untouched, self._opened.take())
+    def opened_files(self) -> set[str]:
+        """Return the untouched files that were opened since the last call."""
+        return {path for path, _ in self._watcher.read_events() if self.is_untouched(path)}
 
-    def _place(self, path: Any) -> tuple[str, str, str] | None:
-        """Return the whole path, and those of the job's own and the real file; None elsewhere."""
-        whole = os.path.realpath(os.fsdecode(path))
-        overlay = self._overlays.get(os.stat(os.path.dirname(whole)).st_dev)
+    def _resolve(self, path: Any) -> _Paths | None:
+        """Return where *path* is in the layers of its overlay; None if it has no overlay."""
+        visible = os.path.realpath(os.fsdecode(path))
+        overlay = self._overlays.get(os.stat(os.path.dirname(visible)).st_dev)
         if overlay is None:
             return None
-        name = os.path.relpath(whole, overlay.path)
-        return whole, f"{overlay.own}/{name}", f"{overlay.real}/{name}"
+        name = os.path.relpath(visible, overlay.path)
+        return _Paths(visible, f"{overlay.own}/{name}", f"{overlay.real}/{name}")
 
-    def _hear(self, event: str, arguments: tuple[Any, ...]) -> None:
-        heed = _HEEDED.get(event)
-        if heed is None or getattr(self._hearing, "is_busy", False):
+    def _audit_hook(self, event: str, arguments: tuple[Any, ...]) -> None:
+        handler = _AUDIT_HANDLERS.get(event)
+        if handler is None or getattr(self._hook_state, "is_active", False):
             return
-        self._hearing.is_busy = True
+        self._hook_state.is_active = True
         try:
-            heed(self, *arguments)
+            handler(self, *arguments)
         except (OSError, ValueError, TypeError):
             pass  # what the program is about to do fails as well, and says why
         finally:
-            self._hearing.is_busy = False
+            self._hook_state.is_active = False
 
-    def _opens(self, path: Any, _: Any, flags: int) -> None:
+    def _on_open(self, path: Any, _: Any, flags: int) -> None:
         """Share a file that is to be changed in place; note the end of one that is appended to."""
         writes = flags & (os.O_WRONLY | os.O_RDWR)
         if not (writes or self._has_locked) or flags & os.O_EXCL or isinstance(path, int):
             return
-        if (place := self._place(path)) is None:
+        if (paths := self._resolve(path)) is None:
             return
-        whole, own, real = place
-        is_own, is_there = os.path.lexists(own), os.path.lexists(real)
-        if (
-            self._has_locked
-        ):  # calls take turns, and each goes on with what the last one has written
-            if not is_own and (is_there or writes):
-                _link(whole, real)
+        is_own, exists = os.path.lexists(paths.own), os.path.lexists(paths.real)
+        if self._has_locked:
+            # Calls take turns, and each goes on with what the last one has written.
+            if not is_own and (exists or writes):
+                _share(paths)
             return
-        is_apart = flags & (os.O_TRUNC | os.O_APPEND) and (not is_there or overlays.is_ours(real))
-        if is_there and not is_own and not is_apart:
-            _link(whole, real)
-        elif flags & os.O_APPEND and whole not in self._starts and not (is_there and is_own):
-            self._starts[whole] = 0
-            if is_there:  # this makes it the job's own, so that nobody else appends to it
-                with open(whole, "ab") as file:
-                    self._starts[whole] = file.tell()
+        truncates_or_appends = flags & (os.O_TRUNC | os.O_APPEND)
+        if exists and not is_own and not (truncates_or_appends and overlays.can_copy(paths.real)):
+            _share(paths)
+        elif flags & os.O_APPEND and not (exists and is_own):
+            self._note_append(paths.visible, exists)
 
-    def _connects(self, *arguments: Any) -> None:
-        """Share a database, which may not be there yet, or a socket."""
+    def _note_append(self, path: str, exists: bool) -> None:
+        if path not in self._append_offsets:
+            self._append_offsets[path] = 0
+            if exists:  # opening it makes the private copy, to which nobody else appends
+                with open(path, "ab") as file:
+                    self._append_offsets[path] = file.tell()
+
+    def _on_connect(self, *arguments: Any) -> None:
+        """Share a socket, or a database, which may not exist yet."""
         path = os.fsdecode(arguments[-1])
         if path.startswith("file:"):
-            path = unquote(path[5:].partition("?")[0])
-        if path and path != ":memory:":
-            self.share(path)
+            path = unquote(path.removeprefix("file:").partition("?")[0])
+        paths = self._resolve(path) if path not in ("", ":memory:") else None
+        if paths and not os.path.lexists(paths.own):
+            _share(paths)
 
-    def _locks(self, descriptor: int, *_: Any) -> None:
+    def _on_lock(self, descriptor: int, *_: Any) -> None:
         """Share an empty file that is locked, as its lock is for all calls."""
-        self.ends.give_back(descriptor)
+        self.logs.restore(descriptor)
         self._has_locked = True
-        place = self._place(os.readlink(f"/proc/self/fd/{descriptor}"))
-        if place and place[0] not in self._starts and not os.fstat(descriptor).st_size:
-            _link(place[0], place[2])
-            real = os.open(place[2], os.O_RDWR | os.O_CREAT, 0o666)
-            os.dup2(real, descriptor, os.get_inheritable(descriptor))
-            os.close(real)
+        paths = self._resolve(os.readlink(f"/proc/self/fd/{descriptor}"))
+        if paths and paths.visible not in self._append_offsets and not os.fstat(descriptor).st_size:
+            _share(paths)
+            replace_descriptor(descriptor, os.open(paths.real, os.O_RDWR | os.O_CREAT, 0o666))
 
-    def _renames(self, source: Any, *_: Any) -> None:
-        """Copy a folder that is to be renamed: an overlay can only do that with one of its own."""
-        place = self._place(source)
-        if place and not os.path.islink(source) and os.path.isdir(place[2]):
-            copy = f"{place[0]}.{secrets.token_hex(4)}"
-            shutil.copytree(place[0], copy, symlinks=True)
-            remove(place[0])
-            os.rename(copy, place[0])
+    def _on_rename(self, source: Any, *_: Any) -> None:
+        """Copy a folder that is to be renamed: an overlay only renames those in its upper layer."""
+        paths = self._resolve(source)
+        if paths and not os.path.islink(source) and os.path.isdir(paths.real):
+            copy = f"{paths.visible}.{secrets.token_hex(4)}"
+            shutil.copytree(paths.visible, copy, symlinks=True)
+            remove(paths.visible)
+            os.rename(copy, paths.visible)
 
 
-_HEEDED: dict[str, Callable[..., None]] = {
-    "open": OwnFiles._opens,
-    "sqlite3.connect": OwnFiles._connects,
-    "socket.connect": OwnFiles._connects,
-    "fcntl.flock": OwnFiles._locks,
-    "fcntl.lockf": OwnFiles._locks,
-    "os.rename": OwnFiles._renames,
+_AUDIT_HANDLERS: dict[str, Callable[..., None]] = {
+    "open": OwnFiles._on_open,
+    "sqlite3.connect": OwnFiles._on_connect,
+    "socket.connect": OwnFiles._on_connect,
+    "fcntl.flock": OwnFiles._on_lock,
+    "fcntl.lockf": OwnFiles._on_lock,
+    "os.rename": OwnFiles._on_rename,
 }
 
 
-def _link(path: str, real: str) -> None:
-    """Have *path* lead to the *real* file.  A mount there could be neither removed nor replaced."""
-    os.makedirs(os.path.dirname(real), exist_ok=True)
+def _share(paths: _Paths) -> None:
+    """Link to the real file from the job's view.  A mount could be neither removed nor replaced."""
+    os.makedirs(os.path.dirname(paths.real), exist_ok=True)
     with suppress(FileNotFoundError):
-        os.unlink(path)
-    os.symlink(real, path)
+        os.unlink(paths.visible)
+    os.symlink(paths.real, paths.visible)
 
 
 def _mode(path: str) -> int:
     return stat.S_IMODE(os.lstat(path).st_mode) if os.path.lexists(path) else -1
 
 
-def _open_up(path: str, mode: int, needed: int) -> None:
-    """Let this process read what its calls may have protected from it."""
+def _add_permissions(path: str, mode: int, needed: int) -> None:
+    """Add the *needed* permissions to *path*; a call may have removed them."""
     if ~mode & needed:
         os.chmod(path, mode | needed)
 
 
-def same_beginning(path: str, other: str, size: int) -> str:
-    """Return a digest of the first *size* bytes of two files, or "" if these are not the same."""
+def common_prefix_digest(path: str, other: str, size: int) -> str | None:
+    """Return a digest of the first *size* bytes of two files; None if these differ."""
     digest = _blake2b()
-    with open(path, "rb") as one, open(other, "rb") as two:
+    with open(path, "rb") as first, open(other, "rb") as second:
         while size > 0:
-            part = one.read(min(size, MOST))
-            if not part or part != two.read(len(part)):
-                return ""
+            part = first.read(min(size, MAX_INLINE_BYTES))
+            if not part or part != second.read(len(part)):
+                return None
             digest.update(part)
             size -= len(part)
     return digest.hexdigest()

@@ -22,7 +22,7 @@ from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.files_left import files_in, report_new_files
 from pyboinc.slave.remedies import remedy
 
-from . import portable_paths
+from . import PLAIN_TYPES, portable_paths
 from .by_value import SIGNED_BUDGET
 from .random_streams import generators_in, seed_for_call
 from .script import (
@@ -48,9 +48,6 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 
 _HOST_ERRORS = (ImportError, MemoryError)
 """Errors of a computer that lacks something: the job fails, and another computer tries it."""
-
-_IMMUTABLE_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
-"""Types of results that no later call can change."""
 
 CALLS_BUDGET = codec.Budget(opcodes=1 << 24, integer=1 << 20)
 """The budget for reading calls and their results: a million numbers or texts, or of digits."""
@@ -85,7 +82,7 @@ def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
     if kind not in (list, tuple, dict):
         return replace(value)
     items = list(value.values() if kind is dict else value)
-    new_items = [replace_items(each, replace) for each in items]
+    new_items = [replace_items(item, replace) for item in items]
     if all(map(operator.is_, new_items, items)):
         return value
     return dict(zip(value, new_items)) if kind is dict else kind(new_items)
@@ -227,6 +224,11 @@ class CallInstance(slave.Instance):
         return super().load_checkpoint() if self._total == 1 else None
 
 
+def split_keys(keys: bytes) -> list[bytes]:
+    """Return the key of each call; the input of a job has them in one string."""
+    return [keys[start : start + KEY_BYTES] for start in range(0, len(keys), KEY_BYTES)]
+
+
 def calls_and_attachments(value: Any) -> tuple[Sequence[Call], Mapping[str, bytes]]:
     """Return the calls in *value*, the input of a job, and its attachments by name.
 
@@ -273,14 +275,12 @@ def do_calls(
     sys.audit("pyboinc.function", function, initializer)  # a trial at home compares it
     results: list[Any] = []
     raised: dict[int, EncodedException] = {}
-    for number, call in enumerate(calls):
+    for number, (key, call) in enumerate(zip(split_keys(keys), calls)):
         slave.begin(CallInstance(job, number, len(calls), classes))
-        key = keys[KEY_BYTES * number : KEY_BYTES * (number + 1)]
         streams.begin(key)
         try:
-            results.append(
-                _copy_if_mutable(classes.call(call, key, function or _call_first_argument))
-            )
+            result = classes.call(call, key, function or _call_first_argument)
+            results.append(_copy_if_mutable(result))
         except _HOST_ERRORS:
             raise
         except BaseException as error:  # noqa: BLE001  # as a pool's worker does: it is the answer
@@ -318,9 +318,9 @@ def _fill_half_the_output(results: list[Any], classes: CallClasses, max_bytes: i
 def _copy_if_mutable(result: Any) -> Any:
     """Return *result*, or a copy if a later call could change it, for example a shared buffer."""
     kind = type(result)
-    if kind in _IMMUTABLE_TYPES:
+    if kind in PLAIN_TYPES:
         return result
-    if kind in (list, tuple) and _IMMUTABLE_TYPES.issuperset(map(type, result)):
+    if kind in (list, tuple) and PLAIN_TYPES.issuperset(map(type, result)):
         return kind(result)  # in a hundredth of the time
     from copy import deepcopy
 
@@ -373,10 +373,10 @@ def _encode_exception(error: BaseException, classes: CallClasses) -> EncodedExce
         args = OSError.__reduce__(error)[1]
     if isinstance(error, loaded("builtins", "BaseExceptionGroup") or ()):  # since Python 3.11
         inner: Any = error
-        args = inner.message, *[_encode_exception(each, classes) for each in inner.exceptions]
+        args = inner.message, *[_encode_exception(item, classes) for item in inner.exceptions]
     accepted = classes.for_objects()
     arguments = tuple(args) if _can_travel(args, accepted) else (str(error),)
-    attributes = {name: each for name, each in vars(error).items() if _can_travel(each, accepted)}
+    attributes = {name: item for name, item in vars(error).items() if _can_travel(item, accepted)}
     if _can_travel((arguments, attributes), classes.for_plain_values()):
         return cls.__module__, cls.__qualname__, arguments, attributes, traceback_text
     data = codec.encode((arguments, attributes), "the exception", accepted, in_order=True)

@@ -203,7 +203,7 @@ class VariableReader:
 
     def streams(self, states: Mapping[str, str]) -> Streams:
         """Return streams of random numbers as at home, where the generators had these *states*."""
-        streams = Streams({name: each for (name, *_), each in self.generators.items()})
+        streams = Streams({name: item for (name, *_), item in self.generators.items()})
         streams.states.update(states)
         return streams
 
