@@ -17,7 +17,7 @@ from pyboinc import __version__, config, disk, pyboinc_call
 from pyboinc.backends.finding import find_backend
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, RunRecord
-from pyboinc.master import own_faults
+from pyboinc.master import master_faults
 from pyboinc.master.next_command import path_from_here
 
 
@@ -207,7 +207,7 @@ def test_every_start_is_counted(
 ) -> None:
     """Starts: their number keeps injected mishaps from striking at the same step for ever."""
     told: list[int] = []
-    monkeypatch.setattr(own_faults, "install", lambda plan, starts: told.append(starts))
+    monkeypatch.setattr(master_faults, "install", lambda plan, starts: told.append(starts))
     for number in range(3):
         run(directory, two_calls, ignore)
         assert record(directory).starts == number

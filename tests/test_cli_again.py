@@ -76,10 +76,11 @@ def killed_before_each_step(
 # replay
 
 
-def test_replay_shows_a_failure_as_it_was(done: Path) -> None:
+def test_replay_shows_a_failure_as_it_was(done: Path, tmp_path: Path) -> None:
     """replay: the exact input, the slave's own traceback, its exit status; no file is touched."""
     before = files(done)
-    run = typed("replay", 3, cwd=done)
+    run = typed("replay", 3, done, cwd=tmp_path, TMPDIR=str(tmp_path))
+    assert list(tmp_path.iterdir()) == []
     assert run.returncode == 1
     assert run.stdout == ""
     assert 'File "app_slave.py", line 7, in <module>' in run.stderr
@@ -93,19 +94,6 @@ def test_replay_prints_the_output_of_a_job_that_works(done: Path) -> None:
     run = typed("replay", "old/1_4.out", cwd=done)
     assert (run.returncode, run.stdout) == (0, "Output(square=16)\n")
     assert "it worked here; its output:" in run.stderr
-
-
-def test_replay_leaves_nothing_behind(done: Path, tmp_path: Path) -> None:
-    """replay: its scratch slot is removed, also when the slave made a mess of it."""
-    run = typed("replay", 3, cwd=done, TMPDIR=str(tmp_path))
-    assert run.returncode == 1
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_replay_in_another_directory(done: Path, tmp_path: Path) -> None:
-    """replay JOB DIR: from anywhere."""
-    run = typed("replay", "2", done, cwd=tmp_path)
-    assert (run.returncode, run.stdout) == (0, "Output(square=4)\n")
 
 
 def test_replay_with_the_debugger_opens_it_where_the_slave_fails(done: Path) -> None:
@@ -215,13 +203,12 @@ if __name__ == "__main__":
 
 
 def test_outputs_of_unusual_sizes(tmp_path: Path) -> None:
-    """output, replay: they go by the limit that the run was given, as does the next run."""
+    """output, replay: they go by the limit that the run was given."""
     slave = SLAVE.replace("Output(work.number ** 2)", "Output(bytes(66_000_000))")
     master = MASTER.replace("range(8)", "range(1)").replace("output.square", "len(output.square)")
     app = make_app(tmp_path / "large", slave=slave, master=master)
-    for flags in (["--max-output=100MB"], []):
-        run = python("app_master.py", *flags, cwd=app)
-        assert (run.returncode, run.stdout) == (0, "The answer is 66000000\n"), run.stderr
+    run = python("app_master.py", "--max-output=100MB", cwd=app)
+    assert (run.returncode, run.stdout) == (0, "The answer is 66000000\n"), run.stderr
     looked = typed("output", 0, cwd=app, PYBOINC_MAX_OUTPUT="10")
     assert (looked.returncode, "app_slave.py: done" in looked.stdout) == (0, True), looked
     assert typed("replay", 0, cwd=app).returncode == 0

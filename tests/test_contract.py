@@ -244,7 +244,7 @@ def test_a_restored_directory_with_another_call(make: Make) -> None:
     side.open()
     side.submit()
     side.backend.close()
-    side.directory.spool.forget_after(1)
+    side.directory.spool.truncate(1)
     side.call(77)
     side.open()
     with pytest.raises(CheckpointMismatch, match="was made before, with another input"):

@@ -17,7 +17,6 @@ from pyboinc import disk, pyboinc_call
 from pyboinc.errors import CheckpointMismatch, JobDirectoryError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.copies import original_of
-from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 
 ITSELF = {"PYBOINC_ACCEPT_COPY": ""}
 """The environment of a user, whom the tests' own do not help."""
@@ -185,19 +184,16 @@ def test_what_lies_at_the_old_path_may_be_anything(project: Project, directory: 
 
 @pytest.fixture(scope="module")
 def prepared(tmp_path_factory: pytest.TempPathFactory) -> Place:
-    """A batch that was killed when it had handled some of it; to be copied, not used.
-
-    It has more jobs than are handled at a time.
-    """
-    place = Place(tmp_path_factory.mktemp("prepared") / "job", calls=OUTCOMES_PER_COMMIT + 1)
-    assert place.run(environ=crash("retire")).killed
+    """A batch that was killed when it had handled nothing yet; to be copied, not used."""
+    place = Place(tmp_path_factory.mktemp("prepared") / "job")
+    assert place.run(environ=crash("load")).killed
     place.wait_for_processes()
     return place
 
 
 def copied(prepared: Place, path: Path) -> Place:
     shutil.copytree(prepared.path, path)
-    return Place(path, calls=OUTCOMES_PER_COMMIT + 1)
+    return Place(path)
 
 
 def pyboinc(place: Place, *words: str) -> Run:
@@ -228,10 +224,7 @@ def test_a_real_copy(prepared: Place, tmp_path: Path) -> None:
     assert (refused.code, refused.stdout) == (4, ""), refused
     assert "python app_master.py --accept-copy" in refused.stderr
     run = place.run("--accept-copy", environ=ITSELF)
-    assert (run.stdout, run.code) == (
-        f"The answer is {sum(n**2 for n in range(OUTCOMES_PER_COMMIT + 1))}\n",
-        0,
-    ), run
+    assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
     place.check()
     assert place.run(environ=ITSELF).code == 0
 

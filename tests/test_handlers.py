@@ -15,7 +15,7 @@ from scripted import Project
 from pyboinc import Failure, JobsFailed, disk, pyboinc_call
 from pyboinc.errors import JobDirectoryError
 from pyboinc.faults import FaultKind, FaultPlan
-from pyboinc.master import own_faults
+from pyboinc.master import master_faults
 
 PROGRAM = """
 from app_types import Input
@@ -357,7 +357,7 @@ def seam(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
 def test_without_mishaps_the_seam_is_left_alone(seam: list[tuple[str, str]]) -> None:
     """Mishaps: a plan without any costs nothing."""
     before = disk.before_step
-    own_faults.install(FaultPlan(0.5, {FaultKind.CRASH: 0.1}, 1), 0)
+    master_faults.install(FaultPlan(0.5, {FaultKind.CRASH: 0.1}, 1), 0)
     assert disk.before_step is before
 
 
@@ -373,7 +373,7 @@ def test_a_killed_master(
     struck = []
     for start in (3, 3, 4):
         killed.clear()
-        own_faults.install(plan, start)
+        master_faults.install(plan, start)
         for step in range(1, 51):  # noqa: B007  # the killer above looks at it
             disk.crash_point("handle", "1_0.out")
         struck.append(list(killed))
@@ -389,7 +389,7 @@ def test_a_full_disk(
     seam: list[tuple[str, str]], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Mishaps: only steps that write find the disk full; the message is that of a full disk."""
-    own_faults.install(FaultPlan(0.0, {FaultKind.DISK_FULL: 1.0}, 7), 0)
+    master_faults.install(FaultPlan(0.0, {FaultKind.DISK_FULL: 1.0}, 7), 0)
     disk.crash_point("handle", "1_0.out")
     with pytest.raises(OSError, match="No space left on device") as caught:
         disk.crash_point("append", "log")

@@ -19,7 +19,7 @@ from pyboinc.master.next_command import (
     advice_after_failures,
     command_accepting_copy,
     command_for_new_batch,
-    settings_to_mend,
+    suggested_settings,
     with_settings,
 )
 
@@ -128,7 +128,7 @@ def test_the_highest_limit_and_all_files(tmp_path: Path) -> None:
         failure(missing("b.csv")),
         failure(missing("c.csv")),
     ]
-    settings = settings_to_mend(failures, JobDirectory(tmp_path))
+    settings = suggested_settings(failures, JobDirectory(tmp_path))
     assert settings == {"memory": "20GB", "disk": "2GB", "include": ["b.csv"]}
     typed = with_settings("python m.py", {"include": ["a b", "c"], "accept_changes": True})
     assert typed == "python m.py --include 'a b' --include c --accept-changes"
@@ -145,7 +145,7 @@ def test_many_files_that_are_alike(tmp_path: Path) -> None:
     names = ["März/1.csv", "März/2.csv", "März/a.txt", "März [1]/1.csv", "März [1]/2.csv", "b.csv"]
     for name in names:
         (tmp_path / name).touch()
-    include = settings_to_mend([failure(missing(name)) for name in names], there)["include"]
+    include = suggested_settings([failure(missing(name)) for name in names], there)["include"]
     assert include == ["März [1]/1.csv", "März [1]/2.csv", "März/*.csv", "März/a.txt", "b.csv"]
 
 
@@ -156,7 +156,7 @@ def test_a_stranger_names_no_file_of_the_users(tmp_path: Path, name: str) -> Non
     there.path.mkdir()
     name = name.format(outside=tmp_path)
     (there.path / name).touch()
-    assert settings_to_mend([failure(missing(name))], there) == {}
+    assert suggested_settings([failure(missing(name))], there) == {}
     assert advice_after_failures("python m.py", [failure(missing(name))], there).startswith("Mend")
 
 

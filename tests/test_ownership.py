@@ -71,6 +71,20 @@ def place(tmp_path: Path) -> Iterator[Place]:
         assert {one: now.get(one) for one in files} == files, f"{name}/ is not as it was"
 
 
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A job directory whose batch is finished; not to be changed."""
+    place = Place(tmp_path_factory.mktemp("finished") / "job")
+    assert place.run().code == 0
+    return place.path
+
+
+@pytest.fixture
+def finished(original: Path, tmp_path: Path) -> Place:
+    """A copy of it."""
+    return Place(shutil.copytree(original, tmp_path / "job"))
+
+
 def test_a_run_a_restart_and_a_new_batch(place: Place) -> None:
     """Ownership: runs that end, are killed, go on or begin anew leave the user's files alone."""
     assert place.run(environ=crash("retire", "*_2.out")).killed
@@ -113,20 +127,18 @@ def test_clean_removes_the_folders_that_pyboinc_has_made(tmp_path: Path) -> None
     assert not (place / "new").exists()
 
 
-def test_clean_after_a_version_that_did_not_write_what_it_made(tmp_path: Path) -> None:
+def test_clean_after_a_version_that_did_not_write_what_it_made(finished: Place) -> None:
     """Ownership: without a list of what was made, empty folders are PyBOINC's, as they were."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
+    place = finished
     (place / ".pyboinc/made").unlink()
     assert place.run().stdout == ANSWER
     assert verb(place, "clean", "--yes").code == 0
     assert not (place / "old").exists() and not (place / "new").exists()
 
 
-def test_clean_gives_back_what_earlier_versions_have_set_aside(tmp_path: Path) -> None:
+def test_clean_gives_back_what_earlier_versions_have_set_aside(finished: Place) -> None:
     """Ownership: files of the user's in quarantine and previous/ come back to their folders."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
+    place = finished
     assert place.run("--fresh").code == 0
     state = place / ".pyboinc"
     (state / "quarantine").mkdir()
@@ -185,10 +197,9 @@ def test_what_can_hold_no_results(
     assert set(os.listdir(place.path)) == before
 
 
-def test_clean_where_a_file_lies_in_the_place_of_a_folder(tmp_path: Path) -> None:
+def test_clean_where_a_file_lies_in_the_place_of_a_folder(finished: Place) -> None:
     """Ownership: the rest is removed, the file stays."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
+    place = finished
     shutil.rmtree(place / "old")
     (place / "old").write_text("mine")
     cleaned = verb(place, "clean", "--yes")
@@ -197,10 +208,9 @@ def test_clean_where_a_file_lies_in_the_place_of_a_folder(tmp_path: Path) -> Non
     assert not (place / ".pyboinc").exists()
 
 
-def test_outcomes_of_a_batch_whose_records_are_gone(tmp_path: Path) -> None:
+def test_outcomes_of_a_batch_whose_records_are_gone(finished: Place) -> None:
     """Ownership: who removes .pyboinc by hand gets no old answer, and loses no old result."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
+    place = finished
     before = contents(place / "old")
     shutil.rmtree(place / ".pyboinc")
     (place / "pyboinc_checkpoint").unlink()

@@ -423,7 +423,7 @@ while handled < 120:
     display.show(Counts(total=1000, done=handled, queued=1000 - handled), handled)
     if handled % 50 == 0:
         print("result", handled, flush=True)
-    time.sleep(0.01)
+    time.sleep(0.004)
 print("a last line without its end", end="")
 display.close()
 print()

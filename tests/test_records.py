@@ -186,9 +186,9 @@ def test_calls_can_be_taken_back(new: New) -> None:
     spool = Spool(path)
     spool.load(3)
     spool.append("app_slave.py", "ab" * 32, 1, {}, b"d")
-    spool.forget_after(4)
+    spool.truncate(4)
     assert len(spool) == 4
-    spool.forget_after(1)
+    spool.truncate(1)
     assert len(spool) == 1
     spool.append("app_slave.py", "ab" * 32, 1, {}, b"e")
     spool.sync()

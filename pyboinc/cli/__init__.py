@@ -99,7 +99,7 @@ class Verbs(click.Group):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the verb; an error of PyBOINC ends the command with its message and exit code."""
-        _escape_unknown_letters()
+        _escape_unencodable_output()
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
@@ -127,7 +127,7 @@ def _no_flag_of_simulate(error: click.NoSuchOption) -> click.UsageError:
     return click.UsageError(message, error.ctx)
 
 
-def _escape_unknown_letters() -> None:
+def _escape_unencodable_output() -> None:
     """Let stdout show escapes for letters that its encoding lacks, as stderr does."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")

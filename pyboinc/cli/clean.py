@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from pathlib import Path
 
 import click
 
+from pyboinc import disk
 from pyboinc.backends.local.finding_shared_server import refuse_beside
 from pyboinc.cli.options import confirm, directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch
@@ -28,12 +30,12 @@ def command(directory: Path, yes: bool) -> None:
     if not state.is_dir() and not job_directory.checkpoint.exists():
         echo(f"There is nothing of PyBOINC's in {job_directory.path}.")
         return
-    job_directory.lock(to_work=False)
-    try:
+    with closing(job_directory):
+        job_directory.lock(make_folders=False)
         refuse_beside(
             state / "local", f"run pyboinc clean{directory_suffix(job_directory.path)} again"
         )
-        batch = _batch_if_readable(directory, job_directory)
+        batch = _load_batch(directory, job_directory)
         echo(f"In {job_directory.path} this will be removed:")
         if batch is not None:
             _describe_jobs(batch)
@@ -49,12 +51,10 @@ def command(directory: Path, yes: bool) -> None:
             _cancel_jobs(batch)
         for folder in job_directory.remove_all():
             echo(f"pyboinc: {folder} holds files of your own and stays", err=True)
-    finally:
-        job_directory.close()
     echo("Removed.")
 
 
-def _batch_if_readable(directory: Path, job_directory: JobDirectory) -> StoredBatch | None:
+def _load_batch(directory: Path, job_directory: JobDirectory) -> StoredBatch | None:
     """Return the batch, or None if none was begun; if it is damaged, say so and return None."""
     try:
         job_directory.load()
@@ -82,21 +82,12 @@ def _describe_files(directory: JobDirectory) -> None:
     """Print which files will be removed."""
     outcomes = len(directory.outcome_files())
     echo(f"  pyboinc_checkpoint, and {outcomes} outcomes in new/ and old/")
-    echo(f"  .pyboinc, {_size_of_files(directory.state):,} bytes")
-    if _has_files(directory.state / "quarantine"):
+    files = [Path(folder, name) for folder, _, names in os.walk(directory.state) for name in names]
+    echo(f"  .pyboinc, {sum(file.lstat().st_size for file in files):,} bytes")
+    if disk.listing_if_any(directory.state / "quarantine"):
         echo("    with the refused files in .pyboinc/quarantine")
-    if _has_files(directory.state / "previous"):
+    if disk.listing_if_any(directory.state / "previous"):
         echo("    with what --fresh and rerun have set aside in .pyboinc/previous")
-
-
-def _has_files(folder: Path) -> bool:
-    return folder.is_dir() and bool(os.listdir(folder))
-
-
-def _size_of_files(directory: Path) -> int:
-    """Return the bytes of all files below *directory*."""
-    paths = [Path(folder) / name for folder, _, names in os.walk(directory) for name in names]
-    return sum(path.lstat().st_size for path in paths)
 
 
 def _cancel_jobs(batch: StoredBatch) -> None:

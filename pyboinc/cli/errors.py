@@ -26,8 +26,8 @@ from pyboinc.master.failures_text import (
 )
 from pyboinc.master.next_command import (
     advice_after_failures,
-    advice_before_command,
-    settings_to_mend,
+    advice_prefix,
+    suggested_settings,
     with_settings,
 )
 from pyboinc.printed import pluralize
@@ -151,8 +151,8 @@ def _print_text(batch: StoredBatch, errors: BatchErrors, include_retried: bool) 
         paragraphs = ["No job has failed."]
     elif batch.count_jobs_to_retry():
         paragraphs = describe(f"{share} jobs have failed, and will be tried again", failures)
-        command = with_settings(batch.command, settings_to_mend(failures, batch.directory))
-        paragraphs.append(f"{advice_before_command(failures)} {command}")
+        command = with_settings(batch.command, suggested_settings(failures, batch.directory))
+        paragraphs.append(f"{advice_prefix(failures)} {command}")
     else:
         paragraphs = describe(f"{share} jobs can not be done", failures)
         paragraphs.append(advice_after_failures(batch.command, failures, batch.directory))

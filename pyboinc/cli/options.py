@@ -81,7 +81,7 @@ def jobs_and_directory_argument(command: _Command) -> _Command:
         context: click.Context, argument: click.Parameter, words: tuple[str, ...]
     ) -> JobsAndDirectory:
         jobs, directory = list(words), "."
-        if jobs and not _names_job(Path(jobs[-1])):
+        if jobs and not _is_job_name(Path(jobs[-1])):
             directory = jobs.pop()
         return JobsAndDirectory(jobs, _JobDirectory().convert(directory, argument, context))
 
@@ -89,7 +89,7 @@ def jobs_and_directory_argument(command: _Command) -> _Command:
     return click.argument("directory", metavar=metavar, nargs=-1, callback=split)(command)
 
 
-def _names_job(word: Path) -> bool:
+def _is_job_name(word: Path) -> bool:
     """Return whether *word* is 17, 1_17 or old/1_17.out, and no job directory of such a name."""
     return bool(_JOB_NAME.fullmatch(word.name)) and not (word / ".pyboinc").is_dir()
 

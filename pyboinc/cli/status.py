@@ -126,7 +126,7 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         handled=handled,
         rate=rate,
         time_left=time_left(jobs_left, rate) if rate else None,
-        quarantined=_number_quarantined(batch),
+        quarantined=_count_quarantined(batch),
         trickle=batch.ask_project(lambda backend: backend.last_trickle()),
         called=bool(journal.phases),
         idle=holder is None,
@@ -160,7 +160,7 @@ def _time_written(path: Path) -> float:
         return 0.0
 
 
-def _number_quarantined(batch: StoredBatch) -> int:
+def _count_quarantined(batch: StoredBatch) -> int:
     place = batch.directory.state / "quarantine"
     return sum(name.endswith(".reason") for name in disk.listing_if_any(place))
 

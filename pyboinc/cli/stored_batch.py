@@ -36,7 +36,7 @@ from pyboinc.master.next_command import (
     command_accepting_copy,
     command_for_new_batch,
     directory_suffix,
-    settings_to_mend,
+    suggested_settings,
     with_settings,
     words_to_run,
 )
@@ -111,7 +111,7 @@ class StoredBatch:
         Among them are those that the *failures* ask for.  If a slave was changed, a second line
         says so.  It is a line of its own because people copy the whole first line.
         """
-        settings = settings_to_mend(failures, self.directory)
+        settings = suggested_settings(failures, self.directory)
         if self.command == RUN_CELL_AGAIN:  # in a notebook a changed slave raises no question
             return with_settings(RUN_CELL_AGAIN, settings)
         reason = ""

@@ -90,11 +90,8 @@ class JobDirectory(OutcomeFolders):
 
     def is_handled(self, phase: int) -> bool:
         """Return whether all results of the program's phases up to *phase* were handled."""
-        phases_of_handled = map(self.program.phase_of, self.journal.handled.jobs)
-        handled = sum(
-            phase_of_job is not None and phase_of_job <= phase for phase_of_job in phases_of_handled
-        )
-        return handled == self.program.count_up_to(phase)
+        handled = JobSet(self.journal.handled.jobs)
+        return all(job in handled for job in self.program.jobs_up_to(phase))
 
     def _logs(self) -> tuple[Spool, Journal]:
         if self._open_logs is None:
@@ -128,15 +125,15 @@ class JobDirectory(OutcomeFolders):
 
     # Opening: M0 and M1 of the protocol.
 
-    def lock(self, to_work: bool = True) -> None:
+    def lock(self, make_folders: bool = True) -> None:
         """Lock the directory for this process; raises :class:`DirectoryBusy` if another has it.
 
-        Check and make new/ and old/ if the process is *to_work* here.  ``pyboinc clean`` is not.
+        With *make_folders*, check new/ and old/ first, and make them if they are missing.
         """
-        if to_work:
+        if make_folders:
             ownership.check_outcome_folders(self.path)
         super().lock()
-        if to_work:
+        if make_folders:
             ownership.make_outcome_folders(self.path)
         self._remove_temporaries()
 
@@ -254,10 +251,11 @@ class JobDirectory(OutcomeFolders):
 
     def set_outcomes_aside(self, outcomes: Mapping[OutcomeFile, Path]) -> Path:
         """Move *outcomes* from their folders to ``.pyboinc/previous/N``, for ``pyboinc rerun``."""
-        names: dict[Path, list[str]] = {}
-        for outcome, folder in outcomes.items():
-            names.setdefault(folder, []).append(outcome.file)
-        return previous.set_outcomes_aside(self.path, names)
+        target = previous.make_numbered_folder(self.state)
+        for folder in dict.fromkeys(outcomes.values()):
+            names = [outcome.file for outcome, place in outcomes.items() if place == folder]
+            disk.move_all("set aside", names, folder, target)
+        return target
 
     # Outcomes: M2 and M8 to M12 of the protocol.
 

@@ -241,7 +241,7 @@ class LockedDirectory:
         return signature
 
     def check_place(self) -> None:
-        """Raise if the directory was moved, or its lock removed, while this master was at work.
+        """Raise if the directory was moved, or its lock removed, while this master was running.
 
         Another job directory may lie at its path now, with a master of its own.
         """

@@ -57,11 +57,15 @@ def known_batches(path: Path) -> set[str]:
     Both the checkpoint and ``run.json`` have the ID, so we find it even if one of them is damaged.
     """
     state = path / ".pyboinc"
-    earlier = [state / "previous" / name for name in disk.listing_if_any(state / "previous")]
+    earlier = _previous_folders(state)
     checkpoints = [_read_text(folder / "pyboinc_checkpoint") for folder in (path, *earlier)]
     batches = [text.partition("\n")[0] for text in checkpoints]
     batches += [_batch_of_record(folder / "run.json") for folder in (state, *earlier)]
     return {batch for batch in batches if batch and _BATCH_ID.fullmatch(batch)}
+
+
+def _previous_folders(state: Path) -> list[Path]:
+    return [state / "previous" / name for name in disk.listing_if_any(state / "previous")]
 
 
 def _batch_of_record(path: Path) -> str:
@@ -74,9 +78,6 @@ def _read_text(path: Path) -> str:
     with suppress(FileNotFoundError, NotADirectoryError, RejectedResult):
         return disk.read_bounded(path, MAX_RECORD_BYTES).decode("utf-8", "replace")
     return ""
-
-
-# ---------------------------------------------------------------- the folders new/ and old/
 
 
 def make_outcome_folders(path: Path) -> None:
@@ -141,9 +142,6 @@ def check_outcome_folders(path: Path) -> None:
         )
 
 
-# ---------------------------------------------------------------- the files in them
-
-
 def names_of_outcomes(folder: Path, batches: set[str]) -> list[str]:
     """Return the file names of outcomes of *batches* in *folder*, sorted; none if it is missing."""
     if not folder.is_dir():
@@ -162,17 +160,13 @@ def batch_numbers_in_names(path: Path) -> set[int]:
 def move_users_files_back(path: Path) -> None:
     """Move the user's files that earlier versions had set aside back to new/ and old/."""
     state, batches = path / ".pyboinc", known_batches(path)
-    earlier = [state / "previous" / name for name in disk.listing_if_any(state / "previous")]
-    for directory in (state, *earlier):
-        for source_name, target_name in (("quarantine", "new"), ("new", "new"), ("old", "old")):
-            for name in sorted(disk.listing_if_any(directory / source_name)):
-                if not _is_file_of_pyboinc(directory / source_name / name, batches):
-                    disk.make_directory(path / target_name)
-                    disk.move(
-                        "restore",
-                        directory / source_name / name,
-                        _free_path(path / target_name / name),
-                    )
+    for directory in (state, *_previous_folders(state)):
+        for source, target in (("quarantine", "new"), ("new", "new"), ("old", "old")):
+            for name in sorted(disk.listing_if_any(directory / source)):
+                file = directory / source / name
+                if not _is_file_of_pyboinc(file, batches):
+                    disk.make_directory(path / target)
+                    disk.move("restore", file, _free_path(path / target / name))
 
 
 def _is_file_of_pyboinc(path: Path, batches: set[str]) -> bool:

@@ -12,6 +12,7 @@ import os
 import stat
 from collections import Counter
 from collections.abc import Sequence
+from itertools import chain, count
 from pathlib import Path
 
 from pyboinc import disk
@@ -35,7 +36,6 @@ class Quarantine:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._taken_names: set[str] = set()
-        self._last_numbers: Counter[str] = Counter()
         self._bytes_kept = -1  # not counted yet
         self._times_removed: Counter[str] = Counter()
 
@@ -94,10 +94,8 @@ class Quarantine:
         # A name may be as long as the file system allows.  It is cut to make room for a number and
         # for ".reason".
         base = os.fsdecode(os.fsencode(name)[:200])
-        reserved = base
-        while reserved in self._taken_names:
-            self._last_numbers[base] = max(1, self._last_numbers[base]) + 1
-            reserved = f"{base}.{self._last_numbers[base]}"
+        candidates = chain([base], (f"{base}.{number}" for number in count(2)))
+        reserved = next(name for name in candidates if name not in self._taken_names)
         self._taken_names.add(reserved)
         return self._path / reserved
 

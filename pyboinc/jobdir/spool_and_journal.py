@@ -213,7 +213,7 @@ class Spool:
             position = call.end
         return position
 
-    def forget_after(self, count: int) -> None:
+    def truncate(self, count: int) -> None:
         """Cut off the calls from number *count* on, which were never committed."""
         if count < len(self._starts):
             self._log.truncate(self._starts[count])

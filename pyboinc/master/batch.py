@@ -27,7 +27,7 @@ from pyboinc.errors import Interrupted
 from pyboinc.jobdir import JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.log import log, start_log
-from pyboinc.master import own_faults
+from pyboinc.master import master_faults
 from pyboinc.master.batch_opening import BatchOpening
 from pyboinc.master.caller import Caller
 from pyboinc.master.calls import Calls
@@ -140,7 +140,7 @@ class Batch:
         if fresh:
             _runs_with_fresh[directory.path] = run
         record = directory.run_record
-        own_faults.install(settings.fault_plan(record.seed), record.starts)
+        master_faults.install(settings.fault_plan(record.seed), record.starts)
         self.uncalled = UncalledJobs(directory, self.backend)
         self.outcomes = OutcomeLoader(directory, self.calls, self.backend, self.display)
         self.outcomes.forget_removed_failures()
@@ -226,13 +226,13 @@ class Batch:
         If a job has a second outcome, that goes to quarantine.  Outcomes that the program does not
         call for go to old/.
         """
-        self.uncalled.bring_back_called()
+        self.uncalled.restore_called()
         arrivals = self.directory.collect_arrivals()
         duplicates = [outcome.file for outcome in arrivals if outcome.sequence in self.handled]
         if duplicates:
             self.directory.quarantine("a second outcome of a job already handled", *duplicates)
         phase_of = self.directory.program.phase_of
-        self.uncalled.keep_in_old(arrivals)
+        self.uncalled.retire_uncalled(arrivals)
         due = [
             outcome
             for outcome in arrivals

@@ -252,7 +252,7 @@ class Calls:
         self.position = position
         self._known_jobs = None  # the jobs that these calls took are free again
         self._directory.program.truncate(max(position, journal.calls))
-        self._directory.spool.forget_after(journal.jobs)
+        self._directory.spool.truncate(journal.jobs)
 
     def input_of(self, call: int) -> Any:
         """Return the input of call number *call* of the program."""

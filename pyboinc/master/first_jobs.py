@@ -19,10 +19,10 @@ from pyboinc.errors import FirstJobsFailed
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.failures_text import Cause, describe_cause, group_by_cause
 from pyboinc.master.next_command import (
-    advice_before_command,
+    advice_prefix,
     directory_suffix,
     master_command,
-    settings_to_mend,
+    suggested_settings,
     with_settings,
 )
 from pyboinc.master.uncalled import withdraw_jobs
@@ -86,8 +86,8 @@ class FirstJobs:
 
     def _hopeless_error(self, cause: Cause) -> FirstJobsFailed:
         """Return the error that names the *cause*, and says what to do."""
-        settings = settings_to_mend(cause.failures, self._directory)
-        advice = advice_before_command(cause.failures)
+        settings = suggested_settings(cause.failures, self._directory)
+        advice = advice_prefix(cause.failures)
         command = with_settings(master_command(self._directory), settings)
         suffix = directory_suffix(self._directory.path)
         failed, total = len(cause.jobs), len(self._directory.program)

@@ -48,8 +48,8 @@ _LIMIT_ADVICE = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
 """The advice at the end of a failure's cause, if a higher limit would help."""
 
 
-def settings_to_mend(failures: Sequence[Failure], directory: JobDirectory) -> dict[str, object]:
-    """Return the settings that would mend the *failures*: higher limits, files to be included.
+def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> dict[str, object]:
+    """Return the settings that would prevent the *failures*: higher limits, files to be included.
 
     ``include`` has the earlier files too, because a new value replaces the old one.
     """
@@ -132,7 +132,7 @@ def directory_suffix(directory: Path) -> str:
     return "" if name == os.curdir else f" {shell_quote(name)}"
 
 
-def advice_before_command(failures: Iterable[Failure]) -> str:
+def advice_prefix(failures: Iterable[Failure]) -> str:
     """Return the words that come before the next command and say what to do first."""
     if all(failure.cancelled for failure in failures):
         return "To have them done after all:"
@@ -184,10 +184,10 @@ def advice_after_failures(
     command: str, failures: Sequence[Failure], directory: JobDirectory
 ) -> str:
     """Return the last lines of a message about jobs that can not be done: what to type."""
-    settings = settings_to_mend(failures, directory)
+    settings = suggested_settings(failures, directory)
     rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
     if not settings:
-        return f"{advice_before_command(failures)} {rerun}"
+        return f"{advice_prefix(failures)} {rerun}"
     # A slave that gets another file counts as changed.
     if "include" in settings and command != RUN_CELL_AGAIN:
         settings["accept_changes"] = True

@@ -28,18 +28,18 @@ class UncalledJobs:
         """Put each outcome where it belongs (M2), and remember those that are not called for."""
         outcomes = self._directory.sort_outcomes()
         self._outcomes = {outcome.sequence: outcome for outcome in outcomes}
-        self._seen_calls = 0  # by bring_back_called()
+        self._seen_calls = 0  # by restore_called()
 
     def __len__(self) -> int:
         return len(self._directory.spool) - len(self._directory.program)
 
-    def keep_in_old(self, arrivals: Iterable[OutcomeFile]) -> None:
+    def retire_uncalled(self, arrivals: Iterable[OutcomeFile]) -> None:
         """Move the outcomes that the program does not call for to old/."""
         if uncalled := [outcome for outcome in arrivals if self._is_uncalled(outcome.sequence)]:
             self._directory.move_to_old(uncalled)
             self._outcomes.update({outcome.sequence: outcome for outcome in uncalled})
 
-    def bring_back_called(self) -> None:
+    def restore_called(self) -> None:
         """Move outcomes back to new/ if the program has called for their jobs meanwhile."""
         program = self._directory.program
         if self._outcomes:
@@ -99,7 +99,7 @@ class UncalledJobs:
             self._directory.save(record)
         return [outcome for outcome in arrivals if outcome not in reports]
 
-    def without_uncalled(self, counts: Counts) -> Counts:
+    def adjust_counts(self, counts: Counts) -> Counts:
         """Return the *counts* of a project without its uncalled jobs."""
         return counts_of_called_jobs(
             counts, self._directory.program, len(self._directory.spool), self._outcomes.values()

@@ -2,7 +2,7 @@
 
 A slave reads a module from its file, so it does not see what the program has set there.  The first
 slave on this computer writes down what it has, and the master compares that with its own variables
-(``master/set_in_modules.py``).  Volunteers' computers write nothing.
+(``master/module_comparison.py``).  Volunteers' computers write nothing.
 """
 
 from __future__ import annotations

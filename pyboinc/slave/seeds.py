@@ -2,7 +2,7 @@
 
 If a slave seeds its generator with a constant, all jobs draw the same numbers, and no result shows
 that.  So the emulated project has a file for these notes, which the master reads
-(``master/same_numbers.py``).  Volunteers' computers have no such file.
+(``master/seed_comparison.py``).  Volunteers' computers have no such file.
 """
 
 from __future__ import annotations
