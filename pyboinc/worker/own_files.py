@@ -104,7 +104,7 @@ def isolate_folders(folders: Iterable[str], shared: Iterable[str], scratch: str)
 
 
 class OwnFiles:
-    """The private files of one job at a time; raises ``OSError`` where the system refuses a step."""
+    """The private files of one job at a time; raises ``OSError`` if the system refuses."""
 
     def __init__(
         self, folders: Iterable[str], shared: Iterable[str], scratch: str, watcher: FolderWatcher
