@@ -27,7 +27,7 @@ _INTEGERS, _FLOATS_AND_COMPLEX = "iu", "fc"  # numpy's kinds of integers, and of
 
 
 def bitwise(a: Any, b: Any) -> bool:
-    """Whether the files of two outputs are the same, byte for byte.
+    """Return whether the files of two outputs are the same, byte for byte.
 
     If it is an app's ``compare``, the files are compared as they were sent.  If it is called with
     two values, it compares what would be sent of them.
@@ -38,7 +38,7 @@ def bitwise(a: Any, b: Any) -> bool:
 
 
 def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
-    """A ``compare`` by which outputs agree if their numbers differ by no more than a tolerance.
+    """Return a ``compare`` by which outputs agree if their numbers differ within a tolerance.
 
     Two numbers agree if they differ by no more than *relative* times the larger one, or by no
     more than *absolute*; so does nan with nan, and an infinity with itself.  Two integers
@@ -69,7 +69,7 @@ class CloseTo:
         return f"close_to(relative={self.relative!r}, absolute={self.absolute!r})"
 
     def __call__(self, a: Any, b: Any) -> bool:
-        """Whether *a* and *b* agree; it neither recurses nor is lost in a cycle."""
+        """Return whether *a* and *b* agree; it neither recurses nor is lost in a cycle."""
         unvisited: Pairs = [(a, b)]
         seen = set()
         kept_alive = []  # an id is only good while its object lives
@@ -127,7 +127,7 @@ class CloseTo:
         return all(map(self._numbers_agree, a[undecided].tolist(), b[undecided].tolist()))
 
     def _compare_nodes(self, first: Any, second: Any, unvisited: Pairs) -> bool:
-        """Whether two values have the same structure; their parts are added to *unvisited*."""
+        """Return whether two values have the same structure; add their parts to *unvisited*."""
         if type(first) is not type(second):
             return False
         label, ordered, pairs = _node_of(first)
@@ -144,7 +144,7 @@ class CloseTo:
 
 
 def _to_python_number(item: Any) -> Any:
-    """A number of numpy's as one of Python's; anything else as it is."""
+    """Return a number of numpy's as one of Python's; anything else as it is."""
     np: Any = sys.modules.get("numpy")
     if (
         np is not None
@@ -160,13 +160,13 @@ def _is_number(item: Any) -> bool:
 
 
 def _is_array(item: Any) -> bool:
-    """Whether *item* is an array of numbers, texts or times; others are taken apart."""
+    """Return whether *item* is an array of numbers, texts or times; others are taken apart."""
     np: Any = sys.modules.get("numpy")
     return np is not None and type(item) is np.ndarray and item.dtype.kind not in "OV"
 
 
 def _node_of(item: Any) -> Node:
-    """The `Node` of *item*.  No registry is at hand here, so its shape is found by its class."""
+    """Return the `Node` of *item*.  No registry is at hand, so its class gives the shape."""
     from pyboinc.codec import OWN
     from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
     from pyboinc.codec.equality import comparison_key_of, node_of

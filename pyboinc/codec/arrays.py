@@ -42,7 +42,7 @@ _numpy: Any = None
 
 
 def import_numpy() -> Any:
-    """The numpy module; `Refusal` if it is not installed."""
+    """Return the numpy module; `Refusal` if it is not installed."""
     global _numpy
     if _numpy is None:
         try:
@@ -64,7 +64,7 @@ class _PendingDtype(PendingValue):
         self.is_record = is_record
 
     def build(self, state: Any, context: LoadContext) -> Any:
-        """The dtype: kind and size from the name, byte order and unit from *state*."""
+        """Return the dtype: kind and size from the name, byte order and unit from *state*."""
         if type(state) is not tuple or len(state) not in (8, 9) or type(state[1]) is not str:
             raise Refusal("the state of a numpy type is not what numpy writes")
         if self.spec[0] == "V":
@@ -79,7 +79,7 @@ class _PendingDtype(PendingValue):
 
 
 def _read_time_unit(metadata: Any) -> str:
-    """``"[25s]"``, from the description of a datetime64's unit."""
+    """Return ``"[25s]"``, from the description of a datetime64's unit."""
     refusal = Refusal("the unit of a numpy time is not what numpy writes")
     if type(metadata) is not tuple or len(metadata) != 2 or type(metadata[1]) is not tuple:
         raise refusal
@@ -93,7 +93,7 @@ def _read_time_unit(metadata: Any) -> str:
 
 
 def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadContext) -> Any:
-    """The dtype with named fields, or with a sub-array in each item, that *state* describes."""
+    """Return the dtype with named fields, or with a sub-array, that *state* describes."""
     np = import_numpy()
     refusal = Refusal("the fields of a numpy type are not what numpy writes")
     base_and_shape, names, fields, size, _, flags = state[2:8]
@@ -138,7 +138,7 @@ def _check_field_count(formats: list[Any], context: LoadContext) -> None:
 
 
 def _inner_dtypes(dtype: Any) -> list[Any]:
-    """The types that *dtype* is made of."""
+    """Return the types that *dtype* is made of."""
     if dtype.subdtype is not None:
         return [dtype.subdtype[0]]
     return [dtype.fields[name][0] for name in dtype.names or ()]
@@ -166,7 +166,7 @@ class _PendingArray(PendingValue):
         self.cls = cls
 
     def build(self, state: Any, context: LoadContext) -> Any:
-        """The array, with a copy of the bytes in *state*."""
+        """Return the array, with a copy of the bytes in *state*."""
         if type(state) is not tuple or len(state) != 5 or type(state[0]) is not int:
             raise Refusal("the state of a numpy array is not what numpy writes")
         _, shape, dtype, fortran, data = state
@@ -209,7 +209,7 @@ def _frombuffer(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
-    """A view of *data* as an array, after everything that describes it was checked."""
+    """Return a view of *data* as an array, after everything that describes it was checked."""
     np = import_numpy()
     if not issubclass(type(dtype), np.dtype):
         raise Refusal("a numpy array without a type")
@@ -226,7 +226,7 @@ def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadC
 
 
 def _copy_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
-    """An array as `_view_as_array` makes it, but with a copy of *data*."""
+    """Return an array as `_view_as_array` makes it, but with a copy of *data*."""
     if issubclass(type(dtype), import_numpy().dtype) and dtype.kind == "V":
         # Not by numpy's copy(), which copies only the fields, and leaves old memory between them.
         return _view_as_array(bytearray(data), dtype, shape, order, context)
@@ -238,7 +238,7 @@ def _is_shape(shape: Any) -> bool:
 
 
 def _count_items(shape: tuple[int, ...], context: LoadContext) -> int:
-    """The number of items in an array of this *shape*; `Refusal` for an absurd shape."""
+    """Return the number of items in an array of this *shape*; `Refusal` for an absurd shape."""
     if len(shape) > _MAX_DIMENSIONS:  # first, because the product of many lengths takes long
         raise Refusal(f"a numpy array of more than {_MAX_DIMENSIONS} dimensions")
     # Without the zeros: an empty array may have an axis so long that nothing can walk along it.
@@ -250,7 +250,7 @@ def _count_items(shape: tuple[int, ...], context: LoadContext) -> int:
 def _make_object_array(
     items: list[Any], dtype: Any, shape: Any, order: str, context: LoadContext
 ) -> Any:
-    """The array of objects, or with objects in its fields, that holds *items* in C's order."""
+    """Return the array with objects, also in its fields, that holds *items* in C's order."""
     np = import_numpy()
     if not issubclass(type(dtype), np.dtype) or not dtype.hasobject or not _is_shape(shape):
         raise Refusal("a numpy array of objects that is not what numpy writes")
@@ -317,7 +317,7 @@ def _make_scalar(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def masked(data: Any, mask: Any, fill: Any) -> Any:
-    """The masked array of these arrays; *fill* has the value that is shown for hidden ones."""
+    """Return the masked array of these arrays; *fill* is what is shown for hidden items."""
     array = import_numpy().ma.MaskedArray(data, mask)
     if fill is not None:
         array.fill_value = fill[()]
@@ -325,12 +325,12 @@ def masked(data: Any, mask: Any, fill: Any) -> Any:
 
 
 def is_masked(kind: type) -> bool:
-    """Whether *kind* is numpy's class of masked arrays."""
+    """Return whether *kind* is numpy's class of masked arrays."""
     return kind.__name__ == "MaskedArray" and kind.__module__.startswith("numpy.ma")
 
 
 def parts_of_masked(item: Any) -> tuple[Any, Any, Any]:
-    """The arguments with which `masked` makes *item* again."""
+    """Return the arguments with which `masked` makes *item* again."""
     np = import_numpy()
     fill = None if item.dtype.hasobject else np.array(item.fill_value, item.dtype)
     return np.asarray(item), np.ma.getmaskarray(item), fill
@@ -355,7 +355,7 @@ def _make_masked(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def node_of_array(item: Any) -> Node:
-    """An array, scalar or type as `equality` sees it."""
+    """Return an array, scalar or type as `equality` sees it."""
     if is_masked(type(item)):
         return (type(item),), list(parts_of_masked(item)), []
     kind, dtype = type(item), item.dtype if hasattr(item, "dtype") else None
@@ -367,7 +367,7 @@ def node_of_array(item: Any) -> Node:
 
 
 def comparison_key(item: Any) -> Any:
-    """Something hashable that is equal for two arrays, scalars or types that are the same."""
+    """Return a hashable key that is equal for arrays, scalars or dtypes that are the same."""
     np = import_numpy()
     if issubclass(type(item), np.dtype):
         if item.subdtype is not None:

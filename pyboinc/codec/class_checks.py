@@ -46,7 +46,7 @@ _SAFE_EQUALS: set[Any] = {object.__eq__, tuple.__eq__} | {base.__eq__ for base i
 
 
 def loaded(module: str, name: str) -> Any:
-    """What *module* calls *name*, such as ``Outer.Inner``; None if it is not loaded."""
+    """Return what *module* calls *name*, such as ``Outer.Inner``; None if it is not loaded."""
     value: Any = sys.modules.get(module)
     for part in name.split("."):
         value = getattr(value, part, None)
@@ -54,7 +54,7 @@ def loaded(module: str, name: str) -> Any:
 
 
 def class_attribute(cls: type, name: str) -> Any:
-    """The attribute *name* as the classes of *cls* define it, without calling anything."""
+    """Return the attribute *name* as the classes of *cls* define it, without calling anything."""
     for base in cls.__mro__:
         if name in base.__dict__:
             return base.__dict__[name]
@@ -62,7 +62,7 @@ def class_attribute(cls: type, name: str) -> Any:
 
 
 def full_name(cls: type) -> str:
-    """``module.Class``, as messages name it: `pathlib.Path`, wherever in pathlib it is defined."""
+    """Return the public name of *cls*: `pathlib.Path`, wherever in pathlib it is defined."""
     module = cls.__module__.partition("._")[0]
     if getattr(sys.modules.get(module), "__dict__", {}).get(cls.__qualname__) is not cls:
         module = cls.__module__
@@ -70,19 +70,19 @@ def full_name(cls: type) -> str:
 
 
 def safe_repr(value: Any) -> str:
-    """*value* as it may stand in a log: ASCII, short, and never by code of the user's."""
+    """Return *value* as it may stand in a log: ASCII, short, and never by code of the user's."""
     if type(value) in SCALARS or value is None:
         return ascii(value)[:80]
     return "a " + type(value).__name__
 
 
 def ascii_text(text: str) -> str:
-    """*text* as it may stand in a log, without quotes."""
+    """Return *text* as it may stand in a log, without quotes."""
     return ascii(text)[1:-1][:100]
 
 
 def find_objection(cls: type, trusted: bool = False) -> str | None:
-    """Why instances of *cls* can not be rebuilt by value, or None."""
+    """Return why instances of *cls* can not be rebuilt by value, or None."""
     if issubclass(cls, BaseException):
         return f"{full_name(cls)} is an exception: send str(error) instead"
     metaclass: Any = type(cls)
@@ -111,7 +111,7 @@ def is_enum(cls: type) -> bool:
 
 
 def _has_built_in_new(cls: type) -> bool:
-    """Whether instances are made by the ``__new__`` of a built-in class."""
+    """Return whether instances are made by the ``__new__`` of a built-in class."""
     makers = (base for base in cls.__mro__ if "__new__" in base.__dict__)
     # The __new__ of these classes only checks: of Generic in Python 3.8, and of scipy's operators.
     only_check = (
@@ -126,12 +126,12 @@ def _has_built_in_new(cls: type) -> bool:
 
 
 def has_extra_fields(cls: type) -> bool:
-    """Whether *cls* is one of scipy's named tuples, which have attributes that are no fields."""
+    """Return whether *cls* is a named tuple of scipy's, with attributes beside its fields."""
     return issubclass(cls, tuple) and class_attribute(cls, "_extra_fields") is not None
 
 
 def slots_of(cls: type) -> dict[str, Any]:
-    """The slots that *cls* and its bases declare, by name, unless something hides them."""
+    """Return the slots that *cls* and its bases declare, by name, unless something hides them."""
     if not any("__slots__" in base.__dict__ for base in cls.__mro__):
         return {}
     visible_names: dict[str, Any] = {}  # what each name means: the first definition counts
@@ -146,23 +146,23 @@ def slots_of(cls: type) -> dict[str, Any]:
 
 
 def has_builtin_hash(cls: Any) -> bool:
-    """Whether instances are hashed and compared by code of Python's own, not the class's."""
+    """Return whether instances are hashed and compared by code of Python's own, not the class's."""
     return cls.__hash__ in _SAFE_HASHES and cls.__eq__ in _SAFE_EQUALS
 
 
 def has_dataclass_state(cls: type) -> bool:
-    """Whether the state of *cls* is the list of fields that `dataclasses` itself writes."""
+    """Return whether the state of *cls* is the list of fields that `dataclasses` itself writes."""
     setstate = class_attribute(cls, "__setstate__")
     return setstate is not None and setstate is loaded("dataclasses", "_dataclass_setstate")
 
 
 def dataclass_fields(cls: type) -> dict[str, Any]:
-    """The fields of a dataclass, by name."""
+    """Return the fields of a dataclass, by name."""
     return {field.name: field for field in loaded("dataclasses", "fields")(cls)}
 
 
 def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]:
-    """The fields of a dataclass that an instance gets by default if its bytes lack them, by name.
+    """Return the fields of a dataclass that get their default if the bytes lack them.
 
     They lack a field if they were written before the class had it.  Not every default is given:
 
@@ -183,12 +183,12 @@ def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]
 
 
 def _is_generated(method: Any) -> bool:
-    """Whether `dataclasses` has written this method."""
+    """Return whether `dataclasses` has written this method."""
     return type(method) is FUNCTION and method.__code__.co_filename == "<string>"
 
 
 def hashed_fields(cls: type) -> frozenset[str] | None:
-    """The fields that the hash of a dataclass looks at, if `dataclasses` wrote that hash."""
+    """Return the fields that the hash of a dataclass looks at, if `dataclasses` wrote that hash."""
     owner: Any = next(base for base in cls.__mro__ if "__hash__" in base.__dict__)
     if "__dataclass_params__" not in owner.__dict__ or owner is not cls:
         return None

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 def are_equal(first: Any, second: Any, registry: Registry) -> bool:
-    """Whether *first* and *second*, both made by the loader, are the same value."""
+    """Return whether *first* and *second*, both made by the loader, are the same value."""
     nodes: dict[int, Node] = {}
     kept_alive: list[Any] = []  # an id is only good while its object lives
     unvisited = [first, second]
@@ -64,7 +64,7 @@ def are_equal(first: Any, second: Any, registry: Registry) -> bool:
 
 
 def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, ...]:
-    """What two objects of one colour must have in common to keep it in the next round."""
+    """Return what two objects of one colour must have in common to keep it in the next round."""
     label, ordered, pairs = node
     return (
         label,
@@ -74,7 +74,7 @@ def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, 
 
 
 def node_of(item: Any, shape: Any) -> Node:
-    """The `Node` of *item*; *shape* is what the registry has for its class, or None."""
+    """Return the `Node` of *item*; *shape* is what the registry has for its class, or None."""
     kind = type(item)
     if kind is METHOD and (shape is None or id(item) not in shape.names):
         shape = METHOD_SHAPE  # a method without a name; class methods may have one, as functions do
@@ -119,7 +119,7 @@ def _node_of_object(item: Any, shape: Shape) -> Node:
 
 
 def _state_of(item: Any) -> Any:
-    """The state that *item* would be pickled with; its attributes may be modules or locks."""
+    """Return the state that *item* is pickled with; its attributes may be modules or locks."""
     try:
         return item.__reduce_ex__(4)[2:3]
     except Exception as error:  # noqa: BLE001 - whatever the user's own classes raise
@@ -127,7 +127,7 @@ def _state_of(item: Any) -> Any:
 
 
 def comparison_key_of(item: Any) -> Any:
-    """Something that is equal for two plain values only if they are the same, bit for bit."""
+    """Return a key that is equal for two plain values only if they are the same, bit for bit."""
     kind = type(item)
     if kind is float:
         return "nan" if item != item else pack(">d", item)

@@ -42,7 +42,7 @@ class _CanNotTravel(Exception):
 def explain(
     value: Any, what: str, classes: Registry, budget: Budget, error: Exception
 ) -> tuple[str, str]:
-    """(path, reason) for *value*, called *what*, which *error* kept from travelling."""
+    """Return where in *value*, called *what*, the fault is that led to *error*, and why."""
     seen_ids = set()
     kept_alive: list[Any] = []  # an id is only good while its object lives
     root = what + ", its " if " " in what else what
@@ -81,7 +81,7 @@ def _describe_error(error: Exception) -> str:
 
 
 def _shorten_path(path: str) -> str:
-    """*path* as in "the input of call 3, its model.lock", cut in its middle if it is long."""
+    """Return *path* as in "the input of call 3, its model.lock"; a long one is cut."""
     path = path.replace(", its .", ", its ")
     if path.endswith(", its "):
         return path[: -len(", its ")]
@@ -91,7 +91,7 @@ def _shorten_path(path: str) -> str:
 
 
 def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
-    """The (step, part) pairs of what *item* holds; raises if *item* itself can not travel."""
+    """Yield (step, part) for all that *item* holds; raise if it can not travel itself."""
     kind = type(item)
     if _is_registered_function(item, classes):
         return
@@ -133,7 +133,7 @@ def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[st
 
 
 def _parts_of_array(item: Any) -> Iterator[tuple[str, Any]]:
-    """The fields of a numpy array, or the objects in it."""
+    """Yield the fields of a numpy array, or the objects in it."""
     dtype: Any = getattr(item, "dtype", None)
     if getattr(dtype, "names", None):
         yield from ((f"[{_label(name)}]", item[name]) for name in dtype.names)
@@ -144,7 +144,7 @@ def _parts_of_array(item: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
-    """The columns and labels of a table of pandas, or what is in one column or index."""
+    """Yield the columns and labels of a table of pandas, or what is in a column or index."""
     pd = sys.modules["pandas"]
     if isinstance(item, pd.DataFrame):
         yield from ((f"[{_label(name)}]", item.iloc[:, n]) for n, name in enumerate(item.columns))
@@ -181,7 +181,7 @@ def _label(key: Any) -> str:
 
 
 def _is_registered_function(item: Any, classes: Registry) -> bool:
-    """Whether *item* is a function that the registry names."""
+    """Return whether *item* is a function that the registry names."""
     shape = classes.by_class.get(type(item))
     return type(shape) is Functions and id(item) in shape.names
 
@@ -257,7 +257,7 @@ def _check_alone(item: Any, classes: Registry, budget: Budget) -> None:
 
 
 def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
-    """The parts of an object, as its class tells `pickle`."""
+    """Yield the parts of an object, as its class tells `pickle`."""
     parts_of = parts_of_named_tuple if has_extra_fields(type(item)) else parts_of_object
     try:
         reduced = parts_of(item)
@@ -325,7 +325,7 @@ def _refuse_class(cls: type, classes: Registry) -> None:
 
 
 def _error_with_hint(reason: str, cls: type) -> _CanNotTravel:
-    """What is wrong with an instance of *cls*, and what to send instead, if that helps."""
+    """Return what is wrong with an instance of *cls*, and what to send instead, if that helps."""
     hint = suggest_replacement(cls)
     return _CanNotTravel(reason if hint is None else f"{reason}; {hint}")
 

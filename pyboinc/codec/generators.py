@@ -34,7 +34,7 @@ _MAX_POOL_WORDS = 64  # to mix the seeds in the pool takes the square of its siz
 
 
 def of_numpy(kind: str, state: Any, seeds: Any) -> Any:
-    """The ``numpy.random.Generator``, ``RandomState`` or ``SeedSequence`` with this *state*.
+    """Return the ``numpy.random.Generator``, ``RandomState`` or ``SeedSequence`` with this *state*.
 
     *seeds* are the entropy, the spawn key and the number of children of the generator's sequence of
     seeds, or of the sequence itself.  The state of a sequence is the size of its pool.
@@ -59,7 +59,7 @@ def of_numpy(kind: str, state: Any, seeds: Any) -> Any:
 
 
 def parts_of_generator(item: Any) -> tuple[str, Any, Any]:
-    """The arguments with which `of_numpy` makes *item* again."""
+    """Return the arguments with which `of_numpy` makes *item* again."""
     kind = type(item).__name__
     if kind == "RandomState":
         return kind, item.get_state(legacy=False), None
@@ -75,7 +75,7 @@ def parts_of_generator(item: Any) -> tuple[str, Any, Any]:
 
 
 def _seeds(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
-    """What *sequence* was made of, as plain numbers; numpy has it in the user's own types."""
+    """Return what *sequence* was made of as plain numbers; numpy keeps the user's types."""
     entropy = tuple(_flatten_seeds(sequence.entropy))
     is_number = isinstance(sequence.entropy, (int, import_numpy().integer))
     key = tuple(_flatten_seeds(sequence.spawn_key))
@@ -92,12 +92,12 @@ def _flatten_seeds(seeds: Any) -> Iterator[int]:
 
 
 def node_of_generator(item: Any) -> Node:
-    """*item* as `equality` sees it."""
+    """Return *item* as `equality` sees it."""
     return ("generator",), list(parts_of_generator(item)), []
 
 
 def is_generator_class(kind: type) -> bool:
-    """Whether *kind* is numpy's class of generators, of old generators or of their seeds."""
+    """Return whether *kind* is numpy's class of generators, of old generators or of their seeds."""
     return (kind.__module__, kind.__name__) in _GENERATOR_CLASSES
 
 
@@ -118,7 +118,7 @@ def _make_generator(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _example_state(kind: str, state: Any) -> Any:
-    """The state of a new generator of this *kind*, with the bit generator that *state* names."""
+    """Return the state of a new *kind* of generator, with the bit generator of *state*."""
     if type(state) is not dict:
         raise Refusal("a generator of numpy with arguments it can not have")
     name = state.get("bit_generator")

@@ -26,7 +26,7 @@ _PROVIDERS = (
 
 
 def find_global(context: LoadContext, module: Any, name: Any) -> Any:
-    """The stand-in (or constant) that the bytes call *module*.*name*."""
+    """Return the stand-in (or constant) that the bytes call *module*.*name*."""
     if type(module) is not str or type(name) is not str:
         raise Refusal("a name that is not text")
     provider = None if (module, name) in KNOWN_GLOBALS else _find_provider(module)
@@ -53,14 +53,14 @@ def find_global(context: LoadContext, module: Any, name: Any) -> Any:
 
 
 def _find_provider(module: str) -> str | None:
-    """The module beside this one whose ``CONSTRUCTORS`` make what is in *module*."""
+    """Return the module beside this one whose ``CONSTRUCTORS`` make what is in *module*."""
     if module.partition(".")[0] == "numpy":
         return "pyboinc.codec.arrays"
     return module if module in _PROVIDERS else None
 
 
 def find_function(context: LoadContext, module: str, name: str) -> Any:
-    """The function that the registry calls *module*.*name*, or None."""
+    """Return the function that the registry calls *module*.*name*, or None."""
     function = context.registry.functions.get((module, name))
     if function is not None:
         context.shapes[type(function)] = context.registry.by_class[type(function)]
@@ -68,7 +68,7 @@ def find_function(context: LoadContext, module: str, name: str) -> Any:
 
 
 def find_method(context: LoadContext, instance: Any, name: str) -> Any:
-    """The method *name* of *instance*, if the registry names its function."""
+    """Return the method *name* of *instance*, if the registry names its function."""
     method = context.registry.method(instance, name)
     if type(method) is METHOD:
         context.shapes[METHOD] = context.registry.by_class.get(METHOD, METHOD_SHAPE)
@@ -77,7 +77,7 @@ def find_method(context: LoadContext, instance: Any, name: str) -> Any:
 
 
 def persistent_load(context: LoadContext, persistent_id: Any) -> Any:
-    """The part of the value that is written elsewhere, under the name *persistent_id*."""
+    """Return the part of the value that is written elsewhere, under the name *persistent_id*."""
     if type(persistent_id) is not str:
         raise Refusal("a part whose name is not text")
     if persistent_id not in context.named_parts:

@@ -33,7 +33,7 @@ def inspect_value(
     budget: Budget,
     known_contents: KnownContents = _NONE_KNOWN,
 ) -> int:
-    """How many items *value* holds; `Refusal` unless all are known and not too deep.
+    """Return how many items *value* holds; `Refusal` unless all are known and not too deep.
 
     The order is that of a recursive walk, so the depth is what `copy.deepcopy` would need.
     *known_contents* says what is in arrays of objects and in tables, by the id of each.
@@ -71,7 +71,7 @@ def inspect_value(
 def contents_of(
     item: Any, shapes: Mapping[type, Shape], known_contents: KnownContents = _NONE_KNOWN
 ) -> Any:
-    """The values that *item* holds: items, keys, attributes."""
+    """Return the values that *item* holds: items, keys, attributes."""
     kind = type(item)
     if id(item) in known_contents:
         return known_contents[id(item)][1]

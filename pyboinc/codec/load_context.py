@@ -36,7 +36,7 @@ class NotInstalled(Refusal):
 
 
 def describe_error(error: Exception) -> str:
-    """The text of *error*, of whatever kind, for a message about the bytes that led to it."""
+    """Return the text of any *error*, for a message about the bytes that led to it."""
     if isinstance(error, Refusal):
         return str(error)
     if isinstance(error, UnicodeDecodeError):

@@ -66,7 +66,7 @@ def _push_bytes(context: LoadContext, width: int) -> None:
 
 
 def _expects_array_data(context: LoadContext) -> bool:
-    """Whether the next item is the data of the array that was pushed before the last MARK."""
+    """Return whether the next item is the data of an array that precedes the last MARK."""
     if len(context.stack) != _ITEMS_BEFORE_ARRAY_DATA or not context.marks:
         return False
     stack_before = context.marks[-1]

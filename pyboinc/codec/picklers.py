@@ -47,7 +47,7 @@ def dumps_in_order(value: Any) -> bytes:
 
 
 def parts_of_named_tuple(item: Any) -> tuple[Any, ...]:
-    """How *item*, a named tuple of scipy's with other attributes, is written: as any object.
+    """Return how *item*, a named tuple of scipy's with other attributes, is written: as any object.
 
     Some have a module among their attributes.  They find it again if None is in its place.
     """
@@ -58,7 +58,7 @@ def parts_of_named_tuple(item: Any) -> tuple[Any, ...]:
 
 
 def parts_of_object(item: Any) -> Any:
-    """What *item* tells `pickle` of itself, without the note of `typing`."""
+    """Return what *item* tells `pickle` of itself, without the note of `typing`."""
     registered_reducer = copyreg.dispatch_table.get(type(item))
     parts = item.__reduce_ex__(PROTOCOL) if registered_reducer is None else registered_reducer(item)
     if type(parts) is not tuple or len(parts) < 3:

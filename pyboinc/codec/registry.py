@@ -72,7 +72,7 @@ class Registry:
 
     @classmethod
     def from_modules(cls, modules: Iterable[ModuleType]) -> Registry:
-        """The classes that are *defined* in these modules, nested ones included.
+        """Return a registry of the classes that are *defined* in *modules*, nested ones too.
 
         If a class was moved or renamed, and one of the modules still has its old name, earlier
         values with the old name can be read, too.  A module may name classes whose
@@ -102,7 +102,7 @@ class Registry:
         shape.names[id(function)] = module, name
 
     def shape(self, module: str, name: str) -> Shape | None:
-        """How to rebuild instances of *module*'s class *name*; None if it is not one of these."""
+        """Return how to rebuild instances of *module*'s class *name*; None if it is unknown."""
         shape = self._shapes.get((module, name))
         if shape is None:
             shape = self.find_shape(module, name)
@@ -114,7 +114,7 @@ class Registry:
         return shape
 
     def find_shape(self, module: str, name: str) -> Shape | None:
-        """The same, for a name that `shape` does not remember.  Subclasses have their own rules."""
+        """Look up a name that `shape` has not cached.  Subclasses have their own rules."""
         cls = self._classes.get((module, name))
         if cls is not None:
             return shape_of(cls, _contains_class(cls, self._trusted))
@@ -126,7 +126,7 @@ class Registry:
         return self.shape(own_module, own_outer + dot + inner)
 
     def method(self, instance: Any, name: str) -> Any:
-        """The method *name* of *instance*, if its function is one of these; else `Refusal`."""
+        """Return the method *name* of *instance*; `Refusal` unless its function is known."""
         function = class_attribute(type(instance), name)
         if type(function) in (FUNCTION, loaded("functools", "_lru_cache_wrapper")):
             # Not `in`: an executor's mapping finds some functions only when `get` asks for them.
@@ -136,7 +136,7 @@ class Registry:
         raise Refusal(f"a method can not travel ({ascii_text(name)})")
 
     def part(self, name: str) -> Any:
-        """The part of a value that is written elsewhere, under this *name*.
+        """Return the part of a value that is written elsewhere, under this *name*.
 
         This registry has no such parts.  A subclass that has them has read and checked them.
         """
@@ -153,14 +153,14 @@ class OwnClasses(Registry):
         super().__init__({})
 
     def shape(self, module: str, name: str) -> Shape | None:
-        """How to rebuild instances of *module*'s class *name*, if the program has it."""
+        """Return how to rebuild instances of *module*'s class *name*, if the program has it."""
         shape = self._shapes.get((module, name))
         if shape is not None and shape.cls is not loaded(module, name):
             del self._shapes[module, name]  # the module was loaded again
         return super().shape(module, name)
 
     def find_shape(self, module: str, name: str) -> Shape | None:
-        """The same, for a name that `shape` does not remember."""
+        """Look up a name that `shape` has not cached, among the loaded modules."""
         cls = loaded(module, name)
         if not isinstance(cls, type) or (cls.__module__, cls.__qualname__) != (module, name):
             return None
@@ -169,12 +169,12 @@ class OwnClasses(Registry):
 
 
 def is_trusted(cls: type) -> bool:
-    """Whether the module of *cls* lets its instances fill themselves, by ``trusted_setstate``."""
+    """Return whether the module of *cls* names it in ``trusted_setstate``."""
     return _contains_class(cls, getattr(sys.modules[cls.__module__], "trusted_setstate", ()))
 
 
 def is_result_class(cls: Any) -> bool:
-    """Whether *cls* is a mere record, which functions of numpy, scipy or `statistics` return.
+    """Return whether *cls* is a mere record that numpy, scipy or `statistics` returns.
 
     Their other classes are not rebuilt by value, because their compiled code trusts the contents.
     """
@@ -185,7 +185,7 @@ def is_result_class(cls: Any) -> bool:
 
 
 def why_not_users_class(cls: type) -> str | None:
-    """Why *cls* is not one of the user's importable classes, or None."""
+    """Return why *cls* is not one of the user's importable classes, or None."""
     if cls.__module__ == "__main__":
         return (
             f"class {cls.__qualname__} is defined in the program itself (__main__); "
@@ -199,12 +199,12 @@ def why_not_users_class(cls: type) -> str | None:
 
 
 def _result_package(module: str) -> str | None:
-    """The one of `_RESULT_PACKAGES` that *module* belongs to."""
+    """Return the one of `_RESULT_PACKAGES` that *module* belongs to."""
     return next((name for name in _RESULT_PACKAGES if f"{module}.".startswith(f"{name}.")), None)
 
 
 def shape_of_result(module: str, name: str) -> Shape | None:
-    """How to rebuild what a function of numpy or scipy has returned; None for other classes.
+    """Return how to rebuild what a function of numpy or scipy has returned; None for other classes.
 
     Some version of the package has, or had, the class as *module*.*name*.
     """
@@ -235,7 +235,7 @@ def shape_of_result(module: str, name: str) -> Shape | None:
 
 
 def _find_result_shape(package: str, module: str, name: str) -> Shape | None:
-    """The shape of the result class *name*, from *module* or else from another in *package*."""
+    """Return the shape of the result class *name*, from *module* or another of *package*."""
     others = [other for other in list(sys.modules) if _result_package(other) == package]
     for candidate in (module, *others):
         cls = _names_in_module(candidate).get(name)
@@ -251,18 +251,18 @@ def _names_in_module(module: str) -> dict[str, Any]:
 
 
 def _contains_class(cls: object, classes: Iterable[type]) -> bool:
-    """Whether *cls* is one of *classes*, without their metaclass's own __eq__ or __hash__."""
+    """Return whether *cls* is one of *classes*, without calling a metaclass's __eq__."""
     return any(cls is other for other in classes)
 
 
 def _name_of_class(value: Any) -> tuple[str, str] | None:
-    """The module of a class, and its name there, as the class has them; None if it is no class."""
+    """Return the module and the qualified name of a class; None for all other values."""
     # Not isinstance(), which asks the value, and an object may answer that as it likes.
     return (value.__module__, value.__qualname__) if issubclass(type(value), type) else None
 
 
 def _classes_defined_in(module: str, prefix: str, names: Mapping[str, Any]) -> Iterator[type]:
-    """The classes among *names* that were defined there, and not imported."""
+    """Yield the classes among *names* that were defined there, and not imported."""
     for name, value in list(names.items()):
         if _name_of_class(value) == (module, prefix + name):
             yield value

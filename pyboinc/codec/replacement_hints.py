@@ -81,7 +81,7 @@ _HINTS_BY_TYPE = (
 
 
 def suggest_replacement(cls: type) -> str | None:
-    """What to send instead of an instance of *cls*, a class that can not travel.
+    """Return what to send instead of an instance of *cls*, a class that can not travel.
 
     None if there is no better advice than the reason itself gives.
     """

@@ -57,11 +57,11 @@ class Shape:
         self.is_safe_key = has_builtin_hash(cls)
 
     def new(self, args: tuple[Any, ...]) -> Any:
-        """An instance without attributes, from the arguments of the opcode NEWOBJ."""
+        """Return an instance without attributes, from the arguments of the opcode NEWOBJ."""
         raise Refusal(f"{self.name} can not be made this way")
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
-        """The value that is written as a call of the class with *args*; most classes refuse."""
+        """Return the value that is written as a call of the class; most classes refuse."""
         raise Refusal(f"{self.name} would have to be called to be rebuilt")
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
@@ -79,7 +79,7 @@ class Shape:
             self._add_defaults(instance, context)
 
     def _split_state(self, state: Any) -> tuple[Any, Any]:
-        """The attributes for ``__dict__`` and the values for slots in *state*; each may be None."""
+        """Split *state* into attributes for ``__dict__`` and slots; each may be None."""
         if type(state) is tuple and len(state) == 2:
             return state
         if type(state) is list:
@@ -131,13 +131,13 @@ class Shape:
         raise Refusal(f"keys and values for a {type(instance).__name__}")
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """What the hash of *instance* depends on; `Refusal` if its hash is the user's code."""
+        """Return what the hash of *instance* depends on; `Refusal` if the user wrote it."""
         if not self.is_safe_key:
             raise Refusal(f"{self.name} has its own __hash__ or __eq__: it can not be a key")
         return ()
 
     def attributes(self, instance: Any) -> dict[str, Any]:
-        """What *instance* has in ``__dict__`` and in its slots, by name."""
+        """Return what *instance* has in ``__dict__`` and in its slots, by name."""
         values: dict[str, Any] = {}
         for name, slot in self.slots.items():
             try:
@@ -149,11 +149,11 @@ class Shape:
         return values
 
     def builtin_value(self, instance: Any) -> Any:
-        """*instance* as a value of its built-in base, such as tuple; None if it has none."""
+        """Return *instance* as a value of its built-in base, such as tuple; None if it has none."""
         return None
 
     def children(self, instance: Any) -> Sequence[Any]:
-        """The values that *instance* holds."""
+        """Return the values that *instance* holds."""
         return list(self.attributes(instance).values())
 
 
@@ -184,7 +184,7 @@ class Instance(Shape):
         return object.__new__(self.cls)
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """The compared fields of a dataclass; nothing if instances are hashed by identity."""
+        """Return the compared fields of a dataclass; nothing if it is hashed by identity."""
         if self.hashed_names is None:
             return super().key_parts(instance)
         values = self.attributes(instance)
@@ -210,7 +210,7 @@ class TupleSubclass(Shape):
         return tuple.__new__(self.cls, *args)
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """The items of the tuple, which its hash looks at."""
+        """Return the items of the tuple, which its hash looks at."""
         super().key_parts(instance)
         return self.builtin_value(instance)
 
@@ -229,14 +229,14 @@ class Scalar(Shape):
         self.base = base
 
     def new(self, args: tuple[Any, ...]) -> Any:
-        """The number or text, by the base's own ``__new__`` of arguments of exactly its type."""
+        """Return the number or text, from arguments of exactly the base's type."""
         expected = float if self.base is complex else self.base
         if len(args) > 2 or any(type(arg) is not expected for arg in args):
             raise Refusal(f"{self.name} is made of one {self.base.__name__}")
         return self.base.__new__(self.cls, *args)
 
     def builtin_value(self, instance: Any) -> Any:
-        """The number or text alone, by the base's own methods."""
+        """Return the number or text alone, by the base's own methods."""
         if self.base is str:
             return str.__str__(instance)[:]
         if self.base is bytes:
@@ -319,7 +319,7 @@ class Enumeration(Shape):
         return self._combine_flags(value, context) if member is None else member
 
     def _combine_flags(self, value: Any, context: LoadContext) -> Any:
-        """A combination of flags, made by the enum module's own code and no other."""
+        """Return a combination of flags, made by the enum module's own code and no other."""
         known = self.cls._value2member_map_  # type: ignore[attr-defined]  # an Enum class
         if type(value) is int and value in known:
             return known[value]
@@ -360,7 +360,7 @@ class Enumeration(Shape):
         raise Refusal(f"a member of {self.name} can not be changed")
 
     def children(self, instance: Any) -> Sequence[Any]:
-        """Nothing, because what a member holds is the program's own, and not from the bytes."""
+        """Return nothing: what a member holds is the program's own, and not from the bytes."""
         return ()
 
 
@@ -376,11 +376,11 @@ class Functions(Shape):
         raise Refusal("a function can not be changed")
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """Nothing, because the hash of a function does not depend on the bytes."""
+        """Return nothing, because the hash of a function does not depend on the bytes."""
         return ()
 
     def children(self, instance: Any) -> Sequence[Any]:
-        """Nothing for a function that the registry names; for a method its function and object."""
+        """Return nothing for a known function; for a method its function and its object."""
         if id(instance) in self.names:
             return ()
         if type(instance) is METHOD:
@@ -392,7 +392,7 @@ class Method(Shape):
     """A method of an object: the function travels by its name, the object by value."""
 
     def attributes(self, instance: Any) -> dict[str, Any]:
-        """The function of a method, and the object that it is bound to."""
+        """Return the function of a method, and the object that it is bound to."""
         return {"__func__": instance.__func__, "__self__": instance.__self__}
 
 
@@ -403,7 +403,7 @@ class Partial(Shape):
     """`functools.partial`: a function with some of its arguments, rebuilt without a call."""
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
-        """A partial of the function in *args*; `fill` gives it its arguments."""
+        """Return a partial of the function in *args*; `fill` gives it its arguments."""
         if len(args) != 1 or not callable(args[0]):
             raise Refusal(f"{self.name} of something that is not a function")
         return self.cls(args[0])
@@ -425,7 +425,7 @@ class Partial(Shape):
         instance.__setstate__((function, args, dict(keyword_args), dict(attributes) or None))
 
     def attributes(self, instance: Any) -> dict[str, Any]:
-        """What *instance* would call, with which arguments, and what was set on it."""
+        """Return what *instance* would call, with which arguments, and what was set on it."""
         # Not instance.__dict__: asking for it would make one.
         function, args, keyword_args, attributes = instance.__reduce__()[2]
         return {**(attributes or {}), "func": function, "args": args, "keywords": keyword_args}
@@ -435,7 +435,7 @@ class Getter(Shape):
     """`operator.itemgetter` and the like, which later get something out of what they are given."""
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
-        """A getter made of *args*, whose code does not run."""
+        """Return a getter made of *args*, whose code does not run."""
         return self.cls(*args)
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
@@ -488,7 +488,7 @@ class SparseMatrix(Instance):
         super()._fill_dict(instance, values, context)
 
     def attributes(self, instance: Any) -> dict[str, Any]:
-        """The shape and the arrays of a matrix."""
+        """Return the shape and the arrays of a matrix."""
         values = super().attributes(instance)
         return {name: values[name] for name in self.STATE_NAMES if name in values}
 
@@ -497,7 +497,7 @@ _GETTERS = "itemgetter", "attrgetter", "methodcaller"
 
 
 def shape_of(cls: type, trusted: bool = False) -> Shape:
-    """The shape of *cls*; a `Refused` one if it can not be rebuilt by value."""
+    """Return the shape of *cls*; a `Refused` one if it can not be rebuilt by value."""
     if cls is loaded("functools", "partial"):
         return Partial(cls, False)
     if cls.__module__ == "operator" and any(cls is loaded("operator", name) for name in _GETTERS):

@@ -55,12 +55,12 @@ class PendingValue:
         self.memo_index = len(context.memo)
 
     def build(self, state: Any, context: LoadContext) -> Any:
-        """The value, from the *state* in the bytes."""
+        """Return the value, from the *state* in the bytes."""
         raise AssertionError("every subclass has its own")
 
 
 def check_types(name: str, args: tuple[Any, ...], *types: type) -> tuple[Any, ...]:
-    """*args*, if they are exactly of these *types*; `Refusal` otherwise."""
+    """Return *args*, if they are exactly of these *types*; `Refusal` otherwise."""
     # Before types are known, nothing here or below uses ==, which may be the user's code.
     if len(args) != len(types) or any(type(a) is not b for a, b in zip(args, types)):
         raise Refusal(f"{name} with arguments it can not have")

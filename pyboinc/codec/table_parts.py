@@ -38,7 +38,7 @@ def dumps(
     part_name: Callable[[Any], str | None] | None = None,
     pickler_class: Callable[..., Any] = Pickler,
 ) -> bytes:
-    """The pickle of *value* by a *pickler_class*; pandas' values are in our own form.
+    """Return the pickle of *value* by a *pickler_class*; pandas' values are in our own form.
 
     Parts of it that have a *part_name* are written elsewhere.
     """
@@ -55,7 +55,7 @@ def dumps(
 
 
 def pandas_reducers() -> Reducers:
-    """The functions that take pandas' values apart, by type; none if pandas is not loaded."""
+    """Return the functions that take pandas' values apart, by type; none without pandas."""
     pd: Any = sys.modules.get("pandas")
     if not _reducers and hasattr(pd, "DataFrame") and hasattr(pd, "NaT"):
         arrays = pd.arrays
@@ -92,7 +92,7 @@ def pandas_reducers() -> Reducers:
 
 
 def _class_and_subclasses(cls: Any) -> Iterator[Any]:
-    """*cls*, and its subclasses in pandas itself."""
+    """Yield *cls*, and its subclasses in pandas itself."""
     yield cls
     for subclass in cls.__subclasses__():
         if subclass.__module__.partition(".")[0] == "pandas":
@@ -100,7 +100,7 @@ def _class_and_subclasses(cls: Any) -> Iterator[Any]:
 
 
 def node_of_table(item: Any) -> Node:
-    """*item* as `equality` sees it: by which function it is built, and of what."""
+    """Return *item* as `equality` sees it: by which function it is built, and of what."""
     function, args = pandas_reducers()[type(item)](item)
     return ("pandas", function.__name__), list(args), []
 
@@ -119,7 +119,7 @@ class _JoinedTexts:
 
 
 def _prepare_array(values: Any) -> Any:
-    """A numpy array as it can travel; if it holds texts, these are joined to one."""
+    """Return a numpy array as it can travel; if it holds texts, these are joined to one."""
     if values.dtype != object:
         return values
     kinds = set(map(type, values))
@@ -131,7 +131,7 @@ def _prepare_array(values: Any) -> Any:
 
 
 def _values_of(column: Any) -> Any:
-    """The array of a column or index, which is numpy's or pandas'."""
+    """Return the array of a column or index, which is numpy's or pandas'."""
     return (
         _prepare_array(column.to_numpy())
         if isinstance(column.dtype, import_numpy().dtype)
@@ -220,7 +220,7 @@ def _parts_of_moment(item: Any) -> Parts:
 
 
 def _portable_zone(zone: Any) -> Any:
-    """The name of a time zone, or how far it always is from UTC."""
+    """Return the name of a time zone, or how far it always is from UTC."""
     if type(zone) is timezone and zone != timezone.utc:
         return zone
     name = getattr(zone, "key", None) or getattr(zone, "zone", None)

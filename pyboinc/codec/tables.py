@@ -51,7 +51,7 @@ _pandas: Any = None
 
 
 def import_pandas() -> Any:
-    """The pandas module; `Refusal` if it is not installed."""
+    """Return the pandas module; `Refusal` if it is not installed."""
     global _pandas
     if _pandas is None:
         try:
@@ -69,7 +69,7 @@ def import_pandas() -> Any:
 
 
 def texts(kind: str, joined: str, lengths: Any) -> Any:
-    """An array of texts, which stand in *joined* one after the other."""
+    """Return an array of texts, which stand in *joined* one after the other."""
     pd, np = import_pandas(), import_numpy()
     ends = np.maximum(lengths, 0).cumsum(dtype="i8").tolist()
     if ends[-1:] != [len(joined)] and (ends or joined):
@@ -90,14 +90,14 @@ def texts(kind: str, joined: str, lengths: Any) -> Any:
 
 
 def masked(values: Any, mask: Any) -> Any:
-    """An array of numbers or truth values, some of which are missing: Int64, Float32, boolean."""
+    """Return an array in which values may be missing: Int64, Float32, boolean."""
     arrays = import_pandas().arrays
     kinds = {"b": arrays.BooleanArray, "f": arrays.FloatingArray}
     return kinds.get(values.dtype.kind, arrays.IntegerArray)(values, mask)
 
 
 def plain(values: Any) -> Any:
-    """A numpy array as pandas' own kind of array."""
+    """Return a numpy array as pandas' own kind of array."""
     return import_pandas().Series(values, dtype=values.dtype).array
 
 
@@ -107,17 +107,17 @@ def zoned(times: Any, zone: Zone) -> Any:
 
 
 def categories(codes: Any, names: Any, ordered: bool) -> Any:
-    """An array of categories, by the number of each among their *names*."""
+    """Return an array of categories, by the number of each among their *names*."""
     return import_pandas().Categorical.from_codes(codes, categories=names, ordered=ordered)
 
 
 def periods(numbers: Any, frequency: str) -> Any:
-    """An array of months, quarters and the like."""
+    """Return an array of months, quarters and the like."""
     return import_pandas().arrays.PeriodArray(numbers, dtype=_dtype_of_periods(frequency))
 
 
 def _dtype_of_periods(frequency: str) -> Any:
-    """The dtype of periods of this *frequency*, which has another name in pandas before 2.2."""
+    """Return the dtype of periods of *frequency*, which pandas before 2.2 names otherwise."""
     pd = import_pandas()
     try:
         return pd.PeriodDtype(frequency)
@@ -129,7 +129,7 @@ def _dtype_of_periods(frequency: str) -> Any:
 
 
 def intervals(left: Any, right: Any, closed: str) -> Any:
-    """An array of intervals, as `pandas.cut` makes them."""
+    """Return an array of intervals, as `pandas.cut` makes them."""
     return import_pandas().arrays.IntervalArray.from_arrays(left, right, closed=closed)
 
 
@@ -137,7 +137,7 @@ def intervals(left: Any, right: Any, closed: str) -> Any:
 
 
 def index(values: Any, name: Any, frequency: str | None) -> Any:
-    """An index of any one kind of values."""
+    """Return an index of any one kind of values."""
     pd = import_pandas()
     times = {"m": pd.TimedeltaIndex, "M": pd.DatetimeIndex}.get(values.dtype.kind)
     if times is None:
@@ -149,7 +149,7 @@ def index(values: Any, name: Any, frequency: str | None) -> Any:
 
 
 def steps(start: int, stop: int, step: int, name: Any) -> Any:
-    """An index of numbers in equal steps, as a new table has it."""
+    """Return an index of numbers in equal steps, as a new table has it."""
     return import_pandas().RangeIndex(start, stop, step, name=name)
 
 
@@ -161,7 +161,7 @@ def levels(values: tuple[Any, ...], codes: tuple[Any, ...], names: tuple[Any, ..
 
 
 def column(values: Any, labels: Any, name: Any, attrs: Pairs) -> Any:
-    """A `pandas.Series`."""
+    """Return a `pandas.Series`."""
     result = import_pandas().Series(values, index=labels, dtype=values.dtype, name=name)
     if attrs:
         result.attrs = dict(attrs)
@@ -169,7 +169,7 @@ def column(values: Any, labels: Any, name: Any, attrs: Pairs) -> Any:
 
 
 def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, attrs: Pairs) -> Any:
-    """A `pandas.DataFrame`; each of *blocks* has the places of its columns, and their values.
+    """Return a `pandas.DataFrame`; each block has the places of its columns, and their values.
 
     The values are the rows of an array, or one column of another kind.
     """
@@ -203,7 +203,7 @@ def duration(length: Any) -> Any:
 
 
 def period(number: int, frequency: str) -> Any:
-    """A `pandas.Period`, such as one month."""
+    """Return a `pandas.Period`, such as one month."""
     return import_pandas().Period(ordinal=number, freq=_dtype_of_periods(frequency).freq)
 
 
@@ -230,7 +230,7 @@ def _is_one_of(*values: str) -> Check:
 
 
 def _is_array_of(kinds: str, dimensions: int = 1) -> Check:
-    """An array of these kinds of numpy's."""
+    """Return a check for an array whose dtype is of one of these *kinds*."""
 
     def check(context: LoadContext, arg: Any) -> bool:
         is_array = type(arg) is import_numpy().ndarray
@@ -251,7 +251,7 @@ def _is_text_lengths(context: LoadContext, arg: Any) -> bool:
 
 
 def is_safe_name(text: Any) -> bool:
-    """Whether *text* may name a time zone, for which pandas opens a file, or a frequency."""
+    """Return whether *text* may name a time zone, for which pandas opens a file, or a frequency."""
     return type(text) is str and len(text) < _MAX_NAME_LENGTH and _NAME_CHARACTERS.issuperset(text)
 
 
@@ -278,7 +278,7 @@ def _are_attrs(context: LoadContext, arg: Any) -> bool:
 
 
 def _is_column_values(context: LoadContext, arg: Any) -> bool:
-    """The values of a column: an array of numpy's or pandas'."""
+    """Return whether *arg* may be the values of a column: an array of numpy's or pandas'."""
     if type(arg) is import_numpy().ndarray:
         return arg.ndim == 1 and arg.dtype.kind in "biufcMmO"
     return issubclass(type(arg), import_pandas().api.extensions.ExtensionArray)
@@ -289,7 +289,7 @@ def _is_index(context: LoadContext, arg: Any) -> bool:
 
 
 def _is_searched_index(context: LoadContext, arg: Any) -> bool:
-    """An index in which pandas searches for values that are there twice.
+    """Return whether *arg* is an index, and charge for pandas' search for duplicates in it.
 
     To find them, it hashes numbers that are in no order.  An attacker can choose numbers that all
     have the same hash, and then the search takes the square of their number.
@@ -328,7 +328,7 @@ _is_closed_side = _is_one_of("left", "right", "both", "neither")
 
 
 def _is_interval_edge(context: LoadContext, arg: Any) -> bool:
-    """One end of an interval."""
+    """Return whether *arg* may be an end of an interval."""
     pd = import_pandas()
     plain_kinds = (int, float, pd.Timestamp, pd.Timedelta)
     return any(type(arg) is kind for kind in plain_kinds) or _is_scalar_of("iuf")(context, arg)
@@ -356,7 +356,7 @@ CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
 
 
 def _checked_constructor(function: Callable[..., Any]) -> Constructor:
-    """The stand-in for *function*, which calls it if its arguments pass their `CHECKS`."""
+    """Return the stand-in for *function*, which calls it if its arguments pass their `CHECKS`."""
     checks = CHECKS[function]
 
     def call(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -378,7 +378,7 @@ def _checked_constructor(function: Callable[..., Any]) -> Constructor:
 
 
 def _bytes_copied_before(context: LoadContext, args: Any) -> int:
-    """The bytes of arrays in *args* that have been copied before; the first copy is free."""
+    """Return the bytes of arrays in *args* that have been copied before; the first copy is free."""
     size = 0
     for arg in args:
         if type(arg) is tuple:

@@ -216,15 +216,15 @@ class Instance:
                 write(self.task.resolve(OUTPUT), data)
         self.has_returned = True
 
-    def _write_notes(self, name: str, max_bytes: int, write: Callable[[int], None]) -> None:
-        """Call *write* with the open file *name*, if this is one of the first jobs here."""
+    def _write_notes(self, name: str, max_bytes: int, write_to: Callable[[int], None]) -> None:
+        """Call *write_to* with the open file *name*, if this is one of the first jobs here."""
         try:
             notes = os.open(f"{self.slot}/../../{name}", os.O_WRONLY | os.O_APPEND)
         except OSError:
             return
         try:
             if os.fstat(notes).st_size < max_bytes:
-                write(notes)
+                write_to(notes)
         finally:
             os.close(notes)
 
