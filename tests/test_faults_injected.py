@@ -23,7 +23,7 @@ from pyboinc.config.limits import Limits
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.spool_and_journal import SpooledCall
-from pyboinc.master import own_faults
+from pyboinc.master import master_faults
 from pyboinc.worker.worker import EndedInstance
 
 MAX_OUTPUT = 1000
@@ -59,7 +59,7 @@ def master_fails(kind: FaultKind, monkeypatch: pytest.MonkeyPatch) -> bool:
     """Whether a master is killed at a step that writes, or gets an error there."""
     monkeypatch.setattr(disk, "before_step", disk.before_step)  # restored after the test
     monkeypatch.setattr(os, "kill", Mock(side_effect=OSError))
-    own_faults.install(FaultPlan(0, {kind: 1}), 0)
+    master_faults.install(FaultPlan(0, {kind: 1}), 0)
     try:
         disk.crash_point("write", "file")
     except OSError:
