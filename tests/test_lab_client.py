@@ -33,7 +33,7 @@ def square(side):
 
 if __name__ == "__main__":
     with Executor() as pool:
-        print(pool.submit(square, 17).result())
+        print(sum(pool.map(square, range(10))))
 """
 
 
@@ -56,7 +56,7 @@ def test_a_client_that_is_attached_once(tmp_path: Path) -> None:
         ann = lab.invite("ann")
         started = pool.start("--lab", environ=ann, command=(sys.executable, "fit.py"))
         run = finish(started, 240)
-        assert (run.stdout, run.code) == ("289\n", 0), run
+        assert (run.stdout, run.code) == ("285\n", 0), run
         assert "square() takes this to the lab's computers, where" in run.stderr
     finally:
         os.killpg(client.pid, signal.SIGTERM)
