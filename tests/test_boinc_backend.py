@@ -30,7 +30,7 @@ from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import user_name, why_no_access
 from pyboinc.backends.boinc.project_config import Project
-from pyboinc.backends.boinc.queries import ABORTED, IN_PROGRESS, INIT, RETIRED, Batches
+from pyboinc.backends.boinc.queries import ABORTED, IN_PROGRESS, INIT, RETIRED, BatchTable
 from pyboinc.backends.boinc.setup import validate
 from pyboinc.backends.boinc.templates import input_template, template_name
 from pyboinc.backends.pace import counts_text
@@ -215,7 +215,7 @@ def test_a_directory_in_another_script(make: Make, charset: str, kept: str) -> N
     """Batch: its description is what the project's table can hold of the directory's name."""
     project = make(1).project
     project.execute(f"alter table batch convert to character set {charset}")
-    batches = Batches(Database(Project(project.root, "pyboinc").login))
+    batches = BatchTable(Database(Project(project.root, "pyboinc").login))
     number = batches.create("x", "pyboinc", None, "é ж\N{SNAKE}")
     ((said,),) = project.select("select description from batch where id=%s", number)
     assert said.startswith(kept)
@@ -332,20 +332,7 @@ def test_a_database_that_is_away_is_told_of(
     assert "shown is what has come into the job directory" in told.stderr
 
 
-@pytest.mark.parametrize(
-    ("change", "flags", "told"),
-    [
-        (
-            "<db_passwd>.*",
-            (),
-            r"does not let \S+ in: .*; mend db_host, db_name, db_user or db_passwd",
-        ),
-        ("", ("--batch-user=eve@example.org",), "the project has no user 'eve@example.org'"),
-    ],
-)
-def test_fresh_keeps_a_batch_if_none_can_begin(
-    tmp_path: Path, change: str, flags: tuple[str, ...], told: str
-) -> None:
+def test_fresh_keeps_a_batch_if_none_can_begin(tmp_path: Path) -> None:
     """Database: --fresh is refused before the earlier batch is given up."""
     mariadb.require()
     project = StandIn(tmp_path / "project")
@@ -355,10 +342,11 @@ def test_fresh_keeps_a_batch_if_none_can_begin(
     try:
         with closing(World(project)) as world, world.at_work():
             assert place.run().code == 0
-            if change:
-                config.write_text(re.sub(change, "<db_passwd>wrong</db_passwd>", text))
-            run = place.run("--fresh", *flags)
-            assert run.code in (2, 3) and re.search(told, run.stderr), run
+            run = place.run("--fresh", "--batch-user=eve@example.org")
+            assert run.code in (2, 3) and "has no user 'eve@example.org'" in run.stderr, run
+            config.write_text(text.replace(PASSWORD, "wrong"))
+            run = place.run("--fresh")
+            assert run.code in (2, 3) and "mend db_host, db_name, db_user or" in run.stderr, run
             config.write_text(text)
             assert not (place / ".pyboinc/previous").exists()
             assert "resume: 4 of 4 handled" in place.run().stderr

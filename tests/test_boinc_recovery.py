@@ -2,8 +2,8 @@
 
 The steps are the rows of "A real project" in steps.md.  For each row a real process is killed just
 before it reaches the step; then the program is run again and must end as if nothing had happened:
-the same answer, one job for each call.  In an ordinary run each row is tried once, at an occurrence
-drawn from the seed; with PYBOINC_TEST_EVERY_STEP=1 at each, and every other step of the master too.
+the same answer, one job for each call.  An ordinary run tries each of ROWS once, at an occurrence
+drawn from the seed; PYBOINC_TEST_EVERY_STEP=1 tries every step, at each occurrence.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ def rows() -> Iterator[Row]:
                     yield Row(step, about)
 
 
-ROWS = list(dict.fromkeys(rows()))
+ROWS = [row for row in dict.fromkeys(rows()) if EVERY_STEP or row.step not in ("write", "fsync")]
+"""A kill before "write" or "fsync" leaves the project as one before the "publish" after them."""
 
 
 @pytest.fixture(scope="module")

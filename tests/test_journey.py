@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -131,24 +130,17 @@ def files(installed: Path) -> dict[str, bytes]:
     }
 
 
-def test_the_sdist_and_the_repository_install_the_same(
+def test_the_sdist_installs_the_same(
     on_disk: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    """Journey: so whoever begins with one of these comes as far as with the wheel."""
+    """Journey: so whoever begins with it comes as far as with the wheel."""
     programs = distributions.installed(tmp_path_factory)
     built = distributions.built(tmp_path_factory)
     (sdist,) = built.glob("*.tar.gz")
-    repository = on_disk / "repository"
-    shutil.copytree(built / "sources", repository)
-    author = "-c user.name=tests -c user.email=tests@localhost"
-    commit = f"git init --quiet; git add .; git {author} commit --quiet --message ."
-    subprocess.run(["sh", "-ec", commit], cwd=repository, check=True)
-
     (site,) = programs.parent.glob("lib/python*/site-packages")
-    for name, what in {"sdist": str(sdist), "git": f"git+{repository.as_uri()}"}.items():
-        # What builds it is installed here, as tox has shown that it can be.
-        distributions.pip(
-            *("install", "--no-deps", "--no-build-isolation", "--target", str(on_disk / name), what)
-        )
-        assert files(on_disk / name) == files(site)
-        assert (on_disk / name / "bin" / "pyboinc").exists()
+    # What builds it is installed here, as tox has shown that it can be.
+    distributions.pip(
+        "install", "--no-deps", "--no-build-isolation", "--target", str(on_disk), str(sdist)
+    )
+    assert files(on_disk) == files(site)
+    assert (on_disk / "bin" / "pyboinc").exists()

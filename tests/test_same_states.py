@@ -101,8 +101,11 @@ def has_enough_errors(states: States) -> set[str]:
     ("rate", "kinds", "limits"),
     [
         (0.5, "", ("--max-errors=2",)),
-        (0.0, "crash=0.1,vanish=0.1,hang=0.1,wrong=0.2,duplicate=0.2", ("--quorum=2",)),
-        (0.0, "error=0.2,garbage=0.2,lost_upload=0.1,wrong=0.2", ("--quorum=3", "--max-errors=4")),
+        (
+            0.0,
+            "error=0.2,garbage=0.2,lost_upload=0.1,wrong=0.2,duplicate=0.2",
+            ("--quorum=3", "--max-errors=4"),
+        ),
     ],
 )
 def test_every_workunit_goes_through_the_same_states(

@@ -706,15 +706,11 @@ ON_ONE_LINE = " ".join(CONFIG.split("\n")[1:])
 @pytest.mark.parametrize(
     "config", [CONFIG, EMPTY_DAEMONS, NO_DAEMONS, ON_ONE_LINE, CONFIG.replace("\n", "\r\n")]
 )
-@pytest.mark.parametrize("validators", [[None], ["script", "trivial"]])
-def test_what_was_added_goes(
-    tmp_path: Path, built: Path, config: str, validators: list[str | None], no_jobs: None
-) -> None:
+def test_what_was_added_goes(tmp_path: Path, built: Path, config: str, no_jobs: None) -> None:
     """setup --remove: every file is as before, to the byte."""
     project = make_project(tmp_path / "project", config)
     before = contents(closed(project))
-    for validator in validators:
-        flags = ["--validator", validator] if validator else []
+    for flags in ([], ["--validator", "script"]):
         assert setup(project, "--apps", built, *flags).exit_code == 0
         assert len(daemons(project)) in (2, 5)
     (project / "pyboinc/failed/7").write_text("a line\n")

@@ -19,7 +19,7 @@ from pyboinc.app import signing
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import user_name, why_no_access
 from pyboinc.backends.boinc.project_config import CONFIG_XML, Project
-from pyboinc.backends.boinc.queries import Batches
+from pyboinc.backends.boinc.queries import BatchTable
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.daemon_processes import find_process, host_name
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
@@ -95,7 +95,7 @@ def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
         return
     try:
         with closing(Database(facts.login, timeout=0)) as database:
-            account = Batches(database).account_id(user_name(os.geteuid()))
+            account = BatchTable(database).account_id(user_name(os.geteuid()))
     except BackendError as error:
         yield Finding.fault("the accounts can not be read", str(error))
         return
@@ -220,14 +220,12 @@ def check_stop_files(facts: ProjectFacts) -> Iterator[Finding]:
 
 def check_keys(facts: ProjectFacts) -> Iterator[Finding]:
     """Check the signing keys: BOINC's for app versions, and PyBOINC's for slaves."""
-    key_folder = Path(facts.options.value("key_dir") or facts.root / "keys")
     yield Finding.fault_unless(
-        (key_folder / "code_sign_public").is_file(),
+        (facts.key_folder / "code_sign_public").is_file(),
         "keys/code_sign_public",
         "make_project makes it",
     )
-    private = key_folder / "code_sign_private"
-    if private.exists():
+    if (facts.key_folder / "code_sign_private").exists():
         yield Finding.note(
             "BOINC's private key code_sign_private lies on this server",
             "who breaks in can give volunteers any program: for a public project keep it on a "

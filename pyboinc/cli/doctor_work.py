@@ -78,25 +78,26 @@ def _check_keys(
     key_file = facts.pyboinc_folder / "public_key"
     try:
         project_key = key_id(signing.read_public_key(key_file))
-        boinc_keys = facts.root / (facts.options.value("key_dir") or "keys")
-        code_sign_public = (boinc_keys / "code_sign_public").read_text("ascii", "replace")
+        code_sign_public = facts.read_code_sign_key()
     except (OSError, RejectedArchive):
         return  # doctor_project.check_keys() reports it
+    if not code_sign_public:
+        return  # likewise
     folders = {(folder.number, folder.platform): folder for folder in versions_in(apps)}
-    wrong = []
+    mismatched = []
     for version in current:
         folder = folders.get((version.number, version.platform))
         if folder is not None and (
-            version.key not in ("", project_key)
+            version.key not in (None, project_key)
             or registered.has_other_files(folder, apps / str(folder), code_sign_public)
         ):
-            wrong.append(str(version))
+            mismatched.append(str(version))
     number = app_versions.next_version(number for number, _ in registered.versions)
     build = shell_quote("pyboinc", "build", "--version", number, "--public-key")
     yield Finding.fault_unless(
-        not wrong,
-        f"{', '.join(wrong)}: volunteers have files of another key, and refuse all slaves"
-        if wrong
+        not mismatched,
+        f"{', '.join(mismatched)}: volunteers have files of another key, and refuse all slaves"
+        if mismatched
         else f"volunteers run what the key {project_key} has signed",
         f"{build} {shell_quote(key_file)}; then: {facts.setup_command} --apps DIR",
     )

@@ -12,7 +12,7 @@ from pathlib import Path
 from pyboinc import config
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.project_config import find_project
-from pyboinc.backends.boinc.queries import Batches
+from pyboinc.backends.boinc.queries import BatchTable
 from pyboinc.errors import ConfigurationError
 from pyboinc.lab.account_manager import ProjectAccount
 
@@ -40,7 +40,7 @@ class RealProject:
         """Return the project's URL, with the key of the account that owns the batches."""
         project = find_project(self.settings(lab_folder), None)
         database = Database(project.login, READER_TIMEOUT_SECONDS)
-        owner = Batches(database).owner_id(self.user)
+        owner = BatchTable(database).owner_id(self.user)
         rows = database.select("select authenticator from user where id=%s", owner)
         url = project.read_config().value("master_url")
         if not rows or not url:

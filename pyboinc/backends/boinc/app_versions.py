@@ -26,8 +26,8 @@ class CurrentVersion(NamedTuple):
 
     number: int
     platform: str
-    #: the short name of the key with which its slaves must be signed; "" if that is not known
-    key: str = ""
+    #: the short name of the key with which its slaves must be signed; None if that is not known
+    key: str | None = None
     #: the modules of packages that its slaves can import; None if they are not known
     modules: frozenset[str] | None = None
 
@@ -52,7 +52,7 @@ def read_version(version: Version, folder: Path) -> CurrentVersion:
     except OSError:
         version_xml = b""
     return CurrentVersion(
-        version.number, version.platform, key_in(version_xml), modules_in(version_xml)
+        version.number, version.platform, key_in(version_xml) or None, modules_in(version_xml)
     )
 
 
@@ -111,11 +111,11 @@ def find_outdated_versions(
     """
     outdated = []
     for version in versions:
-        if version.modules is not None:
-            newer = [other.modules or () for other in versions if other.number > version.number]
-            missing = {*chain(*newer)} - version.modules
-            if missing:
-                outdated.append((version, sorted(missing)))
+        if version.modules is None:
+            continue
+        newer = [other.modules or () for other in versions if other.number > version.number]
+        if missing := set(chain(*newer)) - version.modules:
+            outdated.append((version, sorted(missing)))
     return outdated
 
 

@@ -17,7 +17,7 @@ from pyboinc.backends.boinc.create_work import wait_for_create_work
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.job_maker import JobMaker
 from pyboinc.backends.boinc.project_config import PYBOINC_SUBFOLDERS, find_project
-from pyboinc.backends.boinc.queries import Batch, Batches
+from pyboinc.backends.boinc.queries import Batch, BatchTable
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.backends.boinc.standstill import StandstillReporter
@@ -52,7 +52,7 @@ class BoincBackend(Backend):
         self._settings = settings
         self._project = find_project(settings, directory.record)
         self._database = Database(self._project.login, READER_TIMEOUT_SECONDS)
-        self._batches = Batches(self._database)
+        self._batches = BatchTable(self._database)
         self._standstill = StandstillReporter(self._database, self._project)
         self._archives = Archives(directory, self._project, settings.signing_key)
         self._batch_number = 0

@@ -8,13 +8,14 @@ from dataclasses import replace
 
 from pyboinc.backends import Attempt, Failure
 from pyboinc.backends.boinc.database import as_text
-from pyboinc.backends.boinc.queries import CANCELLED, NOT_SENT, InstanceRow
+from pyboinc.backends.boinc.queries import InstanceRow
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, read_task_report
 from pyboinc.config.limit_message import deadline_message, limit_message
 from pyboinc.config.limits import Limits
 from pyboinc.project.states import (
     OUTCOME_TEXTS,
     REASONS_OF_ERRORS,
+    ErrorMask,
     Outcome,
     ServerState,
     describe_outcome,
@@ -85,11 +86,12 @@ def make_failure(
     project has removed the instances from its database.
     """
     # Cancelling a job also lowers its limits, so the bits for reached limits are no reason then.
-    reason_bits = error_mask & (NOT_SENT | CANCELLED) or error_mask
+    cancel_bits = error_mask & (ErrorMask.COULDNT_SEND_RESULT | ErrorMask.CANCELLED)
+    reason_bits = cancel_bits or error_mask
     reasons = [text for bit, text in REASONS_OF_ERRORS.items() if reason_bits & bit]
     if (
         attempts
-        and not error_mask & CANCELLED
+        and not error_mask & ErrorMask.CANCELLED
         and all(attempt.outcome == OUTCOME_TEXTS[Outcome.NO_REPLY] for attempt in attempts)
     ):
         hosts = len({attempt.host for attempt in attempts})

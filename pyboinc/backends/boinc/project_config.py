@@ -78,6 +78,7 @@ class Project:
         self._configured_folders = [
             self.root / config.value(name) for name in _FOLDER_OPTIONS if config.value(name)
         ]
+        self.key_folder = self.root / (config.value("key_dir") or "keys")
         self.fanout = self._read_fanout(config)
         self.pyboinc_folder = self.root / PYBOINC_FOLDER
 
@@ -110,6 +111,11 @@ class Project:
     def read_daemons(self) -> list[Daemon]:
         """Read config.xml, and return its daemons."""
         return parse_daemons(self.read_xml(CONFIG_XML)[1])
+
+    def read_code_sign_key(self) -> str:
+        """Return BOINC's public key for the files of app versions; it is empty if there is none."""
+        path = self.key_folder / "code_sign_public"
+        return path.read_text("ascii", "replace") if path.is_file() else ""
 
     def _required_value(self, config: Element, name: str) -> str:
         if not config.value(name):

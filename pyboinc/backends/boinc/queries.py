@@ -2,6 +2,10 @@
 
 Queries that may find a million rows read them in pages.  The only query that runs every second
 finds a single row by its ID.
+
+The numbers in the SQL are those of :mod:`pyboinc.project.states`.  A result's ``server_state`` is 2
+if it is unsent, 4 in progress, and 5 over.  Its ``outcome`` is 3 for a client error, 4 for no
+reply, 5 if it was not needed, 6 for a validate error, and 7 if its host has detached.
 """
 
 from __future__ import annotations
@@ -18,7 +22,12 @@ from pyboinc.backends.boinc.database import Database, Row, as_text
 from pyboinc.backends.boinc.permissions import user_name
 from pyboinc.backends.boinc.workunit_names import JobName, parse_workunit, workunit_name
 from pyboinc.errors import ConfigurationError
-from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT, ValidateState
+from pyboinc.project.states import (
+    EXIT_ABORTED_BY_PROJECT,
+    AssimilateState,
+    ErrorMask,
+    ValidateState,
+)
 
 PAGE_SIZE = 2000
 """How many workunits a query reads or changes."""
@@ -31,12 +40,6 @@ _MAX_CANCELLED_PER_SECOND = 100
 
 INIT, IN_PROGRESS, COMPLETE, ABORTED, RETIRED = range(5)
 """The states of a batch (``html/inc/common_defs.inc``)."""
-
-NOT_SENT, CANCELLED = 1, 16
-"""Bits of a workunit's error mask (``db/boinc_db_types.h``)."""
-
-_ASSIMILATE_DONE = 2
-"""A workunit's ``assimilate_state`` after its outcome was delivered."""
 
 UNDECIDED = "canonical_resultid=0 and error_mask=0"
 """The SQL condition for workunits that have neither succeeded nor been given up."""
@@ -139,7 +142,7 @@ def _tried_by_all_hosts(distinct_column: str) -> str:
     )
 
 
-class Batches:
+class BatchTable:
     """The batches of a project, with the apps and the accounts that they belong to."""
 
     def __init__(self, database: Database) -> None:
@@ -345,7 +348,7 @@ class Batch:
         failures of an aborted batch always count, because it may take days until the assimilator is
         told of workunits that were never sent.
         """
-        if_delivered = f" and assimilate_state={_ASSIMILATE_DONE}" if only_delivered else ""
+        if_delivered = f" and assimilate_state={AssimilateState.DONE:d}" if only_delivered else ""
         is_failed = _FAILED if is_aborted else _FAILED + if_delivered
         sums = (
             f"count(*), coalesce(sum(canonical_resultid<>0{if_delivered}), 0), "
@@ -383,8 +386,8 @@ class Batch:
         )
         return [int(number) for (number,) in rows]
 
-    def cancel(self, workunit_ids: Sequence[int], error_bit: int = CANCELLED) -> None:
-        """Give up the undecided ones of these workunits, and set *error_bit* in their error masks.
+    def cancel(self, workunit_ids: Sequence[int], reason: ErrorMask = ErrorMask.CANCELLED) -> None:
+        """Give up the undecided ones of these workunits, and add *reason* to their error masks.
 
         ``bin/cancel_jobs`` does nearly the same.  But then the assimilator starts a script for each
         workunit, and the results of all other batches wait.  Here the workunits are marked as
@@ -400,8 +403,8 @@ class Batch:
                 list(page),
             )
             self._database.change(
-                f"update workunit set error_mask=error_mask|{error_bit}, "
-                f"transition_time=%s+id mod %s, assimilate_state={_ASSIMILATE_DONE}, "
+                f"update workunit set error_mask=error_mask|{reason:d}, "
+                f"transition_time=%s+id mod %s, assimilate_state={AssimilateState.DONE:d}, "
                 "max_total_results="
                 "(select count(*) from result r where r.workunitid=workunit.id) "
                 f"where id in %s and {UNDECIDED}",
@@ -416,7 +419,8 @@ class Batch:
         count = self._database.count(f"workunit where {condition}", self.number)
         self._database.change(
             "update workunit set transition_time=%s+id mod %s, "
-            f"assimilate_state=if(canonical_resultid=0, {_ASSIMILATE_DONE}, 0) where {condition}",
+            f"assimilate_state=if(canonical_resultid=0, {AssimilateState.DONE:d}, 0) "
+            f"where {condition}",
             int(time.time()),
             1 + count // _MAX_CANCELLED_PER_SECOND,
             self.number,

@@ -30,7 +30,6 @@ from pyboinc.backends.boinc.failures import add_limit_message, make_attempt, mak
 from pyboinc.backends.boinc.project_config import Project, distinct_result_column
 from pyboinc.backends.boinc.queries import (
     ABORTED,
-    NOT_SENT,
     RETIRED,
     Batch,
     InstanceRow,
@@ -44,6 +43,7 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory
 from pyboinc.jobdir.ownership import OUTCOME_NAME
+from pyboinc.project.states import ErrorMask
 
 POLL_SECONDS = 1.0
 """Seconds between two checks of the batch's state in the database."""
@@ -273,7 +273,7 @@ class BatchWatcher:
             workunit_ids = self._batch.ids_tried_by_all_hosts(
                 distinct_column, active_since, NEW_HOST_WAIT_SECONDS
             )
-            self._batch.cancel(workunit_ids, NOT_SENT)
+            self._batch.cancel(workunit_ids, ErrorMask.COULDNT_SEND_RESULT)
             self._batch.offer_tried_results_last(self._project.app, distinct_column, active_since)
 
     # Counting.

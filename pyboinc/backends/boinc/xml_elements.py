@@ -63,7 +63,7 @@ class _ElementReader:
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self._mark_length = len(BYTE_ORDER_MARK) if data.startswith(BYTE_ORDER_MARK) else 0
+        self._bom_length = len(BYTE_ORDER_MARK) if data.startswith(BYTE_ORDER_MARK) else 0
         self._parser = expat.ParserCreate(BYTE_ENCODING)
         self._parser.buffer_text = True
         self._parser.StartElementHandler = self._start_element
@@ -73,11 +73,11 @@ class _ElementReader:
         self._root: Element
 
     def read(self) -> Element:
-        self._parser.Parse(self._data[self._mark_length :], True)
+        self._parser.Parse(self._data[self._bom_length :], True)
         return self._root
 
     def _start_element(self, name: str, attributes: dict[str, str]) -> None:
-        start = self._parser.CurrentByteIndex + self._mark_length
+        start = self._parser.CurrentByteIndex + self._bom_length
         element = Element(name, start)
         element.content_start = _find_end_of_tag(self._data, start)
         if self._open_elements:
@@ -91,7 +91,7 @@ class _ElementReader:
         if self._data[element.content_start - 2 : element.content_start] == b"/>":
             element.content_end = element.end = element.content_start
         else:
-            element.content_end = self._parser.CurrentByteIndex + self._mark_length
+            element.content_end = self._parser.CurrentByteIndex + self._bom_length
             element.end = _find_end_of_tag(self._data, element.content_end)
 
     def _add_characters(self, text: str) -> None:

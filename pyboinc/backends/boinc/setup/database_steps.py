@@ -44,7 +44,7 @@ class RetireVersions:
 
 
 @dataclass
-class ForgetRetiredVersions:
+class DeleteRetiredVersions:
     """Deletes retired versions, so that they can be registered again with the same files."""
 
     login: DatabaseLogin
@@ -64,7 +64,7 @@ def _version_names(versions: Collection[tuple[int, str]]) -> str:
     return ", ".join(f"{version_text(number)}/{platform}" for number, platform in sorted(versions))
 
 
-def _change_versions(step: RetireVersions | ForgetRetiredVersions, query: str) -> None:
+def _change_versions(step: RetireVersions | DeleteRetiredVersions, query: str) -> None:
     with closing(Database(step.login, _TIMEOUT_SECONDS)) as database:
         for number, full_platform in sorted(step.versions):
             platform, _, plan_class = full_platform.partition("__")

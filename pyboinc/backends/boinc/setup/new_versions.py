@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from pyboinc.app.versions import Version, key_in, versions_in
+from pyboinc.app.versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import CurrentVersion
 from pyboinc.backends.boinc.setup import registration
@@ -30,18 +30,23 @@ class NewVersions:
         self.revived: list[Version] = []
         """Versions that were retired by `--remove`, and are added again."""
 
-    def add(self, version: Version, folder: Path, is_installed: bool) -> None:
-        """Add a version that was built into *folder*; raise if hosts could not use it."""
+    def add(self, version: Version, folder: Path, is_installed: bool, key: str | None) -> None:
+        """Add a version that was built into *folder*; raise if hosts could not use it.
+
+        *key* is the project's public key, if it has one.
+        """
         self._built_folders[version] = folder
+        if key:
+            self._check_key(version, key)
         if not is_installed:
             self._check_files_unchanged(version)
             self._check_packages(version)
 
-    def check_key(self, folder: Path, project_key: str) -> None:
-        """Raise if the app version in *folder* refuses slaves that this key has signed."""
-        path = folder / "version.xml"
-        trusted_key = key_in(path.read_bytes()) if path.is_file() else ""
-        if project_key and trusted_key not in ("", key_id(project_key)) and not self._force:
+    def _check_key(self, version: Version, project_key: str) -> None:
+        """Raise if *version* refuses slaves that the project's key has signed."""
+        folder = self._built_folders[version]
+        trusted_key = app_versions.read_version(version, folder).key
+        if trusted_key not in (None, key_id(project_key)) and not self._force:
             key_file = self._project.pyboinc_folder / "public_key"
             raise ConfigurationError(
                 f"{folder} runs only what the key {trusted_key} has signed, and this project's key "
@@ -53,13 +58,12 @@ class NewVersions:
 
         If its files are the same, and `--remove` has retired it, add it to ``revived``.
         """
-        registered, key = self._registration, (version.number, version.platform)
+        registered = self._registration
+        key = (version.number, version.platform)
         if registered is None or key not in registered.versions:
             return
-        key_folder = Path(self._project.read_config().value("key_dir") or "keys")
-        code_sign_public = self._project.read_file(str(key_folder / "code_sign_public")) or b""
         if registered.has_other_files(
-            version, self._built_folders[version], code_sign_public.decode("ascii", "replace")
+            version, self._built_folders[version], self._project.read_code_sign_key()
         ):
             number = app_versions.next_version(number for number, _ in registered.versions)
             raise ConfigurationError(
@@ -102,7 +106,8 @@ class NewVersions:
             return
         newest = {version.platform: version for version in self._current_versions()}
         for version, folder in sorted(self._built_folders.items()):
-            if version.number >= newest.get(version.platform, CurrentVersion(0, "")).number:
+            current = newest.get(version.platform)
+            if current is None or version.number >= current.number:
                 newest[version.platform] = app_versions.read_version(version, folder)
         for outdated, missing in app_versions.find_outdated_versions([*newest.values()]):
             reason = (

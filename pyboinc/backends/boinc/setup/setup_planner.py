@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 import time
 from dataclasses import dataclass
 from hashlib import sha256
@@ -24,7 +25,7 @@ from pyboinc.backends.boinc.project_config import (
 )
 from pyboinc.backends.boinc.setup import daemon_processes, record, registration
 from pyboinc.backends.boinc.setup.config_editor import OPTIONS, ConfigEditor, with_host_name
-from pyboinc.backends.boinc.setup.database_steps import ForgetRetiredVersions
+from pyboinc.backends.boinc.setup.database_steps import DeleteRetiredVersions
 from pyboinc.backends.boinc.setup.new_versions import NewVersions
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
 from pyboinc.backends.boinc.setup.steps import (
@@ -109,18 +110,17 @@ class SetupPlanner:
         self._ensure_group_directory(PYBOINC_FOLDER, 0o2770)
         for folder in PYBOINC_SUBFOLDERS:
             self._ensure_group_directory(f"{PYBOINC_FOLDER}/{folder}", 0o2770)
-        # Masters of other members of the group write into these, too.  Their modes depend on the
-        # umask of the user who called make_project.
-        # Volunteers' outputs come into the last one by the web server, which is in the group.
+        # Other members of the group write into these: masters, and the web server.  Their modes
+        # depend on the umask of the user who called make_project.
         project = self.project
         for path in (project.root / "templates", project.download_folder, project.upload_folder):
             if path.is_dir():
-                self._ensure_group_directory(self.project.relative_name(path), 0o070)
+                self._ensure_group_directory(project.relative_name(path), stat.S_IRWXG)
         # The next two are not recorded, so --remove leaves them, because all apps need them.
         # The scheduler runs as the web server's user, and sends no jobs if it can't write its log.
         # If the computer was renamed, `bin/start` makes the directory for its owner alone.
         logs = f"log_{daemon_processes.host_name()}"
-        if not self.project.has_mode(logs, 0o070):
+        if not self.project.has_mode(logs, stat.S_IRWXG):
             self.plan.steps.append(MakeDirectory(logs))
         # With this key anybody can let volunteers run any program.
         key = self.project.path("keys/code_sign_private")
@@ -188,15 +188,15 @@ class SetupPlanner:
             )
         self._ensure_file(name, data)
 
-    def _ensure_public_key(self) -> str:
-        """Write the public key that was given; return the project's key, or "" if it has none."""
+    def _ensure_public_key(self) -> str | None:
+        """Write the public key that was given; return the project's key, if it has one."""
         before = self.project.read_file(f"{PYBOINC_FOLDER}/public_key")
         if self.request.public_key is None:
             if before is None:
                 self.plan.notes.append(
                     "no public key yet: pyboinc keygen makes a pair, --public-key FILE puts it here"
                 )
-            return (before or b"").decode()
+            return before.decode() if before else None
         key = signing.read_public_key(self.request.public_key)
         data = key.encode()
         if before not in (None, data) and not self.request.force:
@@ -210,7 +210,7 @@ class SetupPlanner:
 
     # The app and its versions.
 
-    def _copy_built_versions(self, key: str) -> list[Version]:
+    def _copy_built_versions(self, key: str | None) -> list[Version]:
         """Copy the app versions that were built; return all versions that the project will have.
 
         *key* is the text of the project's public key.
@@ -227,14 +227,13 @@ class SetupPlanner:
                 "some, and says where"
             )
         for version in new:
-            self._new_versions.check_key(built / str(version), key)
             for other in installed - {version}:
                 if (other.number, other.platform) == (version.number, version.platform):
                     raise ConfigurationError(
                         f"BOINC takes {version.version} for {other.version}, which is there "
                         "already: what follows the point is a number; choose another --version"
                     )
-            self._new_versions.add(version, built / str(version), version in installed)
+            self._new_versions.add(version, built / str(version), version in installed, key)
             for name in (folder, f"{folder}/{version.version}"):
                 self._ensure_directory(name)
             self._copy_directory(built / str(version), f"{folder}/{version}")
@@ -298,7 +297,7 @@ class SetupPlanner:
             self._run_and_check(["bin/xadd"], "adds the app", names, versions)
         if self._new_versions.revived:
             revived = {(version.number, version.platform) for version in self._new_versions.revived}
-            self.plan.steps.append(ForgetRetiredVersions(login, app, revived))
+            self.plan.steps.append(DeleteRetiredVersions(login, app, revived))
         missing = [str(version) for version in versions if str(version) not in registered]
         if missing:
             command = ["bin/update_versions", "--noconfirm"]

@@ -33,12 +33,13 @@ from pyboinc import disk
 from pyboinc.app.output_rules import Rules
 from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.errors import BackendError, PyboincError, RejectedResult
-from pyboinc.jobdir.run_record import parse_record
+from pyboinc.jobdir.run_record import RunRecord, parse_record
 from pyboinc.log import say
 from pyboinc.printed import shell_quote
 from pyboinc.worker.isolated_validator import NoAnswer, ask_apart
 
 YES, LATER, BROKEN, NO = 0, 3, 4, 20
+"""The exit statuses."""
 
 TIMEOUT_SECONDS = 60.0
 """How long the author's functions may take.  After that, the output is not valid."""
@@ -96,7 +97,7 @@ def _check_rules(directory: Path) -> int:
     """Print an error message if the rules or the classes in a job directory can't be loaded."""
     sys.dont_write_bytecode = True
     try:
-        modules = parse_record(path := _record_path(directory), path.read_bytes()).modules
+        modules = _read_record(directory).modules
     except (OSError, PyboincError):
         modules = ["app_types"]  # no master has begun there yet
     try:
@@ -148,8 +149,10 @@ def _is_given_up(name: str) -> bool:
     from pyboinc.backends.boinc.project_config import Project
 
     match = _OUTPUT_NAME.fullmatch(name)
-    if match is None or _job_directory(match[1]) is None:
-        return match is not None
+    if match is None:
+        return False
+    if _job_directory(match[1]) is None:
+        return True
     workunit = name.rpartition("_r")[0].rpartition("_")[0]
     try:
         with closing(Database(Project(_project_folder(), "pyboinc").login, timeout=0)) as database:
@@ -198,9 +201,8 @@ def _read_output(path: Path) -> bytes:
 
 def _read_modules(directory: Path, batch: str) -> Sequence[str] | None:
     """Return the modules of a batch, or None if its job directory has begun another batch."""
-    path = _record_path(directory)
     try:
-        record = parse_record(path, path.read_bytes())
+        record = _read_record(directory)
     except (OSError, PyboincError) as error:
         raise RulesUnavailable(
             f"the job directory of batch {batch} can not be read: {error}"
@@ -208,8 +210,9 @@ def _read_modules(directory: Path, batch: str) -> Sequence[str] | None:
     return record.modules if record.batch in (None, batch) else None
 
 
-def _record_path(directory: Path) -> Path:
-    return directory / ".pyboinc" / "run.json"
+def _read_record(directory: Path) -> RunRecord:
+    path = directory / ".pyboinc" / "run.json"
+    return parse_record(path, path.read_bytes())
 
 
 def _judge_in_child(load: Callable[[], Rules], judge: Callable[[Rules], str]) -> str:
