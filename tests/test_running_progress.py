@@ -92,7 +92,7 @@ def test_long_jobs_move_the_bar_from_the_start() -> None:
     shown.show(Counts(10, 6, 4, partial=1.0, pace=4 / 3600), 0)
     text = stream.getvalue()
     assert "10 %  0 of 10 handled  15 min 0 s so far, 2 h 15 min left" in text
-    assert "4\x1b[0m running" in text and "4.0 jobs/h" in text
+    assert "4 running" in text and "4.0 jobs/h" in text
 
 
 def test_a_job_that_ends_is_no_step_back() -> None:
