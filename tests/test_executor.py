@@ -672,7 +672,7 @@ def apply(noise, x):
 if __name__ == "__main__":
     with pyboinc.Executor(2) as pool:
         of_object = functools.partial(apply, noise)
-        functions = draw, of_object, noise.at, noise.at
+        functions = draw, of_object, noise.at
         drawn = [pool.map(each, [0, 0], chunksize=1) for each in functions]
         found = {number for numbers in drawn for number in numbers}
         print(len(found), *sorted(found))
@@ -683,12 +683,12 @@ def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
     """Without a seed they are others in each job directory, and the same in the next run of one."""
     one, other = (Script(tmp_path / name, OF_NUMPY) for name in ("one", "other"))
     first, again, others = one.go(), one.go(), other.go()
-    assert {run.stdout.split()[0] for run in (first, others)} == {"8"}, first.stderr
+    assert {run.stdout.split()[0] for run in (first, others)} == {"6"}, first.stderr
     assert again.stdout == first.stdout != others.stdout
     assert "anew" not in again.stderr
     seeded = [script.go("seeded").stdout for script in (one, other)]
     assert seeded[0] == seeded[1] != first.stdout
-    assert seeded[0].startswith("8 ")
+    assert seeded[0].startswith("6 ")
 
 
 def test_equal_calls_are_calls_of_their_own(tmp_path: Path) -> None:

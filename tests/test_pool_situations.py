@@ -266,15 +266,19 @@ if __name__ == "__main__":
             half: 1.5,
         })
         assert list(pool.map(energy, [1, 2])) == [2, 4]
+"""
+
+WITHOUT_NAMES = """
         assert list(pool.map(lambda x: basis[2](x), [1, 2])) == [1, 4]
         assert pool.submit(third).result() == 2
         assert list(pool.map(" ".join, [["a", "b"]])) == ["a b"]
 """
+"""The end of that script at home; ``test_pools_at_volunteers.py`` has such calls elsewhere."""
 
 
 def test_functions_of_all_kinds(tmp_path: Path) -> None:
     """Chosen by an option, wrapped, made in a loop, found by name or type, without a name."""
-    run(place_of(tmp_path, FUNCTIONS))
+    run(place_of(tmp_path, FUNCTIONS + WITHOUT_NAMES))
 
 
 @pytest.mark.unmeasured

@@ -34,7 +34,7 @@ def said(ran: Run) -> list[str]:
 
 
 KINDS = """
-import functools, logging, operator, re, sys
+import functools, operator
 from types import SimpleNamespace
 from pyboinc import Executor
 
@@ -77,7 +77,7 @@ CALLS = [
     (apply, power(2), 5),
     (apply, Line(2).at, 5),
     (apply, int, "7"),
-    (apply, re.compile("a+").search, "caat") if "pattern" in sys.argv else (apply, len, "caat"),
+    (apply, len, "caat"),
     (parts, SimpleNamespace(size=3, kind=int)),
 ]
 

@@ -6,6 +6,8 @@ import sys
 import threading
 import time
 from collections.abc import Sequence
+from concurrent.futures import Future
+from typing import Any
 
 from pyboinc.executor.program_calls import Call
 from pyboinc.executor.program_function import ProgramFunction
@@ -48,9 +50,9 @@ class Inbox:
             calls, self._calls = self._calls, []
             return calls
 
-    def waiting_calls(self) -> list[FunctionCall]:
-        """Return the calls that have come, and leave them there."""
-        return list(self._calls)
+    def futures(self) -> list[Future[Any]]:
+        """Return the futures of the calls that have not been taken."""
+        return [call.future for _, call in self._calls]
 
     def close(self) -> None:
         """Tell the master that no more calls are expected now."""

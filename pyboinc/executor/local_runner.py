@@ -39,6 +39,9 @@ MAX_TRIAL_SECONDS = 30
 _MAX_PRINTED_BYTES = 1 << 20
 """How much of what a call prints the program shows."""
 
+_PLAIN_VALUE_BYTES = 9
+"""About how much of the output a number takes."""
+
 _WITHOUT_MEMORY = (
     "there is not enough memory for this call: "
     "let it do less at once, or run fewer calls at a time, as by Executor(1)"
@@ -81,12 +84,12 @@ class LocalRunner:
         for number, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
             slave.begin(CallInstance(job, number, len(calls)))
             self.streams.begin(key)
-            kind, value = self._do_call(content, key, recorder, on_error)
+            record = self._do_call(content, key, recorder, on_error)
             printed = _take_printed() if on_error is None else ("", "")
             logged = own_files.logs.take() if own_files else {}
             reads, drawn = recorder.take(), self.streams.drawn()
-            records.append(CallRecord(kind, value, reads, drawn, printed, logged))
-            output_bytes += len(value) if type(value) is bytes else 9
+            records.append(CallRecord(record.kind, record.value, reads, drawn, printed, logged))
+            output_bytes += len(record.value) if type(record.value) is bytes else _PLAIN_VALUE_BYTES
             output_bytes += sum(map(len, logged.values()))
             if len(calls) > 1:
                 job.fraction_done((number + 1) / len(calls))
@@ -105,8 +108,8 @@ class LocalRunner:
         key: bytes,
         recorder: CallRecorder,
         on_error: Callable[[BaseException], object] | None,
-    ) -> tuple[str, Any]:
-        """Do a call; return the kind and the value for its record."""
+    ) -> CallRecord:
+        """Do a call; return a record with only its result or exception."""
         function, arguments, keywords = self.function, content, {}
         try:
             if type(content) is bytes:
@@ -118,13 +121,15 @@ class LocalRunner:
             if self.counts_named_files_as_read:
                 recorder.note_arguments([*arguments, *keywords.values()])
             result = function(*arguments, **keywords)
-            return ("plain", result) if is_plain(result) else ("result", _pickle_result(result))
+            if is_plain(result):
+                return CallRecord("plain", result)
+            return CallRecord("result", _pickle_result(result))
         except BaseException as error:  # noqa: BLE001  # as a pool's worker does: it is the answer
             if isinstance(error, MemoryError):
                 add_next_step(error, _WITHOUT_MEMORY)
             if on_error is not None:
                 on_error(error)
-            return "raised", _pickle_exception(error)
+            return CallRecord("raised", _pickle_exception(error))
 
     def _encode_records(
         self, records: list[CallRecord], file_changes: Sequence[Change]

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from pyboinc.executor.exceptions import SlaveTraceback
 from pyboinc.executor.pickles import (
@@ -53,12 +53,12 @@ def writable_folders(directory: Path) -> list[str]:
 class CallRecord(NamedTuple):
     """What a call has returned or raised, read, drawn and printed.
 
-    ``kind`` says what the value is: "plain", "result" (pickled) or "raised" (an exception and the
-    text of its traceback, pickled).  It may depend on what earlier calls of its job have read, too.
+    Its result may also depend on what earlier calls of its job have read.
     """
 
-    kind: str
+    kind: Literal["plain", "result", "raised"]
     value: Any
+    """A plain value, a pickled result, or a pickled exception with the text of its traceback."""
     reads: Reads = {}  # noqa: RUF012  # nobody changes it
     seeds_drawn: Mapping[str, str] = {}
     printed: tuple[str, str] = ("", "")

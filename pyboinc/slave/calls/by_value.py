@@ -11,7 +11,7 @@ import io
 import marshal
 import pickle
 import sys
-from types import CodeType, FunctionType
+from types import CellType, CodeType, FunctionType
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import loaded
@@ -83,7 +83,7 @@ def make_function(code: CodeType, module: str, name: str, is_in_module: bool) ->
     if is_in_module:
         __import__(module)
         variables = vars(sys.modules[module])
-    closure = tuple([_new_cell() for _ in code.co_freevars])
+    closure = tuple(CellType() for _ in code.co_freevars)
     function = FunctionType(code, variables, code.co_name, None, closure)
     function.__qualname__, function.__module__ = name, module
     return function
@@ -101,16 +101,6 @@ def function_of_script(name: str, code: CodeType, *defaults: Any) -> Any:
     return function
 
 
-def _new_cell() -> Any:
-    """Return an empty cell; Python 3.8 can only make one with a closure."""
-    value = None
-
-    def function() -> Any:
-        return value
-
-    return function.__closure__[0]  # type: ignore[index]  # it has one, which is new each time
-
-
 def fill_function(function: Any, state: Any) -> None:
     """Give a new *function* its defaults, its attributes and variables, and fill its closure."""
     function.__defaults__, function.__kwdefaults__, attributes, variables, closure = state
@@ -119,8 +109,6 @@ def fill_function(function: Any, state: Any) -> None:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
         if name in closure:
             cell.cell_contents = closure[name]
-        else:
-            del cell.cell_contents
 
 
 def make_class(

@@ -111,7 +111,7 @@ class _Finder:
     def find_spec(self, name: str, _: object = None, __: object = None) -> ModuleSpec | None:
         """Return the spec of a module of the user's (import's protocol)."""
         path = self._paths.get(name)
-        return path and spec_from_file_location(name, path, loader=_Loader(name, path))  # type: ignore[return-value]
+        return spec_from_file_location(name, path, loader=_Loader(name, path)) if path else None
 
 
 class _Loader(SourceFileLoader):
