@@ -122,11 +122,7 @@ def test_the_payloads_are_real() -> None:
     assert fired >= 5
 
 
-SMALL = [
-    label
-    for label, data in PAYLOADS.items()
-    if label.startswith(("costs:", "keys:", "streams:")) and len(data) < 2_000
-]
+SMALL = [label for label, data in PAYLOADS.items() if len(data) < 2_000]
 
 
 def test_few_bytes_never_ask_for_much_memory() -> None:
