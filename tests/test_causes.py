@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyboinc.backends import Attempt, Failure
-from pyboinc.backends.causes import INJECTED_ERROR_START, Kinds
+from pyboinc.backends.causes import INJECTED_ERROR_START, ErrorKinds
 from pyboinc.master.failures_text import cause_as_data, describe_cause, group_by_cause
 from pyboinc.worker import slave_faults
 
@@ -114,6 +114,6 @@ def test_a_line_that_says_ever_other_things_is_one_cause_in_the_end() -> None:
 
 def test_the_first_of_a_kind_is_new() -> None:
     """Kinds: the display tells of each once."""
-    kinds = Kinds()
+    kinds = ErrorKinds()
     messages = ["OSError: no a.dat", "OSError: no b.dat", "KeyError: 'a'", "OSError: no c.dat"]
     assert [kinds.is_new(one) for one in messages] == [True, False, True, False]

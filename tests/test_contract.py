@@ -80,7 +80,7 @@ def test_jobs_are_made_once(make: Make) -> None:
 
 
 def test_outcomes_and_counts(make: Make) -> None:
-    """Contract: every job ends in new/, good or failed; the counts add up at any time."""
+    """Contract: every job ends in new/ and is described; the counts add up at any time."""
     side = make(2, 13, 4)
     side.open()
     assert add_up(side.backend.counts())
@@ -94,68 +94,47 @@ def test_outcomes_and_counts(make: Make) -> None:
     counts = side.backend.counts()
     assert add_up(counts)
     assert (counts.total, counts.done, counts.failed) == (3, 2, 1)
+    check_success(side, 0)
+    check_failure(side, 1)
+    assert side.backend.describe(side.job(7)) == ()
 
 
-def test_a_failure_says_what_happened(make: Make) -> None:
-    """Contract: a job that can not be done is told of with its instances and their stderr."""
-    side = make(2, 13)
-    side.open()
-    side.submit()
-    side.finish()
-    failure = side.failure("1")
-    assert isinstance(failure, Failure)
-    assert (failure.index, failure.name) == (1, side.job(1))
+def check_success(side: Side, sequence: int) -> None:
+    """Check that the backend says who did a job, when, and how it ended."""
+    (attempt,) = side.backend.describe(side.job(sequence))
+    assert (attempt.instance, attempt.outcome, attempt.exit_status) == (0, "success", 0)
+    assert attempt.host
+    assert attempt.sent <= attempt.received
+
+
+def check_failure(side: Side, sequence: int) -> None:
+    """Check that a job that can not be done is reported with its instances and their stderr."""
+    failure = side.failure(str(sequence))
+    assert (failure.index, failure.name) == (sequence, side.job(sequence))
     assert (failure.reason, failure.error_mask) == ("too many errors", 2)
     assert failure.cause == "ValueError: unlucky"
-    assert [one.outcome for one in failure.attempts] == ["client error"] * 2
-    assert [one.instance for one in failure.attempts] == [0, 1]
-    assert all(one.exit_status == 1 and not one.signal for one in failure.attempts)
+    assert [attempt.outcome for attempt in failure.attempts] == ["client error"] * 2
+    assert [attempt.instance for attempt in failure.attempts] == [0, 1]
+    assert all(attempt.exit_status == 1 and not attempt.signal for attempt in failure.attempts)
     assert 'File "app_slave.py", line 5' in failure.attempts[0].stderr
-    assert side.backend.describe(side.job(1)) == failure.attempts
+    assert side.backend.describe(side.job(sequence)) == failure.attempts
     assert any("unlucky" in text for text in side.backend.first_errors)
-
-
-def test_a_job_is_described(make: Make) -> None:
-    """Contract: who did a job, when, and how it ended."""
-    side = make(5)
-    side.open()
-    side.submit()
-    side.finish()
-    (good,) = side.backend.describe(side.job(0))
-    assert (good.instance, good.outcome, good.exit_status) == (0, "success", 0)
-    assert good.host
-    assert good.sent <= good.received
-    assert side.backend.describe(side.job(7)) == ()
 
 
 def test_retries_are_told_of(make: Make, seed: int) -> None:
     """Contract: a job of which an instance failed and another one did it is among the retried."""
-    side = make(*range(20, 28), error_rate=0.4, seed=seed, max_errors=8)
+    side = make(*range(20, 25), error_rate=0.4, seed=seed, max_errors=8)
     side.open()
     side.submit()
     side.finish()
     side.until_decided()
     retried = dict(side.backend.retried())
-    described = {side.job(one): side.backend.describe(side.job(one)) for one in range(8)}
+    described = {side.job(one): side.backend.describe(side.job(one)) for one in range(5)}
     failed = [n for n in described if f"{n.partition('_')[2]}.error" in side.outcomes()]
     expected = {name: found for name, found in described.items() if len(found) > 1}
     assert retried == {name: found for name, found in expected.items() if name not in failed}
     assert all(found[-1].outcome == "success" for found in retried.values())
     side.until_retries(sum(len(found) - 1 for found in described.values()))
-
-
-def test_a_lost_outcome_is_had_again(make: Make) -> None:
-    """Contract: a job whose outcome is gone is done again, one whose outcome is there is not."""
-    side = make(3, 4)
-    side.open()
-    side.submit()
-    side.finish()
-    side.until_decided()
-    (side.directory.new / f"{side.job(0)}.out").unlink()
-    side.backend.reissue([0, 1], unless_there=True)
-    side.until(2)
-    assert side.outcomes() == {"0.out": 9, "1.out": 16}
-    assert len(side.backend.describe(side.job(1))) == 1
 
 
 # There is one program to a simulation, and it failed.
@@ -185,20 +164,21 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 """
 
 
-def test_jobs_that_are_done_again_twice(make: Make) -> None:
-    """Contract: an outcome may be lost again and again; a job at work is left at work."""
-    side = make(3)
+def test_a_lost_outcome_is_had_again(make: Make) -> None:
+    """Contract: a job is done again each time its outcome is gone; other jobs are left alone."""
+    side = make(3, 4)
     side.open()
     side.submit()
-    side.backend.reissue([0])
+    side.backend.reissue([0])  # it is not finished yet
     side.finish()
     for _ in range(2):
         side.until_decided()
         (side.directory.new / f"{side.job(0)}.out").unlink()
+        side.backend.reissue([0, 1], unless_there=True)
         side.backend.reissue([0], unless_there=True)
-        side.backend.reissue([0], unless_there=True)
-        side.until(1)
-        assert side.outcomes() == {"0.out": 9}
+        side.until(2)
+        assert side.outcomes() == {"0.out": 9, "1.out": 16}
+    assert len(side.backend.describe(side.job(1))) == 1
 
 
 def test_jobs_are_cancelled(make: Make) -> None:

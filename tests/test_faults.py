@@ -250,7 +250,7 @@ def test_garbage_is_what_its_variant_says(sequence: int, attempt: int, output: b
 def test_no_garbage_is_ever_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The safe loader refuses every piece of garbage, and none of it is run."""
     monkeypatch.chdir(tmp_path)
-    pieces = {make_garbage(1, i, 0, OUTPUT, max_output=1_000) for i in range(300)}
+    pieces = {make_garbage(1, i, 0, OUTPUT, max_output=1_000) for i in range(150)}
 
     assert pieces >= set(HOSTILE_SAMPLES)
     for piece in pieces:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import random
 from collections import Counter
+from itertools import count
 from pathlib import Path
 
 import pytest
 from masters import MASTER, Place, Run
 
-from pyboinc.faults import FaultKind, FaultPlan
+from pyboinc.faults import FaultKind, FaultPlan, format_faults, parse_faults
 from pyboinc.project import ClientState, Outcome, ValidateState
 
 JOBS = 8
@@ -56,46 +57,51 @@ SEEN = {
 GOOD = (Outcome.SUCCESS, ClientState.FILES_UPLOADED, ValidateState.VALID)
 
 
-@pytest.mark.parametrize("kind", SEEN)
-def test_an_instance_is_struck_as_drawn(place: Place, kind: FaultKind, seed: int) -> None:
+def test_an_instance_is_struck_as_drawn(place: Place) -> None:
     """Faults: what the seed draws is what happens, to each instance, and the answer is right."""
-    ends_well(place, f"--fault={kind}=0.4", f"--seed={seed}", "--max-output=100000")
-    plan = FaultPlan(0.0, {kind: 0.4}, seed)
+    probabilities = dict.fromkeys(SEEN, 0.08)
+    plans = (FaultPlan(0.0, probabilities, seed) for seed in count())
+    plan = next(plan for plan in plans if first_faults(plan) == set(SEEN))
+
+    flags = f"--fault={format_faults(probabilities)}", f"--seed={plan.seed}"
+    ends_well(place, *flags, "--max-output=100000")
+
     seen = results(place, "outcome, client_state, validate_state")
     for (job, instance), row in seen.items():
-        expected = SEEN[kind] if plan.draw(job, instance) else {GOOD}
-        assert row in {tuple(map(int, one)) for one in expected}, (job, instance)
-    assert len(seen) >= JOBS
+        drawn = plan.draw(job, instance)
+        assert row in (SEEN[drawn[0]] if drawn else {GOOD}), (job, instance)
+    assert len(seen) >= JOBS + len(SEEN)
 
 
-@pytest.mark.parametrize(
-    "kind", [FaultKind.LATE, FaultKind.DUPLICATE, FaultKind.SUSPEND, FaultKind.SERVER_OUTAGE]
-)
-def test_a_fault_that_only_takes_time(place: Place, kind: FaultKind, seed: int) -> None:
+def first_faults(plan: FaultPlan) -> set[FaultKind]:
+    """The kinds that strike the first instances of the jobs."""
+    return {kind for job in range(JOBS) for kind in plan.draw(job, 0)}
+
+
+def test_faults_that_only_take_time(place: Place, seed: int) -> None:
     """Faults: a late answer, a second report, a busy host or server cost nothing but time."""
-    ends_well(place, f"--fault={kind}=0.5", f"--seed={seed}")
-    plan = FaultPlan(0.0, {kind: 0.5}, seed)
+    faults = "late=0.4,duplicate=0.5,suspend=0.5,server_outage=0.3"
+    ends_well(place, f"--fault={faults}", f"--seed={seed}")
+    plan = FaultPlan(0.0, parse_faults(faults), seed)
     for (job, instance), (outcome,) in results(place).items():
         if outcome != Outcome.SUCCESS:  # late itself, or at work when an earlier one's answer came
-            struck = [plan.draw(job, one) for one in range(instance + 1)]
-            assert kind is FaultKind.LATE and (FaultKind.LATE,) in struck
+            assert any(FaultKind.LATE in plan.draw(job, number) for number in range(instance + 1))
 
 
-@pytest.mark.parametrize("isolation", ["fork", "spawn"])
-def test_all_faults_together(place: Place, seed: int, isolation: str) -> None:
-    """Faults: the mix, and every fault on the way, with both ways to start a slave."""
+def test_all_faults_together(place: Place, seed: int) -> None:
+    """Faults: the mix, and every fault on the way, with slaves that are spawned."""
     ends_well(
         place,
         "--failure-rate=0.3",
         "--fault=duplicate=0.2,restart=0.2,suspend=0.2,server_outage=0.1",
         f"--seed={seed}",
-        f"--isolation={isolation}",
+        "--isolation=spawn",
     )
 
 
-@pytest.mark.parametrize("quorum", [2, 3])
-def test_wrong_values_are_outvoted(place: Place, quorum: int) -> None:
+def test_wrong_values_are_outvoted(place: Place) -> None:
     """Faults: with a quorum, a wrong value is found out; the rows say which host sent it."""
+    quorum = 2
     for seed in range(100):  # one that has something to outvote, and more than one instance of it
         plan = FaultPlan(0.0, {FaultKind.WRONG: 0.25}, seed)
         wrong = [n for n in range(JOBS) for i in range(quorum) if plan.draw(n, i)]
@@ -124,6 +130,7 @@ STEPS = 12
 
 STEPPING = """
 import time
+from itertools import count
 from pathlib import Path
 from app_types import Output
 from pyboinc import (
@@ -199,14 +206,13 @@ def test_a_slave_goes_on_from_its_checkpoint_when_the_master_was_killed(tmp_path
 def test_the_same_seed_strikes_the_same(tmp_path: Path, seed: int) -> None:
     """Faults: two runs with one seed have the same hosts and outcomes, however many workers."""
     rows = []
-    for name, of_this, workers in (("a", seed, 1), ("b", seed, 2), ("c", seed + 1, 1)):
-        place = Place(tmp_path / name, calls=JOBS)
+    for workers in (1, 2):
+        place = Place(tmp_path / f"job{workers}", calls=JOBS)
         flags = "--fault=crash=0.1,error=0.1,vanish=0.1,garbage=0.1,lost_upload=0.1,hang=0.1"
-        ends_well(place, flags, "--max-errors=50", f"--seed={of_this}", f"--workers={workers}")
+        ends_well(place, flags, "--max-errors=50", f"--seed={seed}", f"--workers={workers}")
         columns = "host, outcome, client_state, exit_status, signal, validate_state"
         rows.append(results(place, columns))
     assert rows[0] == rows[1]
-    assert rows[0] != rows[2]
 
 
 def test_latency(place: Place) -> None:

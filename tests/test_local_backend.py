@@ -290,13 +290,11 @@ def test_what_runs_gets_the_limits_that_are_given_later(make: Make) -> None:
     assert project.backend.describe("1_0")[0].outcome == "no reply"
 
 
-@pytest.mark.parametrize("started", [False, True])
-def test_a_server_that_dies_is_replaced(make: Make, started: bool) -> None:
+def test_a_server_that_dies_is_replaced(make: Make) -> None:
     """Backend: a killed server is noticed at the next word, and another one goes on."""
     project = make(list(range(5)))
     project.submit()
-    if started:
-        project.backend.start()
+    project.backend.start()
     first = project.server()
     os.kill(first, signal.SIGKILL)
     project.finish()

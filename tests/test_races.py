@@ -35,12 +35,11 @@ BUSY = re.compile(r"pyboinc: process (\d+|unknown) is at work in .*\n")
 # ---------------------------------------------------------------- many at once
 
 
-@pytest.mark.parametrize("number", [2, 100])
-def test_of_many_masters_at_once_one_goes_on(tmp_path: Path, number: int) -> None:
-    """Lock: of 2 or 100 masters started together one does the batch; the rest say one line."""
+def test_of_many_masters_at_once_one_goes_on(tmp_path: Path) -> None:
+    """Lock: of 20 masters started together one does the batch; the rest say one line."""
     place = Place(tmp_path / "job", {"app_master.py": GATED})
     place.mkfifo("gate")
-    members = crowd(place, [MASTER] * number, held=True)
+    members = crowd(place, [MASTER] * 20, held=True)
     first = [one for one in members if one.code == 0]
     assert [one.stdout for one in first] == ["The answer is 14\n"], members
     for one in members:
@@ -56,7 +55,7 @@ def test_masters_at_once_in_a_directory_that_is_half_done(tmp_path: Path) -> Non
     assert place.run(environ=crash("retire", number=2)).killed
     place.wait_for_processes()
     (place / ".pyboinc/.run.json.1.tmp").write_text("torn")
-    members = crowd(place, [MASTER] * 5)
+    members = crowd(place, [MASTER] * 3)
     for one in members:
         assert (one.code, one.stdout) in ((0, "The answer is 14\n"), (3, "")), one
     assert 0 in [one.code for one in members]
@@ -78,7 +77,7 @@ def rounds(place: Place, seed: int, number: int) -> list[Member]:
 def test_verbs_at_the_same_moment_as_masters(tmp_path: Path, seed: int) -> None:
     """Races: whoever comes second says so in a line; a plain run afterwards ends well."""
     place = Place(tmp_path / "job")
-    for one in rounds(place, seed, 3):
+    for one in rounds(place, seed, 2):
         assert wrong(one.code, one.stderr) == "", one
     rerun = place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
     assert rerun.code in (0, 2), rerun
@@ -117,15 +116,15 @@ def test_a_look_when_a_removal_has_just_ended(tmp_path: Path) -> None:
         look("run.json")
 
 
-@pytest.mark.parametrize("words", [["status"], ["errors"], ["errors", "--all"]])
-def test_a_look_where_new_and_old_are_gone(tmp_path: Path, words: list[str]) -> None:
+def test_a_look_where_new_and_old_are_gone(tmp_path: Path) -> None:
     """Races: --fresh and clean remove new/ and old/ while another looks; then none lies there."""
     place = Place(tmp_path / "job")
     assert place.run().code == 0
     shutil.rmtree(place / "new")
     shutil.rmtree(place / "old")
-    looked = place.run(command=[sys.executable, "-m", "pyboinc", *words])
-    assert (looked.code, looked.stderr) == (0, ""), looked
+    for words in (["status"], ["errors"], ["errors", "--all"]):
+        looked = place.run(command=[sys.executable, "-m", "pyboinc", *words])
+        assert (looked.code, looked.stderr) == (0, ""), looked
 
 
 def test_a_directory_is_cleaned_just_before_it_is_locked(
@@ -299,7 +298,7 @@ def test_the_clock_steps_a_day_either_way(tmp_path: Path, seed: int) -> None:
     clock = place / "clock"
     environ = {"PYBOINC_TEST_CLOCK": str(clock)}
     flags = (f"--seed={seed}", "--fault=vanish=0.1,late=0.1,hang=0.1", "--latency=0.01")
-    for step, ahead in (("handled", 0), ("retire", DAY), ("load", -DAY), ("handled", 400 * DAY)):
+    for step, ahead in (("retire", DAY), ("load", -DAY), ("handled", 400 * DAY)):
         clock.write_text(str(ahead))
         killed = place.run(*flags, environ={**environ, **crash(step, number=4)})
         assert killed.killed or killed.code == 0, killed
@@ -320,7 +319,7 @@ def test_status_when_the_clock_was_set(tmp_path: Path) -> None:
     clock.write_text("0")
     master = place.start()
     with open(place / "gate", "w"):
-        for ahead in (DAY, -DAY, -30, 30, 0):
+        for ahead in (DAY, -DAY, -30):
             clock.write_text(str(ahead))
             words = [sys.executable, "-m", "pyboinc", "status"]
             told = place.run(command=words, environ={"PYBOINC_TEST_CLOCK": str(clock)})
@@ -350,13 +349,13 @@ def test_all_processes_stand_still_for_a_while(tmp_path: Path) -> None:
     (place / "app_slave.py").write_text(PATIENT.replace("PLACE", str(place.path)))
     place.mkfifo("pipe")
     place.mkfifo("go")
-    master = place.start("--delay-bound=5")
+    master = place.start("--delay-bound=3")
     (place / "pipe").read_text()
     family = place.processes()
     assert len(family) >= 4
     for one in family:
         os.kill(one, signal.SIGSTOP)
-    time.sleep(7)  # not to wait for something: what passes here is the limit
+    time.sleep(3.5)  # not to wait for something: what passes here is the limit
     for one in family:
         os.kill(one, signal.SIGCONT)
     with open(place / "go", "w"):

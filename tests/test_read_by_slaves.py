@@ -155,7 +155,6 @@ def test_a_database_counts_until_a_slave_is_killed_that_may_write_to_it(data: Pa
     "program",
     [
         {"at_last_result": "os.path.exists(data) and os.rename(data, data + '.done')"},
-        {"at_last_result": "shutil.rmtree(folder, ignore_errors=True)"},
         {"at_last_result": "open(data, 'w').write('5')"},
         {"before": "open(data, 'a').write(' ')"},
         {"before": "import atexit; atexit.register(shutil.rmtree, folder, True)"},

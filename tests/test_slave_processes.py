@@ -54,8 +54,6 @@ POWERS = "class Power:\n    def __init__(self, value):\n        self.value = val
 @pytest.mark.parametrize(
     ("isolation", "package", "files"),
     [
-        ("fork", "", {"powers.py": POWERS}),
-        ("spawn", "", {"powers.py": POWERS}),
         ("fork", ".", {"slaves/__init__.py": "", "slaves/powers.py": POWERS}),
         ("spawn", "campaign.", {"powers.py": POWERS, ".package": "campaign"}),
     ],

@@ -314,7 +314,7 @@ def test_what_is_no_code_of_the_author_s_is_not_asked_for(
 ) -> None:
     """Quick: without functions of the author's own there is no process, or none that is asked."""
     one = judge(*lines)
-    monkeypatch.setattr(judge_module, "ask_apart", None)
+    monkeypatch.setattr(judge_module, "call_in_fork", None)
     assert one.refusal(encode(1.0)) is None
     near = "close_to" in str(lines)
     assert one.same(encode(1.0), encode(1.0 + 1e-9)) == near

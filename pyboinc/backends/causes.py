@@ -60,7 +60,7 @@ def without_numbers(text: str) -> str:
     return _VARYING_PARTS.sub("#", text)
 
 
-class Kinds:
+class ErrorKinds:
     """Groups error messages: those that differ only in names or numbers are one kind."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Kinds:
     def __len__(self) -> int:
         return sum(map(len, self._kinds.values()))
 
-    def of(self, message: str, line: Hashable = None) -> str:
+    def classify(self, message: str, line: Hashable = None) -> str:
         """Return the kind of *message*, which comes from this *line* of code, if that is known."""
         pattern = without_numbers(message[:_MAX_COMPARED_LENGTH])
         kinds = self._kinds.setdefault(line, [])
@@ -83,7 +83,7 @@ class Kinds:
     def is_new(self, message: str) -> bool:
         """Whether *message* is the first of its kind."""
         before = len(self)
-        self.of(message)
+        self.classify(message)
         return len(self) > before
 
 
@@ -96,7 +96,7 @@ class FirstErrors(list[str]):
 
     def __init__(self) -> None:
         super().__init__()
-        self._kinds = Kinds()
+        self._kinds = ErrorKinds()
 
     @property
     def is_full(self) -> bool:

@@ -23,6 +23,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import cache
+from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import Units, parse_number
@@ -35,25 +36,25 @@ _ALMOST_ZERO = 2.0**-54
 
 
 @cache
-def _normal_quantile() -> Callable[[float], float]:
+def _standard_normal() -> Callable[[float], float]:
     from statistics import NormalDist  # slow to import, and few need it
 
     return NormalDist().inv_cdf
 
 
-def _normal_value(u: float, mean: float, deviation: float) -> float:
-    return mean + deviation * _normal_quantile()(u if u > _ALMOST_ZERO else _ALMOST_ZERO)
+def _normal_quantile(u: float, mean: float, deviation: float) -> float:
+    return mean + deviation * _standard_normal()(u if u > _ALMOST_ZERO else _ALMOST_ZERO)
 
 
-def _gamma_value(u: float, shape: float, scale: float) -> float:
+def _gamma_quantile(u: float, shape: float, scale: float) -> float:
     return scale * _gamma_table(shape).quantile(u)
 
 
-def _hyperexponential_value(u: float, *phases: float) -> float:
+def _hyperexponential_quantile(u: float, *phases: float) -> float:
     return _hyperexponential_table(phases).quantile(u)
 
 
-def _empirical_value(u: float, *points: float) -> float:
+def _empirical_quantile(u: float, *points: float) -> float:
     shares, values = points[::2], points[1::2]
     above = bisect_right(shares, u)
     if above == len(shares):
@@ -66,30 +67,34 @@ _ANY_NUMBER = (-math.inf, math.inf)
 _NOT_NEGATIVE = (0.0, 1e12)
 _POSITIVE = (math.ulp(0.0), 1e12)
 
-_FAMILIES: Mapping[str, tuple[Callable[..., float], Mapping[str, tuple[float, float]]]] = {
-    "constant": (lambda u, value: value, {"value": _ANY_NUMBER}),
-    "uniform": (
-        lambda u, low, high: low + (high - low) * u,
-        {"low": _ANY_NUMBER, "high": _ANY_NUMBER},
+
+class _Family(NamedTuple):
+    """A family of distributions: its *quantile* function, and the range of each parameter."""
+
+    quantile: Callable[..., float]
+    ranges: Mapping[str, tuple[float, float]]
+
+
+_FAMILIES = {
+    "constant": _Family(lambda u, value: value, {"value": _ANY_NUMBER}),
+    "uniform": _Family(
+        lambda u, low, high: low + (high - low) * u, {"low": _ANY_NUMBER, "high": _ANY_NUMBER}
     ),
-    "exponential": (lambda u, mean: -mean * math.log1p(-u), {"mean": _NOT_NEGATIVE}),
-    "weibull": (
+    "exponential": _Family(lambda u, mean: -mean * math.log1p(-u), {"mean": _NOT_NEGATIVE}),
+    "weibull": _Family(
         lambda u, shape, scale: scale * math.pow(-math.log1p(-u), 1 / shape),
         {"shape": _POSITIVE, "scale": _POSITIVE},
     ),
-    "lognormal": (
-        lambda u, mu, sigma: math.exp(_normal_value(u, mu, sigma)),
+    "lognormal": _Family(
+        lambda u, mu, sigma: math.exp(_normal_quantile(u, mu, sigma)),
         {"mu": (-50.0, 50.0), "sigma": _NOT_NEGATIVE},
     ),
-    "normal": (_normal_value, {"mean": _ANY_NUMBER, "deviation": _NOT_NEGATIVE}),
-    "gamma": (_gamma_value, {"shape": (0.05, 50.0), "scale": _POSITIVE}),
-    "hyperexponential": (_hyperexponential_value, {}),
-    "empirical": (_empirical_value, {}),
+    "normal": _Family(_normal_quantile, {"mean": _ANY_NUMBER, "deviation": _NOT_NEGATIVE}),
+    "gamma": _Family(_gamma_quantile, {"shape": (0.05, 50.0), "scale": _POSITIVE}),
+    # These two take any number of pairs of parameters.
+    "hyperexponential": _Family(_hyperexponential_quantile, {}),
+    "empirical": _Family(_empirical_quantile, {}),
 }
-"""The quantile of each family, and its parameters with their least and largest values.
-
-The last two families have any number of pairs of parameters.
-"""
 
 _UNITLESS_FAMILIES = {"lognormal", "hyperexponential"}
 """Families whose parameters are not in the unit of the values."""
@@ -129,38 +134,36 @@ class Distribution:
         return f"{self.family}:{','.join(numbers)}"
 
     def quantile(self, u: float) -> float:
-        """The value that a share *u* in [0, 1) of all values lies below."""
+        """Return the value that a share *u* in [0, 1) of all values lies below."""
         try:
-            value = _FAMILIES[self.family][0](u, *self.parameters)
+            value = _FAMILIES[self.family].quantile(u, *self.parameters)
         except OverflowError:
             value = math.inf
         return self.low if value < self.low else self.high if value > self.high else value
 
     def clipped(self, low: float, high: float) -> Distribution:
-        """The same distribution, with no value below *low* or above *high*."""
+        """Return the same distribution, with no value below *low* or above *high*."""
         return replace(self, low=max(low, self.low), high=min(high, self.high))
 
 
 def constant(value: float) -> Distribution:
-    """The distribution whose values are all the same."""
+    """Return the distribution whose values are all the same."""
     return Distribution("constant", (value,))
 
 
 def exponential(mean: float) -> Distribution:
-    """The distribution of the times between events that are equally likely at any moment."""
+    """Return the exponential distribution with this *mean*."""
     return Distribution("exponential", (mean,))
 
 
 def _check_parameters(family: str, parameters: tuple[float, ...]) -> None:
-    parameter_ranges = _FAMILIES[family][1]
-    if len(parameters) != len(parameter_ranges):
+    ranges = _FAMILIES[family].ranges
+    if len(parameters) != len(ranges):
         raise ConfigurationError(
-            f"{family} takes {len(parameter_ranges)} number{'s' * (len(parameter_ranges) > 1)}"
-            f" ({', '.join(parameter_ranges)}), not {len(parameters)}; write decimals with a point"
+            f"{family} takes {len(ranges)} number{'s' * (len(ranges) > 1)}"
+            f" ({', '.join(ranges)}), not {len(parameters)}; write decimals with a point"
         )
-    for (name, (min_value, max_value)), value in zip(
-        parameter_ranges.items(), parameters, strict=True
-    ):
+    for (name, (min_value, max_value)), value in zip(ranges.items(), parameters, strict=True):
         if not min_value <= value <= max_value:  # NaN never is
             lower = "above 0" if min_value == _POSITIVE[0] else f"from {min_value:g}"
             raise ConfigurationError(
@@ -197,18 +200,18 @@ def _check_quantiles(points: tuple[float, ...]) -> None:
         )
 
 
-# ---------------------------------------------------------------- texts
+# Parsing.
 
 
 def parse(text: str, units: Units = _NO_UNITS) -> Distribution:
-    """The distribution that *text* describes; its numbers may have *units* behind them."""
+    """Return the distribution that *text* describes; its numbers may have *units* behind them."""
     return Distribution(*read_family(text, units))
 
 
 def read_family(text: str, units: Units) -> tuple[str, tuple[float, ...]]:
-    """The family and the parameters that *text* names; a number alone is a constant.
+    """Return the family and the parameters that *text* names; a number alone is a constant.
 
-    ``ConfigurationError`` if there is something else than numbers behind the name.
+    Raises ``ConfigurationError`` if anything but numbers follows the name.
     """
     family, colon, rest = text.strip().partition(":")
     if not colon:
@@ -244,7 +247,7 @@ def _read_number(text: str, part: str, units: Units) -> float:
     return float(number)
 
 
-# ---------------------------------------------------------------- tables
+# Quantiles that have no closed form.
 
 
 class _QuantileTable:

@@ -3,8 +3,8 @@
 Used by :class:`~pyboinc.errors.JobsFailed`, by ``pyboinc errors`` and by the progress display.
 
 Two failures have the same cause if the slave's own code stopped at the same line with the same kind
-of message (:class:`~pyboinc.backends.causes.Kinds`).  Numbers and names in the message don't count,
-because "no convergence after 173 steps" and "no convergence after 174 steps" are one cause.
+of message (:class:`~pyboinc.backends.causes.ErrorKinds`).  Numbers and names in the message don't
+count, because "no convergence after 173 steps" and "no convergence after 174 steps" are one cause.
 
 Text from a volunteer could contain commands for the terminal.  So control characters are shown as
 escapes, and long lines are cut.
@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
-from pyboinc.backends.causes import LIMIT_REACHED, Kinds
+from pyboinc.backends.causes import LIMIT_REACHED, ErrorKinds
 from pyboinc.backends.jobs import INCONCLUSIVE
 from pyboinc.printed import excerpt, excerpt_line, pluralize, shorten_list
 
@@ -125,20 +125,20 @@ def signal_name(number: int) -> str:
         return f"signal {number}"
 
 
-def _cause_key(failure: Failure, kinds: Kinds) -> tuple[object, ...]:
+def _cause_key(failure: Failure, kinds: ErrorKinds) -> tuple[object, ...]:
     """Return what failures with the same cause have in common."""
     stderr, summary = _explaining_stderr(failure), _summary(failure)
     if not stderr.strip():
         return (summary,)
     frames = own_frames(stderr)
     place = (frames[-1].file, frames[-1].line) if frames else None
-    return place, kinds.of(summary, place)
+    return place, kinds.classify(summary, place)
 
 
 def group_by_cause(failures: Iterable[Failure]) -> list[Cause]:
     """Group *failures* by cause, the most frequent first."""
     groups: dict[tuple[object, ...], list[Failure]] = {}
-    kinds = Kinds()
+    kinds = ErrorKinds()
     for failure in failures:
         groups.setdefault(_cause_key(failure, kinds), []).append(failure)
     causes = [Cause(excerpt_line(_summary(group[0])), tuple(group)) for group in groups.values()]

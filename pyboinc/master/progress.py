@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, TextIO
 
 from pyboinc.backends import GIVEN_UP, Counts
-from pyboinc.backends.causes import Kinds
+from pyboinc.backends.causes import ErrorKinds
 from pyboinc.backends.pace import Rate, State, counts_text, percent_text, rate_text, span_text
 from pyboinc.config import Settings
 from pyboinc.log import log, silence_stderr
@@ -59,7 +59,7 @@ class Display:
         self._shows_progress = settings.progress and not self._quiet
         self._uses_bar = self._shows_progress and settings.live and _can_redraw(self._stream)
         self._bar: TerminalBar | NotebookBar | None = None
-        self._causes_shown = Kinds()
+        self._causes_shown = ErrorKinds()
         self._reset()
 
     def _reset(self) -> None:

@@ -44,14 +44,14 @@ class NoAnswer(Exception):
         self.beginning = beginning.decode("utf-8", "replace")
 
 
-def ask_apart(
-    question: Callable[[], Iterable[str]],
+def call_in_fork(
+    function: Callable[[], Iterable[str]],
     seconds: float,
     is_needed: Callable[[], bool] = lambda: True,
 ) -> str:
-    """Return all texts of *question*, which runs in a fork of this process.
+    """Call *function* in a fork of this process, and return the texts that it yields, joined.
 
-    Raises :class:`NoAnswer` if the process ends before the last one, or takes longer than so many
+    Raises :class:`NoAnswer` if the process ends before the last one, or takes longer than
     *seconds*, and :class:`BackendError` when *is_needed* returns False.
     """
     reader, writer = os.pipe()
@@ -62,7 +62,7 @@ def ask_apart(
     # processes call this, because either may be the first to run.
     os.setpgid(child, child)
     if child == 0:
-        _write_answer(question, writer)
+        _write_answer(function, writer)
     os.close(writer)
     answer, deadline = b"", time.monotonic() + seconds
     try:
@@ -83,12 +83,12 @@ def ask_apart(
         os.waitpid(child, 0)
 
 
-def _write_answer(question: Callable[[], Iterable[str]], writer: int) -> NoReturn:
+def _write_answer(function: Callable[[], Iterable[str]], writer: int) -> NoReturn:
     """Write the answer into a pipe, and end this process, which was forked for it."""
     try:
         empty_input = os.open(os.devnull, os.O_RDONLY)
         os.dup2(empty_input, 0)
-        for text in chain(question(), [_END_MARKER]):
+        for text in chain(function(), [_END_MARKER]):
             answer = text.encode("utf-8", "replace")
             while answer:
                 answer = answer[os.write(writer, answer) :]
@@ -144,13 +144,13 @@ class Validator:
             say(f"pyboinc: {answer}; the outputs do not agree")
         return answer == "True"
 
-    def _ask(self, function: str, question: Callable[[], Iterable[str]]) -> str:
-        """Return the answer of the author's *function*, or a text that says why it gave none."""
+    def _ask(self, name: str, function: Callable[[], Iterable[str]]) -> str:
+        """Return the answer of the author's function *name*, or why it gave none."""
         try:
-            return ask_apart(question, MAX_VERDICT_SECONDS, self._is_needed)
+            return call_in_fork(function, MAX_VERDICT_SECONDS, self._is_needed)
         except NoAnswer as reason:
-            log.warning("%s in %s %s", function, TYPES_FILE, reason)
-            return f"{function} in {TYPES_FILE} {reason}"
+            log.warning("%s in %s %s", name, TYPES_FILE, reason)
+            return f"{name} in {TYPES_FILE} {reason}"
 
     def tolerates_rounding(self) -> bool:
         """Return whether two outputs may agree although they are not equal to the last bit."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.store import DisregardedCounts, Store, StoredJob
+from pyboinc.backends.local.store import IS_UNFINISHED, DisregardedCounts, Store, StoredJob
 from pyboinc.config.limits import Limits
 from pyboinc.project import Outcome, ServerState, limit
 
@@ -14,7 +14,7 @@ def find_jobs_with_other_limits(store: Store, batch: int, limits: Limits) -> set
     """Return the sequences of the unfinished jobs of *batch* whose limits are not *limits*."""
     rows = store.execute(
         "select w.sequence from workunit w left join again a on a.workunit = w.id "
-        "where w.batch = ? and w.canonical_instance is null and w.error_mask = 0 and not ("
+        f"where w.batch = ? and {IS_UNFINISHED} and not ("
         "w.priority = ? and w.delay_bound = ? and w.min_quorum = ? and w.memory = ? and w.disk = ? "
         "and w.fpops = ? and w.max_error_results = ? + coalesce(a.errors, 0))",
         (batch, *_compared_values(limits), limits.max_errors),

@@ -118,6 +118,9 @@ _RESULT_COLUMNS = [field.name for field in fields(Result) if field.name != "work
 _DETAIL_COLUMNS = [field.name for field in fields(WorkunitDetails)]
 _EXECUTION_COLUMNS = [field.name for field in fields(Execution)]
 
+IS_UNFINISHED = "w.canonical_instance is null and w.error_mask = 0"
+"""The SQL condition for a workunit ``w`` that has neither succeeded nor failed."""
+
 _OUTCOMES_WITHOUT_ERROR = (Outcome.INIT, Outcome.SUCCESS, Outcome.DIDNT_NEED)
 
 # The table "replaced" has the archives that workunits run now in place of those they were "called"
@@ -332,9 +335,8 @@ class Store:
 
         That is also a finished workunit, if a host has not reported its instance.
         """
-        is_unfinished = "w.canonical_instance is null and w.error_mask = 0"
         return self._workunits_with_result(
-            batch, f"r.sent_time is not null and (r.received_time is null or ({is_unfinished}))"
+            batch, f"r.sent_time is not null and (r.received_time is null or ({IS_UNFINISHED}))"
         )
 
     def retried_workunits(self, batch: int) -> list[int]:
@@ -349,12 +351,8 @@ class Store:
 
     def unfinished_workunits(self, batch: int) -> list[int]:
         """Return the IDs of workunits with neither a canonical result nor an error mask."""
-        rows = self.execute(
-            "select id from workunit where batch = ? and canonical_instance is null "
-            "and error_mask = 0 order by id",
-            (batch,),
-        )
-        return [identifier for (identifier,) in rows]
+        query = f"select id from workunit w where batch = ? and {IS_UNFINISHED} order by id"
+        return [identifier for (identifier,) in self.execute(query, (batch,))]
 
     def assimilated_jobs(self, batch: int) -> list[tuple[int, bool]]:
         """Return the sequence of each assimilated job, and whether it has succeeded."""

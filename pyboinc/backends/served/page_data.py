@@ -18,7 +18,7 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.app.shown_values import MAX_VALUE_BYTES, JobTexts, program_name, texts_of_job
 from pyboinc.backends import Attempt
-from pyboinc.backends.causes import Kinds, cause_of_end
+from pyboinc.backends.causes import ErrorKinds, cause_of_end
 from pyboinc.backends.local import running_progress, trickles
 from pyboinc.backends.local.attempts import attempts_of, failure_of, find_running_slot
 from pyboinc.backends.local.hosts import is_emulated
@@ -289,11 +289,11 @@ class BatchQueries:
             "order by r.received_time desc limit ?",
             (self._batch, _MAX_FAILURES),
         )
-        kinds, causes = Kinds(), dict[str, dict[str, Any]]()
+        kinds, causes = ErrorKinds(), dict[str, dict[str, Any]]()
         for sequence, outcome, status, by_signal, stderr in rows:
             cause = _cause(outcome, status, bool(by_signal), stderr or "")
             entry = causes.setdefault(
-                kinds.of(cause), {"cause": cause, "instances": 0, "job": sequence}
+                kinds.classify(cause), {"cause": cause, "instances": 0, "job": sequence}
             )
             entry["instances"] += 1
         return sorted(causes.values(), key=lambda cause: (-cause["instances"], cause["job"]))

@@ -36,7 +36,7 @@ from pyboinc.errors import BackendError, PyboincError, RejectedResult
 from pyboinc.jobdir.run_record import RunRecord, parse_record
 from pyboinc.log import say
 from pyboinc.printed import shell_quote
-from pyboinc.worker.isolated_validator import NoAnswer, ask_apart
+from pyboinc.worker.isolated_validator import NoAnswer, call_in_fork
 
 YES, LATER, BROKEN, NO = 0, 3, 4, 20
 """The exit statuses."""
@@ -238,7 +238,7 @@ def _judge_in_child(load: Callable[[], Rules], judge: Callable[[Rules], str]) ->
         yield verdict
 
     try:
-        answer = ask_apart(load_and_judge, TIMEOUT_SECONDS)
+        answer = call_in_fork(load_and_judge, TIMEOUT_SECONDS)
     except NoAnswer as reason:
         if not reason.beginning:
             raise RulesUnavailable(
