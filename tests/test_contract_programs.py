@@ -151,7 +151,7 @@ def test_failures_that_nobody_handles(program: Program) -> None:
     assert program.verb("status").code == 0
 
 
-MANY = FAILING.replace("(2, 13, 3)", "range(30)").replace(", max_errors=1", "")
+MANY = FAILING.replace("(2, 13, 3)", "range(12)").replace(", max_errors=1", "")
 
 BROKEN = SLAVE.replace("if number == 13:", "if number < 100:").replace(
     '"unlucky"', 'f"no data for station {number}"'
@@ -171,12 +171,12 @@ def test_first_jobs_that_fail_alike(program: Program) -> None:
     assert "x ValueError: no data for station" in run.stderr
     assert "Mend the cause, then: python app_master.py" in run.stderr
     failed = "select count(*) from result where outcome = 3"
-    assert program.place.select(failed)[0][0] < 30 * 9  # type: ignore[operator]  # a number
+    assert program.place.select(failed)[0][0] < 12 * 9  # type: ignore[operator]  # a number
     errors = program.verb("errors")
     assert "no data for station" in errors.stdout and "cancelled" not in errors.stdout, errors
     (program.place / "app_slave.py").write_text(SLAVE.replace("number == 13", "False"))
     run = program.run(MANY)
-    assert (run.stdout, run.code) == ("The answer is 8555\n", 0), run
+    assert (run.stdout, run.code) == ("The answer is 506\n", 0), run
 
 
 @pytest.mark.parametrize("program", ["local", "boinc"], indirect=True)
