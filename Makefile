@@ -50,10 +50,8 @@ needed:                                ## what tests need beside Python, if it m
 		command -v $${each%%:*} > /dev/null || missing="$$missing $${each#*:}"; done; \
 	test -z "$$missing" || tests/install.sh $$missing || echo "Tests that need them are left out"
 
-compiled: .venv/installed              ## the simulator's inner modules as a library, about 3 times as quick
-	.venv/bin/python -m pip install --quiet --editable ".[dev,examples,simulate,compiled]"
+compiled: .venv/installed              # accepted as in earlier versions; there is nothing to compile
 	.venv/bin/python -m pyboinc_simulator.compiled
-	.venv/bin/python -m pytest --quiet tests/test_sim_engine.py
 
 sweep: .venv/installed                 ## every fault that can be enumerated; hours.  PARTS="fuzz" runs some
 	.venv/bin/python -m pip install --quiet --editable ".[dev,examples,simulate]"

@@ -22,14 +22,11 @@ from __future__ import annotations
 
 import argparse
 import math
-import os
 import statistics
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-
-os.environ["PYBOINC_SIMULATOR"] = "python"  # its hosts are a class made of ours
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.population import HostGroup, Population

@@ -101,20 +101,17 @@ class EmulatedProject:
         Its name is relative to the folder of the test, or to the directory that pytest was started
         in, or to pytest's ``rootdir``.
         """
-        from pyboinc_simulator.campaign.program import Program
+        from pyboinc_simulator.campaign.program_copy import Program
 
         from pyboinc.errors import ConfigurationError
         from pyboinc.master.program_runner import read_source
 
         __tracebackhide__ = True
         path = self._find(os.fspath(program))
-        fault = ""
         try:
             read_source(path)  # raises if it can't be run, before its whole directory is copied
         except ConfigurationError as error:
-            fault = str(error)
-        if fault:
-            pytest.fail(fault, pytrace=False)
+            raise pytest.fail.Exception(str(error), pytrace=False) from None
         Program(path).copy_directory(self.path)
         return self.path / path.name
 
@@ -181,15 +178,11 @@ def pyboinc_simulate(
 
         __tracebackhide__ = True
         seed = flags.pop("seed", pyboinc_seed)
-        fault = ""
+        path = _find_program(request, os.fspath(program))
         try:
-            simulated: Simulated = _simulations(
-                _find_program(request, os.fspath(program)), seed, **flags
-            )
+            simulated: Simulated = _simulations(path, seed, **flags)
         except (SimulationMismatch, PyboincError) as error:
-            fault = str(error)
-        if fault:  # not in the handler above: pytest would print the error twice
-            pytest.fail(fault, pytrace=False)
+            raise pytest.fail.Exception(str(error), pytrace=False) from None
         request.node.stash.setdefault(_REPEAT_COMMANDS, []).append(simulated.repeat)
         return simulated
 

@@ -35,8 +35,6 @@ for name in list(os.environ):
     if name.startswith(("PYBOINC_", "BOINC_")) and not name.startswith("PYBOINC_TEST_"):
         del os.environ[name]
 
-# Nor a compiled simulator that he has made: tests are of the sources as they are.
-os.environ["PYBOINC_SIMULATOR"] = "python"
 
 # Nothing is fetched from elsewhere: a test of `pyboinc build` names a mirror of its own.  Nobody
 # answers at this address, as its port is taken here, and not listened at.

@@ -17,7 +17,7 @@ from typing import Any
 from boinc_project.place import StandIn
 from boinc_project.world import World
 from masters import PATIENCE
-from pyboinc_simulator.campaign.project import Project
+from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.volunteers import OneFastComputer
 

@@ -14,7 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 import forks
-from pyboinc_simulator.campaign.masters import Starter
+from pyboinc_simulator.campaign.master_process import Starter
 
 from pyboinc.worker import processes
 

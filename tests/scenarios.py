@@ -3,7 +3,7 @@
 A scenario is made of one number: hosts, policies, limits, workunits, and who else decides how
 instances end.  ``python tests/scenarios.py NUMBER`` prints its trace, ``--digests`` the digests
 of all; those of the first engine are in data/simulator_traces.txt, and every later one is held
-to them by ``test_sim_engine.py``.
+to them by ``test_sim_traces.py``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import pyboinc_simulator
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
     AlwaysUp,
@@ -222,6 +221,6 @@ def recorded() -> list[str]:
 
 if __name__ == "__main__":
     if sys.argv[1:] == ["--digests"]:
-        print(pyboinc_simulator.ENGINE, *map(digest, range(SCENARIOS)), sep="\n")
+        print(*map(digest, range(SCENARIOS)), sep="\n")
     else:
         print("\n".join(Scenario(int(sys.argv[1])).run()))

@@ -62,7 +62,7 @@ ALLOWED = {
     ("pyboinc/worker/framing.py", "marshal.loads"): (
         "messages between our own processes, over sockets and pipes that no slave has"
     ),
-    ("simulator/pyboinc_simulator/processes.py", "multiprocessing.*"): (
+    ("simulator/pyboinc_simulator/fork_pool.py", "multiprocessing.*"): (
         "what a fork of this very process says of a run, over a pipe that nobody else has"
     ),
 }

@@ -19,8 +19,8 @@ from source import PACKAGE, ROOT, SIMULATOR, modules
 
 pytestmark = pytest.mark.unmeasured
 
-OPTIONAL = {"joblib", "mypyc", "pandas", "pytest"}
-"""What only those import who have it: for models, tables and tests, or to compile the simulator."""
+OPTIONAL = {"joblib", "pandas", "pytest"}
+"""What only those import who have it: for models, tables and tests."""
 
 
 def requirements(extra: str) -> set[str]:
@@ -51,7 +51,7 @@ def test_extras_of_before_are_accepted() -> None:
     """Packaging: pip warns of an extra that it does not find, in words that look like a failure."""
     known = importlib.metadata.metadata("pyboinc").get_all("Provides-Extra") or []
     assert set(known) >= {"examples", "simulate", "boinc", "build", "compiled", "serve", "dev"}
-    for name in ("simulate", "boinc", "build", "serve"):
+    for name in ("simulate", "boinc", "build", "serve", "compiled"):
         assert requirements(name) == set()
 
 

@@ -9,8 +9,8 @@ from unittest.mock import patch
 import pytest
 from masters import MASTER, Place
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.program import Program
-from pyboinc_simulator.campaign.project import Project
+from pyboinc_simulator.campaign.program_copy import Program
+from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.volunteers import Volunteers
 
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
@@ -63,7 +63,7 @@ def simulated(
         return projects[-1]
 
     try:
-        with patch("pyboinc_simulator.campaign.project.Project", watched):
+        with patch("pyboinc_simulator.campaign.campaign.Project", watched):
             run = campaign.run(Volunteers(["lhc-2024/always:20"]), faults)
         assert run.last_exit.exit_code == 0, run.last_exit.stderr
     finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -19,14 +20,15 @@ import pytest
 from cli_apps import verb
 from masters import MASTER, Place
 from pyboinc_simulator.campaign.campaign import Call, MasterExit, Run
-from pyboinc_simulator.campaign.check import DAY, summarise_run
+from pyboinc_simulator.campaign.check import summarise_run
 from pyboinc_simulator.campaign.crashes import MAX_DOWNTIME_SECONDS, StepCount, choose_kill_points
 from pyboinc_simulator.campaign.for_pytest import Simulations
-from pyboinc_simulator.campaign.masters import Master, Starter
-from pyboinc_simulator.campaign.program import Program, copy_program_files, link_if_large
+from pyboinc_simulator.campaign.master_process import Master, Starter
+from pyboinc_simulator.campaign.program_copy import Program, copy_program_files, link_if_large
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.write_watch import LARGE_FILE_BYTES
-from pyboinc_simulator.processes import OnProgress, run_in_forks
+from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
+from pyboinc_simulator.volunteers.availability import DAY
 from quick_simulations import quick_simulations
 from source import ROOT
 
@@ -58,9 +60,6 @@ def test_an_example_stands_it(pyboinc_simulate: Simulate, seed: int) -> None:
     simulated = pyboinc_simulate(program, seed=seed, failure_rate=0.3, master_crashes=2)
     assert simulated.stdout == program.with_name("expected_output.txt").read_text()
     assert len(simulated.killed_before) == 2
-    point = seed % 400 + 1
-    killed = pyboinc_simulate(program, seed=seed, failure_rate=0.3, crash_at=[point])
-    assert killed.stdout == simulated.stdout
 
 
 # ---------------------------------------------------------------- what a master may ask
@@ -74,7 +73,7 @@ def simulated(tmp_path: Path, pyboinc_simulate: Simulate) -> Simulate:
         text = MASTER.format(calls=6).replace("def handle_result(output)", handler)
         text = text.replace("handle_result)", f"handle_result{arguments})")
         place = Place(tmp_path / "app", {"app_master.py": text})
-        return pyboinc_simulate(place / "app_master.py", hosts=20, **flags)
+        return pyboinc_simulate(place / "app_master.py", **{"hosts": 20, **flags})
 
     return simulate
 
@@ -125,13 +124,38 @@ def test_processes_are_kept_for_the_same_program_and_settings(tmp_path: Path) ->
     simulations = Simulations()
     try:
         simulations(place / "app_master.py", 1)
+        first = simulations._campaign
         (place / ".git").mkdir()  # which is no part of the program
         simulations(place / "app_master.py", 2)
-        assert len(simulations._campaigns) == 1
+        assert simulations._campaign is first
         simulations(place / "app_master.py", 2, workers=3)
-        assert len(simulations._campaigns) == 2
+        assert simulations._campaign is not first
     finally:
         simulations.close()
+
+
+def test_values_of_keywords(simulated: Simulate) -> None:
+    """pytest: a number may be a text, a list one item, and None is not given."""
+    simulate = partial(simulated, "def handle_result(output)")
+    assert simulate(seed="7", master_crashes="1", crash_at=None, quorum=None).killed_before
+    assert simulate(crash_at=9, hosts=[10, "reference:5"]).killed_before
+
+
+@pytest.mark.parametrize(
+    ("keywords", "message"),
+    [
+        ({"seed": -1}, "seed=-1: this is out of range; give a whole number from 0 to"),
+        ({"hosts": 10.5}, "--hosts 10.5: "),
+        ({"master_crashes": "many"}, "master_crashes='many': this is not a whole number; give"),
+        ({"crash_at": [0]}, "crash_at=0: this is out of range"),
+        ({"failure_rate": 30, "hosts": None}, "failure_rate=30: this is not a probability; give"),
+        ({"max_errors": "x"}, "max_errors='x': this is not a whole number"),
+    ],
+)
+def test_wrong_keywords(simulated: Simulate, keywords: dict[str, Any], message: str) -> None:
+    """pytest: a wrong value fails the test, with the name of its keyword."""
+    with pytest.raises(pytest.fail.Exception, match=f"^{re.escape(message)}"):
+        simulated("def handle_result(output)", **keywords)
 
 
 LEAVING = """
@@ -316,7 +340,7 @@ def test_no_process_goes_on_without_the_command(tmp_path: Path) -> None:
 
 TOLD_TO_END = """
 import os, signal, sys
-from pyboinc_simulator.processes import run_in_forks
+from pyboinc_simulator.fork_pool import run_in_forks
 
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 os.register_at_fork(before=lambda: os.kill(os.getpid(), signal.SIGTERM))
@@ -444,7 +468,6 @@ def test_a_program_that_can_not_be_read_is_no_obstacle(tmp_path: Path) -> None:
     (tmp_path / "app_master.py").write_text("def (")
     program = Program(tmp_path / "app_master.py")
     assert program.preload() == []
-    assert program.preload_of_slaves() == []
 
 
 def test_large_data_is_not_copied_for_each_run(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from pyboinc_simulator.fork_pool import run_in_forks
 from pyboinc_simulator.plan.figures import (
     FIGURES,
     HOST_ON,
@@ -32,7 +33,6 @@ from pyboinc_simulator.plan.plan import (
     read_sweep,
 )
 from pyboinc_simulator.plan.simulation import MAX_RECORDED_HOSTS, MAX_SAMPLES, Progress, simulate
-from pyboinc_simulator.processes import run_in_forks
 
 from pyboinc.errors import BackendError, ConfigurationError
 
@@ -225,7 +225,7 @@ import os, signal
 from functools import partial
 from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.plan.simulation import simulate
-from pyboinc_simulator.processes import run_in_forks
+from pyboinc_simulator.fork_pool import run_in_forks
 
 plan = Plan(("reference:5",), jobs=20_000)
 tasks = [partial(simulate, plan, seed) for seed in range(3)]

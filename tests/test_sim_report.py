@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from pyboinc_simulator.plan import charts
 from pyboinc_simulator.plan.figures import FIGURES, WASTE_CAUSES, Summary
 from pyboinc_simulator.plan.plan import Plan, plans_of_sweeps
-from pyboinc_simulator.plan.report import report
+from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate
 from pyboinc_simulator.plan.this_computer import measure_gflops
 from pyboinc_simulator.volunteers import presets
@@ -41,7 +41,7 @@ def summary() -> Summary:
 
 @pytest.fixture(scope="module")
 def page(summary: Summary) -> str:
-    return report("60 jobs", "pyboinc simulate --jobs 60", [summary])
+    return render_report("60 jobs", "pyboinc simulate --jobs 60", [summary])
 
 
 def simulate_with(*words: object) -> Result:
@@ -118,7 +118,7 @@ def test_the_page_tells_every_figure(page: str, summary: Summary) -> None:
 def test_a_sweep_is_a_table_and_its_trade_off(summary: Summary) -> None:
     """Report: each line of the sweep is in the table, a dot in the charts, and told in full."""
     both = [replace(summary, sweep_values=(("quorum", number),)) for number in ("1", "2")]
-    page = report("a sweep", "pyboinc", both)
+    page = render_report("a sweep", "pyboinc", both)
     assert page.count("2. quorum=2") == 2
     assert page.count("<h2>Throughput</h2>") == 2
     assert page.count("<details open>") == 1
@@ -129,7 +129,7 @@ def test_the_page_shows_what_was_typed_as_text() -> None:
     """Report: names that look like markup are shown, not obeyed."""
     run = simulate(replace(PLAN, jobs=3), 1)
     bad = "<b>&\"'"
-    page = report(bad, bad, [Summary((run,), ((bad, bad),))] * 2)
+    page = render_report(bad, bad, [Summary((run,), ((bad, bad),))] * 2)
     assert '<b>&"' not in page
     assert "&lt;b&gt;&amp;" in page
 
@@ -137,7 +137,7 @@ def test_the_page_shows_what_was_typed_as_text() -> None:
 def test_a_batch_that_was_not_finished_has_a_page_too() -> None:
     """Report: without a finish there is no finish chart, and nothing is made up."""
     run = simulate(replace(PLAN, days=0.01), 1)
-    page = report("unfinished", "pyboinc", [Summary((run,))])
+    page = render_report("unfinished", "pyboinc", [Summary((run,))])
     assert "0 of 1 seeds were finished in time" in page
     assert "not in time" in page
     assert re.search(r"\binf\b|\bnan\b", page) is None
@@ -218,6 +218,8 @@ def test_the_time_on_this_computer(monkeypatch: pytest.MonkeyPatch) -> None:
     words = ("--jobs", 480, "--hosts", "reference:1", "--seeds", 1)
     last = simulate_with(*words).stdout.splitlines()[-1]
     assert re.fullmatch(r"4\.\d+ days on 1 volunteers?; 2 days on this computer's 2 cores", last)
+    last = simulate_with(*words, "--days", 1).stdout.splitlines()[-1]
+    assert last == "more than 1 day on 1 volunteer; 2 days on this computer's 2 cores"
     last = simulate_with(*words, "--sweep", "jobs=1,480").stdout.splitlines()[-1]
     assert last == "the same jobs: 12 min 0 s to 2 days on this computer's 2 cores"
 

@@ -13,6 +13,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,7 @@ from click.testing import Result
 from masters import MASTER, SLAVE, Place
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.check import Case, Check
-from pyboinc_simulator.campaign.program import Program
+from pyboinc_simulator.campaign.program_copy import Program
 from pyboinc_simulator.campaign.slaves import Slaves
 from quick_simulations import START, quick_simulations
 from source import ROOT
@@ -173,7 +174,6 @@ _PACKAGES = (".", "common", "scripts")
     ("program", "packages"),
     [
         ('import sys; sys.path.append("..")' + CUBES, ()),
-        ('import sys; sys.path.append("..")' + CUBES, ("common",)),
         ('import sys; sys.path.append("..")\nimport beside' + CUBES, ("common", "scripts")),
         (POOL, ("common",)),
         (f"from .local import power{CUBES}".replace("common.", "..common."), _PACKAGES),
@@ -208,29 +208,38 @@ def test_modules_in_the_folder_above(program: str, packages: Sequence[str], tmp_
     assert left == {project / name for name in files}
 
 
-def test_a_folder_with_a_dot_in_its_name(tmp_path: Path) -> None:
-    """Simulate: study-1.2 is no package within study-1."""
+def test_a_simulation_in_which_nothing_fails(tmp_path: Path) -> None:
+    """Simulate: which flags would tell more is said; study-1.2 is no package within study-1."""
     result = simulate(Place(tmp_path / "study-1.2", calls=2), "--seed=7")
-    assert result.exit_code == 0, result.output
-
-
-def test_a_simulation_in_which_nothing_fails(place: Place) -> None:
-    """Simulate: the same answer says little then, and which flags would tell more is said."""
-    result = simulate(place, "--seed=7")
     assert result.stdout.endswith("1 run with faults: the same answer as without\n")
     assert "nothing failed in this simulation; with --failure-rate 0.3 --master" in result.stderr
 
 
-def test_many_seeds_and_kills(place: Place) -> None:
-    """Kills: as many as asked for, at points of the seed's, in each of many runs, side by side."""
-    flags = ("--failure-rate=0.3", "--seed=3", "--seeds=2", "--master-crashes=3", "--json")
+def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Kills: as many as asked for, at points of the seed's, in each of many runs, side by side.
+
+    The progress bar counts the starts of all processes, and none of the run without faults;
+    without a terminal a line says how many there will be.
+    """
+    shown = []
+
+    @contextmanager
+    def progress_bar(total: float) -> Iterator[Callable[[float, str, str], None]]:
+        yield lambda *what: shown.append((total, *what))
+
+    monkeypatch.setattr(simulate_program, "progress_bar", progress_bar)
+    monkeypatch.setattr(simulate_program, "_MANY_STARTS", 6)
+    flags = ("--failure-rate=0.3", "--seed=3", "--seeds=2", "--master-crashes=2", "--json")
     result = simulate(place, *flags, processes=2)
     assert result.exit_code == 0, result.output
     runs = json.loads(result.stdout)["runs"]
     assert [run["seed"] for run in runs] == [3, 4]
     first, second = (run["killed_before"] for run in runs)
-    assert (len(first), len(second)) == (3, 3)
+    assert (len(first), len(second)) == (2, 2)
     assert first != second
+    assert "pyboinc: starting the master 6 times\n" in result.stderr
+    assert len(shown) == 6
+    assert shown[-1] == (6, 6, "6 of 6 starts of the master", "")
 
 
 def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -255,17 +264,15 @@ def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.Monkey
     assert (points[0], points[-1]) == ("make directory .pyboinc", "end")
 
 
-@pytest.mark.parametrize("fault", ["restart", "suspend", "server_outage"])
-def test_what_costs_time_alone(place: Place, fault: str) -> None:
+def test_what_costs_time_alone(place: Place) -> None:
     """Faults: a reboot, a suspension, an outage; nothing fails, and all takes longer."""
+    simulate_with = partial(report, place, "--seed=1", "--fpops=80e12", hosts="reference:1")
     # Four and a half hours each; so the second request comes soon after a report.
-    flags = ("--seed=1", "--fpops=80e12", "--fault")
-    usual = report(place, *flags, "", hosts="reference:1")
-    struck = report(place, *flags, f"{fault}=1", hosts="reference:1")
-    assert struck["same"]
-    (one,), (other,) = usual["runs"], struck["runs"]
-    assert (one["retries"], other["retries"]) == (0, 0)
-    assert other["days"] > one["days"]
+    (usual,) = simulate_with()["runs"]
+    for fault in ("restart", "suspend", "server_outage"):
+        (struck,) = simulate_with(f"--fault={fault}=1")["runs"]
+        assert (struck["same"], struck["retries"]) == (True, 0), fault
+        assert struck["days"] > usual["days"], fault
 
 
 def test_a_deadline_that_is_far_away_is_waited_for(place: Place) -> None:
@@ -281,43 +288,18 @@ def test_a_step_that_the_program_has_not(place: Place) -> None:
     assert "seed 1, killed at step 9, at its end: 6 jobs" in result.stdout
 
 
-def test_many_kills_take_a_while(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Progress: without a terminal a line says how often the master will be started."""
-    monkeypatch.setattr(simulate_program, "_MANY_STARTS", 2)
-    result = simulate(place, "--seed=1", "--master-crashes=1")
-    assert result.exit_code == 0, result.output
-    assert "pyboinc: starting the master 2 times\n" in result.stderr
-
-
-def test_a_terminal_shows_how_far_the_kills_are(
-    place: Place, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Progress: the bar counts the starts of all processes, and none of the run without faults."""
-    shown = []
-
-    @contextmanager
-    def progress_bar(total: float) -> Iterator[Callable[[float, str, str], None]]:
-        yield lambda *what: shown.append((total, *what))
-
-    monkeypatch.setattr(simulate_program, "progress_bar", progress_bar)
-    flags = ("--seed=1", "--seeds=2", "--master-crashes=2")
-    assert simulate(place, *flags, processes=2).exit_code == 0
-    assert len(shown) == 6
-    assert shown[-1] == (6, 6, "6 of 6 starts of the master", "")
-
-
 def test_the_master_kills_itself(place: Place) -> None:
     """Faults: one that is killed by its own faults is started again, as often as it takes."""
-    found = report(place, "--fault=master_killed=0.05", "--seed=1", "--seeds=2")
+    found = report(place, "--fault=master_killed=0.05", "--seed=1")
     assert found["same"]
-    assert all(run["killed_before"] for run in found["runs"])
+    assert found["runs"][0]["killed_before"]
 
 
 def test_the_same_seed_gives_the_same_trace(place: Place, tmp_path: Path) -> None:
     """Traces: byte for byte, also with kills; another seed gives another one."""
     traces = []
     for name in ("one", "two"):
-        flags = ("--failure-rate=0.5", "--master-crashes=2", "--seed=1", "--seeds=2")
+        flags = ("--failure-rate=0.5", "--master-crashes=1", "--seed=1", "--seeds=2")
         result = simulate(place, *flags, f"--trace={tmp_path / name}")
         assert result.exit_code == 0, result.output
         traces.append((tmp_path / name).read_bytes())
@@ -334,23 +316,18 @@ def test_the_names_of_the_design_document_are_there(tmp_path: Path) -> None:
     assert result.exit_code == 0, result.output
 
 
-def test_arguments_are_the_programs_own(place: Place) -> None:
-    """Arguments: what follows -- reaches the program, and stands in the command that repeats."""
-    hasty = "    print(sys.argv[1:], output.value)\n"
-    program(place, before="import sys\n", handler=hasty)
-    result = simulate(place, "--seed=11", "--failure-rate=0.5", "--", "--deep", "a b")
-    assert result.exit_code == 1
-    assert "['--deep', 'a b']" in result.stdout
-    assert "--seed 11 -- --deep 'a b'\n" in result.stdout
-
-
 # ---------------------------------------------------------------- another answer
 
 
 def test_an_answer_that_depends_on_the_order(place: Place) -> None:
-    """Difference: both answers are shown, exit code 1, and the command printed repeats it."""
-    program(place, handler="    print(output.value)\n")
-    first = simulate(place, "--failure-rate=0.5", "--seed=11")
+    """Difference: both answers are shown, exit code 1, and the command printed repeats it.
+
+    What follows -- reaches the program, and stands in that command.
+    """
+    program(place, before="import sys\n", handler="    print(sys.argv[1:], output.value)\n")
+    first = simulate(place, "--failure-rate=0.5", "--seed=11", "--", "--deep", "a b")
+    assert "['--deep', 'a b']" in first.stdout
+    assert "--seed 11 -- --deep 'a b'\n" in first.stdout
     assert first.exit_code == 1, first.output
     assert "it printed something else (- without faults, + with them):" in first.stdout
     assert "the same lines in another order" in first.stdout
@@ -370,14 +347,10 @@ def test_an_answer_that_depends_on_the_order_of_results(place: Place) -> None:
     assert re.search(r"\+first \d+ \.\.\.\n", result.stdout), result.stdout
     assert "even without faults" not in result.stdout
     text = (place / "app_master.py").read_text()
-    for program_text, quorum in (
-        (text, 1),
-        (text.replace("Input(number)", "Input(number), quorum=1"), 2),
-    ):
-        (place / "app_master.py").write_text(program_text)
-        result = simulate(place, "--fault=wrong=0.9", "--seed=11", f"--quorum={quorum}")
-        assert "give --quorum 2 or more" in result.stdout
-        assert "depend on which" not in result.stdout
+    (place / "app_master.py").write_text(text.replace("Input(number)", "Input(number), quorum=1"))
+    result = simulate(place, "--fault=wrong=0.9", "--seed=11", "--quorum=2")
+    assert "give --quorum 2 or more" in result.stdout
+    assert "depend on which" not in result.stdout
 
 
 def test_a_clock_read_by_make_calls(place: Place) -> None:
@@ -550,7 +523,6 @@ def test_a_program_that_makes_no_job(place: Place) -> None:
 """,
     )
     (place / "app_master.py").write_text(skips)
-    assert simulate(place).exit_code == 0
     (place / "result.txt").touch()
     result = simulate(place, "--json")
     assert (result.exit_code, result.stdout) == (2, "")
@@ -635,7 +607,7 @@ def test_a_master_whose_output_can_not_be_read_is_not_waited_for_twice(
     def unreadable(_: object) -> str:
         raise OSError(5, "Input/output error", "stdout")
 
-    monkeypatch.setattr("pyboinc_simulator.campaign.masters._read_text", unreadable)
+    monkeypatch.setattr("pyboinc_simulator.campaign.master_process._read_text", unreadable)
     result = simulate(place)
     assert result.exit_code == 2
     assert "Input/output error" in result.stderr

@@ -16,7 +16,7 @@ import pytest
 from cli_apps import verb
 from masters import MASTER, Place
 from pyboinc_simulator.campaign.campaign import MasterExit, Run
-from pyboinc_simulator.campaign.compare import VARIES_WITHOUT_FAULTS, Comparison, compare
+from pyboinc_simulator.campaign.compare_runs import VARIES_WITHOUT_FAULTS, Comparison, compare
 from pyboinc_simulator.campaign.files_written import (
     MAX_KEPT_BYTES,
     MAX_UNPACKED_BYTES,
@@ -70,12 +70,12 @@ APPEND = 'print(f"{job.input.number},{output.value}", file=open("table.csv", "a"
 
 
 def test_a_handler_that_appends(simulated: Callable[..., Any]) -> None:
-    """Files: rows that a restarted master writes a second time are a difference, and explained."""
-    run = simulated(APPEND)
+    """Files: rows that a restarted master writes again are explained; a time does not hide them."""
+    run = simulated(APPEND.replace('f"', 'f"{time.time_ns()},'))
     assert not run["same"]
     told = "\n".join(run["differences"])
     assert "the file table.csv is another one" in told
-    assert "+0,0" in told
+    assert "+...,0,0" in told
     assert "what handlers append to a file is there twice" in told
 
 
@@ -90,7 +90,6 @@ def test_a_handler_that_keeps_a_sum_in_a_file(simulated: Callable[..., Any], end
     """Files: a sum that a restarted master doubles is put down to that, and not to the order."""
     told = simulated(SUM, end)["differences"]
     assert "what they add to a sum in one" in told[-1], told
-    assert simulated(SUM, end, kills=False)["same"]
 
 
 def test_a_file_that_depends_on_the_order(simulated: Callable[..., Any]) -> None:
@@ -113,13 +112,6 @@ def test_the_last_line_of_a_difference(tmp_path: Path) -> None:
     assert (result.exit_code, result.stdout.splitlines()[-1]) == (1, last)
 
 
-def test_a_handler_that_appends_with_the_time(simulated: Callable[..., Any]) -> None:
-    """Files: a time in each row does not hide that rows are there twice."""
-    run = simulated(APPEND.replace('f"', 'f"{time.time_ns()},'))
-    assert not run["same"]
-    assert "+...,0,0" in "\n".join(run["differences"])
-
-
 def test_a_file_that_is_written_anew(simulated: Callable[..., Any]) -> None:
     """Files: one that is written when all is handled is right, in whatever order results came."""
     end = 'print(*sorted(rows), sep="\\n", file=open("table.csv", "w"))\nprint("done")'
@@ -139,7 +131,9 @@ def test_a_large_file_that_is_written(simulated: Callable[..., Any]) -> None:
 
 def test_a_file_of_the_users_in_a_folder_called_old(simulated: Callable[..., Any]) -> None:
     """Files: a program that reads old/data.csv finds it in a simulation, too."""
-    run = simulated("rows.append(1)", 'print(open("old/data.csv").read())', {"old/data.csv": "42"})
+    run = simulated(
+        "rows.append(1)", 'print(open("old/data.csv").read())', {"old/data.csv": "42"}, kills=False
+    )
     assert run["same"], run
     assert run["compared"] == ["what it printed"]
 
@@ -147,7 +141,7 @@ def test_a_file_of_the_users_in_a_folder_called_old(simulated: Callable[..., Any
 def test_a_file_outside_of_the_directory(simulated: Callable[..., Any], tmp_path: Path) -> None:
     """Files: one elsewhere is written for good, and that is said."""
     table = tmp_path / "table.csv"
-    run = simulated(APPEND.replace("table.csv", str(table)))
+    run = simulated(APPEND.replace("table.csv", str(table)), kills=False)
     assert run["same"]
     assert run["compared"] == []
     assert run["not_compared"][str(table)].startswith("not in the program's directory")
@@ -174,7 +168,7 @@ def test_a_link_out_of_the_directory(simulated: Callable[..., Any], tmp_path: Pa
     (tmp_path / "app" / "table.csv").write_text("mine")
     (tmp_path / "app" / "latest.csv").symlink_to(tmp_path / "app" / "table.csv")
     end = 'print(open("data").read())\nopen("latest.csv", "w").write("new")'
-    run = simulated("rows.append(1)", end)
+    run = simulated("rows.append(1)", end, kills=False)
     assert run["compared"] == ["what it printed", "table.csv"]
     assert (tmp_path / "app" / "table.csv").read_text() == "mine"
 

@@ -1,10 +1,9 @@
 """The backend of a master that ``pyboinc simulate`` runs: a project in virtual time.
 
-The command starts the master as a child process (``pyboinc_simulator.campaign.masters``).  It keeps
-the whole state of the project itself (``pyboinc_simulator.campaign.project``), so that the next
-master finds the project again if one is killed.  This backend sends each request over a socket, and
-waits for the answer.  When the master waits for outcomes, the command lets virtual time pass until
-one has come into new/.
+The command starts the master as a child process, and keeps the whole state of the project itself
+(``pyboinc_simulator.campaign.simulated_project``), so that the next master finds the project again
+if one is killed.  This backend sends each request over a socket, and waits for the answer.  When
+the master waits for outcomes, the command lets virtual time pass until one has come into new/.
 """
 
 from __future__ import annotations

@@ -127,10 +127,9 @@ class _SimulateCommand(click.Command):
     """The verb; its help text lists the flags by what they are for."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        options = [each for each in self.get_params(ctx) if isinstance(each, click.Option)]
-        flags_of_one_use = (*PROGRAM_FLAGS, *BATCH_FLAGS)
+        specific = (*PROGRAM_FLAGS, *BATCH_FLAGS)
         sections = {
-            "For both": [each for each in options if each not in flags_of_one_use],
+            "For both": [option for option in self.get_params(ctx) if option not in specific],
             "To test a program": PROGRAM_FLAGS,
             "To plan a batch": BATCH_FLAGS,
         }
@@ -169,15 +168,15 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
         _refuse_flags(for_program, "without a program; name it: pyboinc simulate app_master.py")
         from pyboinc.cli.simulate_batch import plan_batch
 
-        is_good = plan_batch(flags)
+        passed = plan_batch(flags)
     else:
         _refuse_flags(
             for_batch, f"beside a program, which makes its own jobs; leave it or {program} out"
         )
-        from pyboinc.cli.simulate_program import try_program
+        from pyboinc.cli.simulate_program import check_program
 
-        is_good = try_program(program, arguments, flags)
-    sys.exit(0 if is_good else 1)
+        passed = check_program(program, arguments, flags)
+    sys.exit(0 if passed else 1)
 
 
 def _refuse_flags(names: list[str], reason: str) -> None:

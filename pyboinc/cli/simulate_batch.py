@@ -16,6 +16,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from pyboinc_simulator.fork_pool import run_in_forks
 from pyboinc_simulator.plan.figures import (
     Condition,
     Summary,
@@ -24,10 +25,9 @@ from pyboinc_simulator.plan.figures import (
     sweep_name,
 )
 from pyboinc_simulator.plan.plan import Plan, check_hosts, days_text, describe_plan, plans_of_sweeps
-from pyboinc_simulator.plan.report import format_percent, report
+from pyboinc_simulator.plan.report import format_percent, render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate
 from pyboinc_simulator.plan.this_computer import describe_time_alone, measure_gflops
-from pyboinc_simulator.processes import run_in_forks
 from pyboinc_simulator.volunteers.availability import DAY
 
 from pyboinc.cli.options import echo, echo_json
@@ -206,7 +206,8 @@ def _print_summary(summary: Summary, plan: Plan) -> None:
         lines.append(("data server", f"busy for {format_percent(mean('data_load'))} of the time"))
     for name, text in lines:
         echo(f"{name:12}{text}")
-    days, hosts = days_text(summary.percentile("days", 50)), summary.runs[0].hosts
+    median, hosts = summary.percentile("days", 50), summary.runs[0].hosts
+    days = days_text(median) if math.isfinite(median) else f"more than {days_text(plan.days)}"
     echo(f"\n{days} on {hosts:,} volunteer{'s' * (hosts != 1)}; {_time_alone_text(plan)}")
 
 
@@ -333,6 +334,6 @@ def _check_writable(path: Path) -> None:
 def _write_report(path: Path, title: str, summaries: Sequence[Summary]) -> None:
     command = shell_quote("pyboinc", *sys.argv[1:])
     try:
-        path.write_text(printable(report(title, command, summaries)), encoding="utf-8")
+        path.write_text(printable(render_report(title, command, summaries)), encoding="utf-8")
     except OSError as error:
         raise ConfigurationError(f"--report {path} can not be written: {error.strerror}") from None

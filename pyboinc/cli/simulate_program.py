@@ -7,18 +7,16 @@ computers fail, while it is killed and started again.  It must print and write t
 
 from __future__ import annotations
 
-import gc
-import os
 import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
+from statistics import median
 from typing import Any, NoReturn
 
 from pyboinc_simulator.campaign.check import (
-    DAY,
     SIMULATION_SETTINGS,
     Check,
     Options,
@@ -27,7 +25,10 @@ from pyboinc_simulator.campaign.check import (
     settings_for,
     summarise_run,
 )
-from pyboinc_simulator.campaign.compare import VARIES_WITHOUT_FAULTS, Comparison
+from pyboinc_simulator.campaign.compare_runs import VARIES_WITHOUT_FAULTS, Comparison
+from pyboinc_simulator.plan.plan import days_text
+from pyboinc_simulator.plan.this_computer import describe_time_alone
+from pyboinc_simulator.volunteers.availability import DAY
 
 from pyboinc import config
 from pyboinc.cli.options import echo, echo_json
@@ -56,20 +57,17 @@ _MAX_FILES_NAMED = 8
 """So many compared files are named, and as many that were not compared."""
 
 
-def try_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
+def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
     """Do the runs that the *flags* ask for; return whether each was as without faults."""
     if flags["trace"] is not None:
         _write_trace(flags["trace"], ())
-    options = _options(program, arguments, flags)
-    with _cleaning_up_when_terminated(), closing(make_campaign(options)) as campaign:
-        with _numpy_in_one_thread():
-            check = Check(options, campaign)
-        gc.freeze()  # the garbage collector need not examine the imported modules again and again
-        return _run_and_print(check, flags["as_json"], flags["trace"])
+    options = _read_options(program, arguments, flags)
+    with _exit_on_termination(), closing(make_campaign(options)) as campaign:
+        return _run_and_print(Check(options, campaign), flags["as_json"], flags["trace"])
 
 
 @contextmanager
-def _cleaning_up_when_terminated() -> Iterator[None]:
+def _exit_on_termination() -> Iterator[None]:
     """Let the body clean up if the process is terminated, as by ``timeout`` or a cancelled job."""
     signals = [
         number
@@ -89,22 +87,7 @@ def _cleaning_up_when_terminated() -> Iterator[None]:
             signal.signal(number, signal.SIG_DFL)
 
 
-@contextmanager
-def _numpy_in_one_thread() -> Iterator[None]:
-    """Let the body import numpy without the threads of its linear algebra, which we don't need."""
-    name = "OPENBLAS_NUM_THREADS"
-    before = os.environ.get(name)
-    os.environ[name] = "1"
-    try:
-        yield
-    finally:
-        if before is None:
-            del os.environ[name]
-        else:
-            os.environ[name] = before
-
-
-def _options(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> Options:
+def _read_options(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> Options:
     if flags["every_crash_point"] and (flags["master_crashes"] or flags["crash_at"]):
         raise ConfigurationError(
             "--every-crash-point kills the master once in each run; leave --master-crashes and "
@@ -184,12 +167,6 @@ def _print_time_alone(check: Check, verdicts: Sequence[Verdict]) -> None:
     sizes = [flop / 1e9 for flop in check.job_sizes()]
     if all(size == Limits().fpops / 1e9 for size in sizes):
         return
-    # Imported here because they are slow, and would delay the runs.
-    from statistics import median
-
-    from pyboinc_simulator.plan.plan import days_text
-    from pyboinc_simulator.plan.this_computer import describe_time_alone
-
     days = median(verdict.run.time for verdict in verdicts) / DAY
     alone = describe_time_alone((sum(sizes), max(sizes)))
     echo(f"{days_text(days)} on {pluralize(check.volunteers, 'volunteer')}; {alone}")

@@ -10,33 +10,29 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, format_faults
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.campaign.crashes import KillPoint, StepCount, downtime
 from pyboinc_simulator.campaign.files_written import WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.masters import Master, Starter
-from pyboinc_simulator.campaign.program import Program, copy_program_files, link_if_large
+from pyboinc_simulator.campaign.master_process import Master, Starter
+from pyboinc_simulator.campaign.program_copy import Program, copy_program_files, link_if_large
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
+from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.slaves import Slaves
-
-if TYPE_CHECKING:  # numpy and simpy are imported while the processes of the campaign boot
-    from pyboinc_simulator.campaign.project import Project
-    from pyboinc_simulator.campaign.volunteers import Volunteers
+from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
 
 MAX_KILLS = 1_000
 """How often the fault ``master_killed`` may strike in a run."""
-
-_SIGKILLED = -9
-"""The exit code of a process that SIGKILL ended."""
 
 
 @dataclass(frozen=True)
@@ -105,7 +101,7 @@ class Campaign:
     ) -> None:
         self._program = program
         self._max_output = max_output
-        self._runs = 0
+        self._run_count = 0
         self._fault_free: Run | None = None
         self._scratch_directory = ScratchDirectory(program.size())
         self._directory = self._scratch_directory.path  # each fork gets its own
@@ -117,7 +113,6 @@ class Campaign:
             for starter in self._starters:
                 starter.boot()
             self._program_in_copy = program.copy_with_surroundings(self._pristine_copy)
-            self._slaves.boot(program.preload_of_slaves())
         except BaseException:  # also ^C: a large copy takes a while
             self.close()
             raise
@@ -125,18 +120,12 @@ class Campaign:
     def fault_free_run(self, seed: int) -> Run:
         """Return the run without faults, which is done at the first call."""
         if self._fault_free is None:
-            self._fault_free = self._run_without_faults(seed, first_starter=0)
+            self._fault_free = self.run(OneFastComputer(), FaultPlan(seed=seed), first_starter=0)
         return self._fault_free
 
     def repeat_fault_free_run(self, seed: int) -> Run:
         """Run the program without faults once more, with another hash seed."""
-        return self._run_without_faults(seed, first_starter=1)
-
-    def _run_without_faults(self, seed: int, first_starter: int) -> Run:
-        from pyboinc_simulator.campaign.volunteers import OneFastComputer
-
-        faults = FaultPlan(seed=seed)
-        return self.run(OneFastComputer(), faults, first_starter=first_starter)
+        return self.run(OneFastComputer(), FaultPlan(seed=seed), first_starter=1)
 
     def run(
         self,
@@ -151,8 +140,6 @@ class Campaign:
         The two starters take turns, because they have different hash seeds; *first_starter* says
         which of them begins.  *on_start* is called at each start of a master, with its number.
         """
-        from pyboinc_simulator.campaign.project import Project
-
         project = Project(self._slaves, faults, volunteers, self._max_output)
         with self._copied_program() as directory:
             stamps_before = read_stamps(directory)
@@ -200,8 +187,8 @@ class Campaign:
     @contextmanager
     def _copied_program(self) -> Iterator[Path]:
         """Let the body run the program in a directory that is as the user's was at first."""
-        self._runs += 1
-        new_copy = self._directory / f"run-{self._runs}"
+        self._run_count += 1
+        new_copy = self._directory / f"run-{self._run_count}"
         try:
             copy_program_files(self._pristine_copy, new_copy, link_if_large)
             program_directory = new_copy / self._program_in_copy
@@ -254,7 +241,7 @@ def _run_master(master: Master, project: Project) -> MasterExit:
 def _was_killed(master_exit: MasterExit, faults: FaultPlan) -> bool:
     """Whether the master was killed by the simulation, or by the fault ``master_killed``."""
     may_be_killed = bool(master_exit.killed_before) or FaultKind.MASTER_KILLED in faults.kinds
-    return master_exit.exit_code == _SIGKILLED and may_be_killed
+    return master_exit.exit_code == -signal.SIGKILL and may_be_killed
 
 
 def _master_flags(faults: FaultPlan) -> list[str]:

@@ -23,10 +23,17 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.master.program_runner import read_source
 from pyboinc.printed import excerpt, pluralize, shell_quote
 from pyboinc_simulator.campaign.campaign import Campaign, Run
-from pyboinc_simulator.campaign.compare import HANDLED_TWICE, Comparison, compare, end_of_stderr
+from pyboinc_simulator.campaign.compare_runs import (
+    HANDLED_TWICE,
+    Comparison,
+    compare,
+    end_of_stderr,
+)
 from pyboinc_simulator.campaign.crashes import KillPoint, choose_kill_points
-from pyboinc_simulator.campaign.program import Program
-from pyboinc_simulator.processes import OnProgress, run_in_forks
+from pyboinc_simulator.campaign.program_copy import Program
+from pyboinc_simulator.campaign.volunteers import Volunteers
+from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
+from pyboinc_simulator.volunteers.availability import DAY
 
 MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include")
 """The settings that are handed on to the master."""
@@ -59,8 +66,6 @@ _ADVICE_FOR_ERRORS = {
 
 PYBOINC_EXIT_CODES = range(1, 5)
 """PyBOINC's exit codes for a master that has failed.  Others are the program's own."""
-
-DAY = 86_400.0
 
 
 @dataclass(frozen=True)
@@ -187,9 +192,6 @@ class Check:
     """The runs of one program in *campaign*."""
 
     def __init__(self, options: Options, campaign: Campaign) -> None:
-        # Imported here, because it takes numpy long, and the campaign's processes boot meanwhile.
-        from pyboinc_simulator.campaign.volunteers import Volunteers
-
         self._options = options
         self._campaign = campaign
         self._volunteers = Volunteers(options.hosts)
@@ -235,15 +237,17 @@ class Check:
         options = self._options
         seeds = range(options.seed, options.seed + options.seeds)
         cases = [Case(seed, options.master_crashes, options.crash_at) for seed in seeds]
-        if options.every_crash_point:
-            cases = [at_step for case in cases for at_step in self._kill_at_every_step(case)]
-        return cases
+        if not options.every_crash_point:
+            return cases
+        return [
+            replace(case, kill_steps=(number,))
+            for case in cases
+            for number in range(1, self._count_steps(case) + 1)
+        ]
 
-    def _kill_at_every_step(self, case: Case) -> Iterator[Case]:
-        """Yield a case for each step that the master takes with these faults."""
-        steps = sum(step.times for step in self._run(case).last_exit.steps)
-        for number in range(1, steps + 1):
-            yield replace(case, kill_steps=(number,))
+    def _count_steps(self, case: Case) -> int:
+        """Return how many steps the master takes with the faults of *case*."""
+        return sum(step.times for step in self._run(case).last_exit.steps)
 
     def verdicts(
         self,

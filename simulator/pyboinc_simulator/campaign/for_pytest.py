@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,7 +14,6 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import suggest_name
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.check import (
-    DAY,
     SIMULATION_SETTINGS,
     Check,
     Options,
@@ -23,9 +21,7 @@ from pyboinc_simulator.campaign.check import (
     make_campaign,
     settings_for,
 )
-
-MAX_CAMPAIGNS = 4
-"""How many campaigns keep their processes running between two simulations."""
+from pyboinc_simulator.volunteers.availability import DAY
 
 DEFAULT_HOSTS = 50
 """How many volunteers there are if a simulation does not say."""
@@ -61,7 +57,8 @@ class Simulations:
     """Simulates programs; has to be closed at the end."""
 
     def __init__(self) -> None:
-        self._campaigns: OrderedDict[Hashable, Campaign] = OrderedDict()  # the last used is last
+        self._campaign: Campaign | None = None
+        self._campaign_key: Hashable = None
 
     def __call__(
         self,
@@ -83,7 +80,7 @@ class Simulations:
         options = Options(
             program=program,
             settings=settings_for(program, words),
-            hosts=[str(each) for each in _as_list(hosts) or [DEFAULT_HOSTS]],
+            hosts=[str(group) for group in _as_list(hosts) or [DEFAULT_HOSTS]],
             flags=words,
             arguments=tuple(str(word) for word in _as_list(arguments)),
             seed=_read("seed", BY_NAME["seed"].read, seed),
@@ -93,32 +90,30 @@ class Simulations:
             ),
             every_crash_point=every_crash_point,
         )
-        check = Check(options, self._campaign(options))
+        check = Check(options, self._campaign_for(options))
         check.fault_free_run()
         for verdict in check.verdicts(check.cases()):
             if verdict.differences:
                 raise SimulationMismatch("\n".join([f"{verdict}:", *verdict.explain()]))
         return _summarise_verdict(verdict)
 
-    def _campaign(self, options: Options) -> Campaign:
-        """Return the program's campaign, or a new one if its files or settings have changed."""
+    def _campaign_for(self, options: Options) -> Campaign:
+        """Return the last campaign, or a new one if the program or its settings have changed."""
         files = sorted(
             (path, status.st_mtime_ns, status.st_size)
             for path, status in options.master_program.files()
         )
         settings = options.settings
         key = options.master_program, tuple(files), settings.workers, settings.isolation
-        if key in self._campaigns:
-            self._campaigns.move_to_end(key)
-            return self._campaigns[key]
-        while len(self._campaigns) >= MAX_CAMPAIGNS:
-            self._campaigns.popitem(last=False)[1].close()
-        campaign = self._campaigns[key] = make_campaign(options)
-        return campaign
+        if self._campaign is None or key != self._campaign_key:
+            self.close()
+            self._campaign, self._campaign_key = make_campaign(options), key
+        return self._campaign
 
     def close(self) -> None:
-        while self._campaigns:
-            self._campaigns.popitem()[1].close()
+        if self._campaign is not None:
+            self._campaign.close()
+            self._campaign = None
 
 
 def _summarise_verdict(verdict: Verdict) -> Simulated:

@@ -28,8 +28,7 @@ class ModulesAbove:
     ) -> ModuleSpec | None:
         """Find the module *name*, which the other finders have not found."""
         for folder in map(self._original_of, list(sys.path if path is None else path)):
-            spec = PathFinder.find_spec(name, [folder]) if folder else None
-            if spec is not None:
+            if folder is not None and (spec := PathFinder.find_spec(name, [folder])):
                 if path is None and not self._has_package(folder):
                     sys.path.append(folder)  # an executor looks there for its functions' imports
                 return spec
@@ -44,17 +43,17 @@ class ModulesAbove:
         first_folder = os.path.relpath(self._original, folder).partition(os.sep)[0]
         return os.path.isfile(os.path.join(folder, first_folder, "__init__.py"))
 
-    def _original_of(self, folder: object) -> str:
-        """Return the user's folder in the place of *folder*; "" unless it is beside or above."""
+    def _original_of(self, folder: object) -> str | None:
+        """Return the user's folder in the place of *folder*; None unless it is beside or above."""
         if not isinstance(folder, str):
-            return ""
+            return None
         real_path = os.path.realpath(folder)
         is_above = _is_in(self._directory, real_path) and real_path != os.sep
         is_beside = _is_in(real_path, os.path.dirname(self._directory))
         if is_above or (is_beside and not _is_in(real_path, self._directory)):
             relative = os.path.relpath(real_path, self._directory)
             return os.path.normpath(os.path.join(self._original, relative))
-        return ""
+        return None
 
 
 def _is_in(path: str, directory: str) -> bool:

@@ -24,6 +24,7 @@ import socket
 import sys
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
@@ -131,7 +132,7 @@ def run_program(order: dict[str, Any], channel: Channel) -> None:
         steps.end()
 
 
-def _import(modules: Sequence[str], orders: Channel) -> None:
+def _preload(modules: Sequence[str], orders: Channel) -> None:
     """Import what masters need, so that their forks have it.
 
     If that starts threads, this process begins again without the *modules*: a process with threads
@@ -141,13 +142,11 @@ def _import(modules: Sequence[str], orders: Channel) -> None:
     added = [name for name in _THREAD_VARIABLES if name not in os.environ]
     os.environ.update(dict.fromkeys(added, "1"))
     for name in ("pyboinc.master.functions", "pyboinc.backends.simulated", *modules):
-        try:
+        with suppress(Exception):  # the program's own import will raise it
             importlib.import_module(name)
-        except Exception:  # noqa: BLE001  # the program's own import will raise it
-            pass
     for name in added:  # masters do not see them
         del os.environ[name]
-    if modules and processes.count_threads() > 1:  # such a process can't be forked safely
+    if modules and processes.count_threads() > 1:
         os.dup2(orders.fileno(), 0)
         os.execv(sys.executable, sys.orig_argv[: -len(modules)])
     gc.freeze()  # in a fork the garbage collector would touch, and so copy, all this memory
@@ -191,7 +190,7 @@ def _become_master(order: dict[str, Any], descriptors: list[int]) -> Channel:
 def main(modules: Sequence[str]) -> None:
     """Start masters as forks of this process; in such a fork, run the program."""
     orders = channel_to_parent()
-    _import(modules, orders)
+    _preload(modules, orders)
     ordered = serve(orders)
     if ordered is not None:
         run_program(*ordered)

@@ -106,20 +106,16 @@ class Slaves:
 
     def boot(self, preload: Sequence[str]) -> None:
         """Start a worker that imports the modules *preload*, and do not wait until it is ready."""
-        missing = set(preload) - set(self._preload)
-        if missing and self._workers and not self._running:
+        missing = [name for name in preload if name not in self._preload]
+        self._preload = [*self._preload, *missing]
+        if missing and not self._running:
             self._close_workers()
-        if missing or not self._workers:
-            self._preload = [*self._preload, *missing]
         if not self._workers:
             self._add_worker()
 
     def _add_worker(self) -> None:
-        self._workers.append(self._new_worker())
+        self._workers.append(Worker(self._isolation, self._preload))
         self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
-
-    def _new_worker(self) -> Worker:
-        return Worker(self._isolation, self._preload)
 
     def keep_archive(self, path: Path) -> str:
         """Copy a slave's archive to a place that all runs share, and return that place."""
@@ -192,7 +188,7 @@ class Slaves:
             if not worker.alive():
                 worker.close()
                 worker.check_system(stderr_of_last)
-                self._workers[self._workers.index(worker)] = self._new_worker()
+                self._workers[self._workers.index(worker)] = Worker(self._isolation, self._preload)
         self._send_queued()
 
     def _handle_report(self, report: EndedInstance) -> None:

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from html import escape
 from itertools import pairwise
 
+import numpy as np
+
 from pyboinc_simulator.plan import charts
 from pyboinc_simulator.plan.charts import (
     BLUE,
@@ -31,6 +33,7 @@ from pyboinc_simulator.plan.figures import (
     Summary,
     percentile_name,
 )
+from pyboinc_simulator.plan.plan import days_text
 from pyboinc_simulator.volunteers.availability import DAY
 
 THROUGHPUT_INTERVALS = 60
@@ -67,7 +70,7 @@ _COLOUR_OF_END = {
 }
 
 
-def report(title: str, command: str, summaries: Sequence[Summary]) -> str:
+def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str:
     """The page about the plans of a sweep, or about one plan.
 
     *command* is the one that writes the page again.
@@ -88,11 +91,6 @@ def report(title: str, command: str, summaries: Sequence[Summary]) -> str:
         f"<title>{escape(title)}</title><style>{_STYLE}</style></head>\n"
         f"<body>{''.join(body)}</body></html>\n"
     )
-
-
-def format_days(value: float) -> str:
-    """A number of days in words; infinity is "not in time"."""
-    return f"{value:.3g} days" if math.isfinite(value) else "not in time"
 
 
 def format_percent(value: float) -> str:
@@ -136,11 +134,11 @@ def _colour_key() -> str:
 
 def _headline_figures(summary: Summary) -> str:
     days_of = [
-        (format_days(value), f"to finish: {name}")
+        (days_text(value), f"to finish: {name}")
         for name, value in summary.percentiles("days").items()
     ]
     rest = [
-        (format_days(summary.percentile("tail_days", 50)), "of it for the last 10 % (median)"),
+        (days_text(summary.percentile("tail_days", 50)), "of it for the last 10 % (median)"),
         (charts.format_number(summary.mean("jobs_per_day")), "jobs done a day"),
         (
             _format_figure("results_per_job", summary.mean("results_per_job")),
@@ -172,7 +170,7 @@ def _jobs_per_day(run: Run) -> list[tuple[float, float]]:
     done = [float(sample.done) for sample in run.samples]
     end = times[-1] or 1.0
     interval_ends = [end * i / THROUGHPUT_INTERVALS for i in range(THROUGHPUT_INTERVALS + 1)]
-    counts = _interpolate(times, done, interval_ends)
+    counts = np.interp(interval_ends, times, done).tolist()
     interval_days = end / THROUGHPUT_INTERVALS
     return [
         ((start + end) / 2, (done_at_end - done_at_start) / interval_days)
@@ -180,20 +178,6 @@ def _jobs_per_day(run: Run) -> list[tuple[float, float]]:
             pairwise(interval_ends), pairwise(counts), strict=True
         )
     ]
-
-
-def _interpolate(
-    xs: Sequence[float], ys: Sequence[float], wanted_xs: Sequence[float]
-) -> list[float]:
-    """The y at each of *wanted_xs* of the line through (*xs*, *ys*); both rows of x rise."""
-    wanted_ys, i = [], 0
-    for x in wanted_xs:
-        while i < len(xs) - 2 and xs[i + 1] < x:
-            i += 1
-        after = min(i + 1, len(xs) - 1)
-        share = (x - xs[i]) / (xs[after] - xs[i]) if xs[after] > xs[i] else 1
-        wanted_ys.append(ys[i] + (ys[after] - ys[i]) * share)
-    return wanted_ys
 
 
 def _job_states_chart(run: Run) -> str:
@@ -281,7 +265,7 @@ def _sweep_section(summaries: Sequence[Summary]) -> str:
     ]
     drawn = [
         charts.draw_points(
-            [(s.name, (s.percentile("days", 90), s.mean(figure))) for s in summaries],
+            [(plan.name, (plan.percentile("days", 90), plan.mean(figure))) for plan in summaries],
             (f"days to finish, {percentile_name(90, len(summaries[0].runs))}", label),
             label,
         )

@@ -47,14 +47,10 @@ class Progress(NamedTuple):
     time: float
 
 
-def _ignore(_: Progress) -> None:
-    """Tell nobody how far a run is."""
-
-
 def simulate(
     plan: Plan,
     seed: int,
-    on_progress: Callable[[Progress], object] = _ignore,
+    on_progress: Callable[[Progress], object] = lambda progress: None,
     *,
     record_hosts: bool = False,
 ) -> Run:

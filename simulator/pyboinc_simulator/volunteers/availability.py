@@ -33,8 +33,8 @@ FOREVER = 2.0**30
 _MAX_REMEMBERED_CYCLES = 16
 """How many of the cycles after the present one a host remembers, at most."""
 
-_TICKS = 2.0**20
-_TICKS_PER_HOUR = HOUR * _TICKS
+TICKS_PER_SECOND = 2.0**20
+_TICKS_PER_HOUR = HOUR * TICKS_PER_SECOND
 _MAX_HOURS = FOREVER / HOUR
 
 
@@ -168,9 +168,9 @@ class RandomUpTimes:
         up = self.up.quantile(uniform(stream, 2 * n))
         down = self.down.quantile(uniform(stream, 2 * n + 1))
         up = up if up < _MAX_HOURS else _MAX_HOURS
-        end = start + (int(up * _TICKS_PER_HOUR) + 1) / _TICKS
+        end = start + (int(up * _TICKS_PER_HOUR) + 1) / TICKS_PER_SECOND
         down = down if down < _MAX_HOURS else _MAX_HOURS
-        return end, end + (int(down * _TICKS_PER_HOUR) + 1) / _TICKS
+        return end, end + (int(down * _TICKS_PER_HOUR) + 1) / TICKS_PER_SECOND
 
 
 @dataclass(frozen=True)
@@ -278,4 +278,4 @@ class HostTraces:
 
 def _round_to_tick(time: float) -> float:
     """*time* as a multiple of the tick."""
-    return math.floor(time * _TICKS) / _TICKS
+    return math.floor(time * TICKS_PER_SECOND) / TICKS_PER_SECOND

@@ -19,6 +19,7 @@ from pyboinc.faults.distributions import Distribution, constant
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.availability import (
     DAY,
+    TICKS_PER_SECOND,
     AlwaysUp,
     Availability,
     AvailabilityModel,
@@ -32,9 +33,6 @@ ALWAYS = AlwaysUp()
 
 MAX_HOSTS = 10_000_000
 """Hosts of a population: more than BOINC has ever had, and about 1 GB of columns."""
-
-_TICKS_PER_SECOND = 2.0**20
-"""All times are whole numbers of ticks, as in availability.py."""
 
 
 @dataclass(frozen=True)
@@ -98,7 +96,7 @@ class Population:
             if group.count
         ]
         for name in columns[0]:
-            setattr(self, name, np.concatenate([each[name] for each in columns]))
+            setattr(self, name, np.concatenate([part[name] for part in columns]))
 
     def availability(self, host: int) -> Availability:
         """The times up and down of *host*: a new object, which begins when it joins."""
@@ -146,4 +144,4 @@ class _GroupDraws:
         return np.fromiter(map(distribution.quantile, drawn.tolist()), np.float64, len(drawn))
 
     def _round_to_ticks(self, times: FloatArray) -> FloatArray:
-        return np.floor(np.maximum(times, 0) * _TICKS_PER_SECOND) / _TICKS_PER_SECOND
+        return np.floor(np.maximum(times, 0) * TICKS_PER_SECOND) / TICKS_PER_SECOND

@@ -140,7 +140,7 @@ class JobTemplate:
     def from_limits(cls, limits: Limits, **others: float) -> JobTemplate:
         """The template of jobs with these *limits*; *others* are added, or replace some of them."""
         given: dict[str, Any] = {**limits.workunit(), "flops": limits.fpops, **others}
-        return cls(**{each.name: given[each.name] for each in fields(cls) if each.name in given})
+        return cls(**{name: given[name] for name in cls.__dataclass_fields__ if name in given})
 
     def workunit_columns(self) -> dict[str, float | int]:
         return {

@@ -35,7 +35,7 @@ from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.jobs import EndOnHost, HostRecord, Job, JobOutcome
-from pyboinc_simulator.world.policies import JobTemplate
+from pyboinc_simulator.world.policies import DAY, JobTemplate
 from pyboinc_simulator.world.state_table import RIGHT_OUTPUT
 from pyboinc_simulator.world.world import World
 
@@ -271,7 +271,7 @@ class Project:
         outcomes = self.world.run_until_outcome()
         if not outcomes:
             raise BackendError(
-                f"after {self.world.now / 86400:.0f} days of virtual time nothing happens any "
+                f"after {self.world.now / DAY:.0f} days of virtual time nothing happens any "
                 f"more, and {unfinished} of {tally.total} jobs are not done: no host "
                 "that is left can do them within their delay bound; give hosts that stay longer or "
                 "are faster, or a longer --delay-bound"
@@ -350,15 +350,14 @@ class Project:
 
     # Descriptions.
 
-    def difference(self, then: bytes, now: bytes) -> str | None:
+    def difference(self, expected: bytes, actual: bytes) -> str | None:
         """Return where one input differs from another, or None if they are equal."""
         assert self._classes is not None
-        if self._classes.same(then, now):
+        if self._classes.same(expected, actual):
             return None
         decode = self._classes.decode
-        return (
-            describe_difference(decode(then), decode(now), "input") or "its input has another value"
-        )
+        difference = describe_difference(decode(expected), decode(actual), "input")
+        return difference or "its input has another value"
 
     def _describe_job_named(self, name: str) -> list[dict[str, Any]]:
         """Describe the job of this name; there may be none."""

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import ast
 import os
-import re
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyboinc.app import bundle
 from pyboinc.app.data_files import DataFiles
 from pyboinc.app.discovery import Discovery
 from pyboinc.app.module_search import package_name_at
@@ -23,8 +21,6 @@ from pyboinc_simulator.campaign.write_watch import LARGE_FILE_BYTES
 _NEVER_COPIED = frozenset(
     {".pyboinc", "pyboinc_checkpoint", ".git", ".tox", ".venv", "__pycache__", "node_modules"}
 )
-
-_QUOTED_PROGRAM = re.compile(rb"""["']([\w/.-]+\.py)["']""")
 
 
 @dataclass(frozen=True)
@@ -41,15 +37,6 @@ class Program:
             return Discovery(self.path.parent, self.path.name).preload
         except PyboincError:
             return []  # the program will say what is wrong when it runs
-
-    def preload_of_slaves(self) -> list[str]:
-        """Return the installed modules that its slaves import, which are named in its text."""
-        modules: dict[str, None] = {}  # in order, and each once
-        for slave in dict.fromkeys(_QUOTED_PROGRAM.findall(self.path.read_bytes())):
-            with suppress(PyboincError):
-                packed = bundle.pack(self.path.parent, slave.decode())
-                modules.update(dict.fromkeys(packed.preload))
-        return list(modules)
 
     def files(self) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the names of all files that :meth:`copy_directory` copies, and their status."""

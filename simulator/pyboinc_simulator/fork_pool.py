@@ -22,15 +22,11 @@ OnProgress = Callable[[Any], object]
 """What a task is given, and calls with anything that says how far it is."""
 
 
-def _ignore_progress(number: int, progress: object) -> None:
-    """Watch no task."""
-
-
 def run_in_forks(
     tasks: Sequence[Callable[[OnProgress], T]],
     processes: int,
     make_context: Callable[[], AbstractContextManager[object]] = nullcontext,
-    on_progress: Callable[[int, Any], object] = _ignore_progress,
+    on_progress: Callable[[int, Any], object] = lambda number, progress: None,
 ) -> Iterator[tuple[int, T]]:
     """Yield the number and the result of each task as it ends; raise the error of one that fails.
 

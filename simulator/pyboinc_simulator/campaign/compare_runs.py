@@ -304,7 +304,7 @@ def _sample_lines(sign: str, lines: Counter[str]) -> Iterator[str]:
 
 def _files_outside(run: Run) -> Iterator[str]:
     """Yield the files that the program left outside of its directory, without hidden ones."""
-    for name in sorted({name for each in run.master_exits for name in each.files_outside}):
+    for name in sorted({name for ended in run.master_exits for name in ended.files_outside}):
         if os.path.isfile(name) and "/." not in name:
             yield excerpt_line(name)
 

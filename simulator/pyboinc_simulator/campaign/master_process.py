@@ -22,7 +22,7 @@ from pyboinc.faults.draws import words
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
 from pyboinc_simulator.campaign.crashes import KillPoint
-from pyboinc_simulator.campaign.program import Program
+from pyboinc_simulator.campaign.program_copy import Program
 
 
 class Starter:
@@ -62,13 +62,13 @@ class Starter:
     def start(self, order: dict[str, Any], descriptors: Sequence[int]) -> int:
         """Start a master with its stdout, stderr and channel; return its process number."""
         self.boot().send(order, descriptors=descriptors)
-        return self._next_answer()
+        return self._receive_number()
 
     def wait(self) -> int:
         """Wait until the master has ended; return its exit code, or minus a signal's number."""
-        return self._next_answer()
+        return self._receive_number()
 
-    def _next_answer(self) -> int:
+    def _receive_number(self) -> int:
         answer = self.boot().wait_for_message()
         if answer is None:
             raise BackendError(
