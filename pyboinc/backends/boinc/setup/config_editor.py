@@ -72,8 +72,7 @@ class ConfigEditor:
 
     def add_feeder_flags(self) -> None:
         """Give the project's feeders the flags that they need."""
-        for index in range(len(self.daemons)):
-            daemon = self.daemons[index]  # parsed again, because an edit moves the elements
+        for daemon in reversed(self.daemons):  # because an edit moves the elements after it
             if flags := daemon.missing_feeder_flags:
                 self._set_command(daemon, " ".join([daemon.command, *flags]))
 
