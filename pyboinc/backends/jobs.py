@@ -13,7 +13,6 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from enum import IntEnum
-from functools import cached_property
 from typing import Any
 
 from pyboinc.backends.causes import (
@@ -238,6 +237,8 @@ class Job:
     the epoch).  ``input`` is the input that was given to ``pyboinc_call``.
     """
 
+    __slots__ = ("_attempts", "_describe", "_load_input", "index", "name")
+
     def __init__(
         self,
         index: int,
@@ -249,11 +250,14 @@ class Job:
         self.name = name
         self._describe = describe
         self._load_input = load_input
+        self._attempts: tuple[Attempt, ...] | None = None
 
-    @cached_property
+    @property
     def attempts(self) -> tuple[Attempt, ...]:
         """Every instance of the job, in the order they were made."""
-        return self._describe(self.name)
+        if self._attempts is None:
+            self._attempts = self._describe(self.name)
+        return self._attempts
 
     @property
     def input(self) -> Any:
