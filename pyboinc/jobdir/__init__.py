@@ -310,6 +310,11 @@ class JobDirectory(OutcomeFolders):
         """Return the slave archive of this sha256."""
         return disk.read_bounded(self.bundle_path(digest), MAX_KEPT_BYTES)
 
+    def make(self, path: Path) -> Path:
+        """Make a directory if it is not there, and return it; third parties' backends call this."""
+        disk.make_directory(path)
+        return path
+
     def keep_bundle(self, digest: str, data: bytes, imports: Collection[str] = ()) -> None:
         """Store a slave's archive if it is new; *imports* are the packages' modules that it needs.
 
