@@ -8,6 +8,7 @@ import re
 import shutil
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 from masters import Place, Run, crash, finish
@@ -1406,3 +1407,23 @@ def test_an_initializer_in_the_place_of_the_context(tmp_path: Path) -> None:
     """``multiprocessing.Pool`` has it as its second argument; here it would never be called."""
     with pytest.raises(TypeError, match="write initializer="):
         pyboinc.Executor(4, print, directory=tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("made_with", "mapped_with", "error"),
+    [
+        ({"max_workers": 0}, {}, ValueError),
+        ({"initializer": 5}, {}, TypeError),
+        ({"max_tasks_per_child": 0}, {}, ValueError),
+        ({}, {"chunksize": 0}, ValueError),
+        ({}, {"buffersize": "all"}, TypeError),
+        ({}, {"buffersize": 0}, ValueError),
+    ],
+)
+def test_refuses_the_arguments_that_a_pool_of_processes_refuses(
+    tmp_path: Path, made_with: dict[str, Any], mapped_with: dict[str, Any], error: type[Exception]
+) -> None:
+    """The exception is of the same class, and names the argument."""
+    (name,) = made_with | mapped_with
+    with pytest.raises(error, match=name):
+        pyboinc.Executor(directory=tmp_path, **made_with).map(abs, [1], **mapped_with)

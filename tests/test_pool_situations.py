@@ -331,6 +331,7 @@ fixed = numpy.linspace(0, 1, 3)
 fixed.setflags(write=False)
 shared = numpy.zeros(2)
 views = {"all": shared, "first": shared[:1]}
+log = open("/dev/null", "w")
 table = pandas.DataFrame({"height": [1.0, 2.0], "name": ["a", "b"]}).set_index("name")
 
 def factorial():
@@ -340,6 +341,7 @@ def tree():
     return top.below[0].above is top, top.below[0].name
 
 def read_only():
+    print("no pickle has this file", file=log)
     return float(fixed.sum())
 
 def column():

@@ -28,8 +28,9 @@ def run(place: Place, *command: str, code: int = 0, **environ: str) -> Run:
 
 
 def said(ran: Run) -> list[str]:
-    """What the run has said, but for where clients find the project, and how far it is."""
-    usual = re.compile(r"pyboinc( 0|: (BOINC clients|to attach|a client that|\d+ of \d+ handled))")
+    """What the run has said, but for where the project and its page are, and how far it is."""
+    project = "BOINC clients|to attach|a client that|the last state of"
+    usual = re.compile(rf"pyboinc( 0|: ({project}|\d+ of \d+ handled))")
     return [line for line in ran.stderr.splitlines() if not usual.match(line)]
 
 
