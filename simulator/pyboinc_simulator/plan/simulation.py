@@ -22,6 +22,7 @@ from pyboinc_simulator.plan.figures import (
 from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.volunteers.availability import DAY, HOUR
 from pyboinc_simulator.volunteers.population import GIGA
+from pyboinc_simulator.world.clock import gc_paused
 from pyboinc_simulator.world.world import World
 
 if TYPE_CHECKING:
@@ -55,7 +56,8 @@ def simulate(
     record_hosts: bool = False,
 ) -> Run:
     """Simulate *plan*; with *record_hosts* it is recorded what some hosts did."""
-    return _Simulation(plan, seed, record_hosts).run(on_progress)
+    with gc_paused():
+        return _Simulation(plan, seed, record_hosts).run(on_progress)
 
 
 class _Simulation:

@@ -13,6 +13,7 @@ NEVER.  Outputs are labels: all right ones are equal, and no wrong one equals an
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from enum import IntEnum
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -242,10 +243,7 @@ def _is_closed(row: Result) -> bool:
 
 def _without_name(workunit: Workunit) -> Workunit:
     """A new workunit without name, batch and priority, which make no difference to its states."""
-    nameless = workunit.copy()
-    nameless.id, nameless.name, nameless.batch, nameless.priority = 0, "", 0, 0
-    nameless.transition_time = 0.0
-    return nameless
+    return replace(workunit, id=0, name="", batch=0, priority=0, transition_time=0.0)
 
 
 def _apply_event(workunit: Workunit, results: Results, event: int, number: int) -> _Rows:
@@ -300,10 +298,7 @@ def _with_target(workunit: Workunit, instances: int) -> Workunit:
     BOINC ``sched/sched_send.cpp``, ``add_result_to_reply()``: target and quorum become the
     application's ``target_nresults``.
     """
-    updated = workunit.copy()
-    updated.target_nresults = updated.min_quorum = instances
-    updated.transition_time = 0.0
-    return updated
+    return replace(workunit, target_nresults=instances, min_quorum=instances, transition_time=0.0)
 
 
 def _is_usable(output: Output) -> bool:
@@ -324,13 +319,16 @@ def _new_verdicts(before: Results, after: Results) -> tuple[tuple[int, bool], ..
 
 
 def _without_times(workunit: Workunit, results: Sequence[Result]) -> tuple[Workunit, Results]:
-    """The rows with 0 for each time that has come, and NEVER for later ones."""
-    updated = workunit.copy()
-    updated.transition_time = 0.0 if workunit.transition_time <= 0.0 else NEVER
-    rows = [row.copy() for row in results]
-    for row in rows:
-        is_awaited = row.server_state != ServerState.OVER and row.report_deadline > 0.0
-        row.report_deadline = NEVER if is_awaited else 0.0
-        row.sent_time = None if row.sent_time is None else 0.0
-        row.received_time = None if row.received_time is None else 0.0
-    return updated, tuple(rows)
+    """The rows with 0 for each time that has come, and NEVER for later ones.
+
+    The rules are applied at the time 0, so all times of sending and receiving are 0 already.
+    """
+    if 0.0 < workunit.transition_time < NEVER:
+        workunit = replace(workunit, transition_time=NEVER)
+    return workunit, tuple(map(_without_deadline, results))
+
+
+def _without_deadline(row: Result) -> Result:
+    is_awaited = row.server_state != ServerState.OVER and row.report_deadline > 0.0
+    deadline = NEVER if is_awaited else 0.0
+    return row if row.report_deadline == deadline else replace(row, report_deadline=deadline)
