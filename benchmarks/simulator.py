@@ -9,7 +9,8 @@ There are two workloads, and each run has a process of its own:
 * *planned*: the whole command ``pyboinc simulate``, for a batch of 30 jobs a host with quorum 2,
   whose clients keep BOINC's buffers.
 
-The quickest round counts, because other programs can only make a round slower.
+All commits run at once on one core, so that they take turns every few milliseconds: the speed of a
+shared computer changes by half from one second to the next.  The median of the rounds counts.
 """
 
 from __future__ import annotations
@@ -22,8 +23,10 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -57,7 +60,6 @@ def run_steady(hosts: int, hours: float) -> dict[str, float]:
     template = JobTemplate(
         flops=7.56e12, min_quorum=2, delay_bound=1e8, input_bytes=1024.0, output_bytes=1024.0
     )
-    presets.seti_all_iid().down.quantile(0.5)  # imports a module, which is not to be timed
     kilobytes_before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     started = time.process_time()
     world = World(Population([group], 1), policies)
@@ -84,39 +86,50 @@ class Contestant:
     planned_seconds: list[float] = field(default_factory=list)
     planned_days: float = 0.0
 
-    def measure(self, hosts: int, hours: float) -> None:
-        """Run both workloads once."""
+    def measure_steady(self, hosts: int, hours: float) -> None:
         # Each commit's own copy of this file knows the names that its simulator has.
-        steady = f"benchmarks/simulator.py --apart run {hosts} {hours} {{}}"
-        self.steady_runs.append(self._run_python(steady))
-        planned = f"-m pyboinc simulate --jobs {30 * hosts} --hosts {hosts} --quorum 2 --seeds 1"
-        before = _seconds_of_children()
-        self.planned_days = self._run_python(f"{planned} --json")["points"][0]["days"]["p50"]
-        self.planned_seconds.append(_seconds_of_children() - before)
+        run, _ = self._run_python(f"benchmarks/simulator.py --apart run {hosts} {hours} {{}}")
+        self.steady_runs.append(run)
 
-    def _run_python(self, arguments: str) -> Any:
+    def measure_planned(self, hosts: int) -> None:
+        flags = f"--jobs {30 * hosts} --hosts {hosts} --quorum 2 --seeds 1 --json"
+        printed, seconds = self._run_python(f"-m pyboinc simulate {flags}")
+        self.planned_days = printed["points"][0]["days"]["p50"]
+        self.planned_seconds.append(seconds)
+
+    def _run_python(self, arguments: str) -> tuple[Any, float]:
+        """Run Python with this commit's sources; return its JSON and its processor time."""
         environment = {
             **os.environ,
             "PYTHONPATH": f"{self.tree}{os.pathsep}{self.tree / 'simulator'}",
             "PYTHONPYCACHEPREFIX": str(self.bytecode),
-            "OPENBLAS_NUM_THREADS": "1",  # the idle threads of numpy would count as processor time
             "PYTHONDONTWRITEBYTECODE": "",
         }
         command = [sys.executable, "-P", *arguments.split()]
-        return json.loads(subprocess.check_output(command, cwd=self.tree, env=environment))
+        with subprocess.Popen(
+            command, cwd=self.tree, env=environment, stdout=subprocess.PIPE
+        ) as process:
+            assert process.stdout is not None
+            printed = json.load(process.stdout)
+            _, _, usage = os.wait4(process.pid, 0)
+        return printed, usage.ru_utime + usage.ru_stime
 
     def describe(self) -> str:
-        best = max(self.steady_runs, key=lambda run: run["rate"])
+        rate, size, results = (
+            median(run[name] for run in self.steady_runs) for name in ("rate", "bytes", "results")
+        )
         return (
-            f"{self.name:10} steady: {best['rate']:,.0f} host-days/s, {best['bytes']:,.0f} bytes a"
-            f" host, {best['results']:.3f} results a host-day;"
-            f" planned: {min(self.planned_seconds):.2f} s, {self.planned_days} days"
+            f"{self.name:10} steady: {rate:,.0f} host-days/s, {size:,.0f} bytes a host,"
+            f" {results:.3f} results a host-day;"
+            f" planned: {median(self.planned_seconds):.2f} s, {self.planned_days} days"
         )
 
 
-def _seconds_of_children() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+def measure_round(contestants: list[Contestant], hosts: int, hours: float) -> None:
+    """Run each workload once, with all contestants at the same time."""
+    with ThreadPoolExecutor(len(contestants)) as pool:
+        list(pool.map(lambda contestant: contestant.measure_steady(hosts, hours), contestants))
+        list(pool.map(lambda contestant: contestant.measure_planned(hosts), contestants))
 
 
 def export_commit(commit: str, directory: Path) -> Path:
@@ -139,6 +152,7 @@ def main() -> None:
         _, hosts, hours, _ = options.apart
         print(json.dumps(run_steady(int(hosts), float(hours))))
         return
+    os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
     with tempfile.TemporaryDirectory() as temporary:
         trees = {
             commit: export_commit(commit, Path(temporary, str(number)))
@@ -148,8 +162,7 @@ def main() -> None:
         bytecode = Path(temporary, "bytecode")
         contestants = [Contestant(name, tree, bytecode) for name, tree in trees.items()]
         for _ in range(options.rounds):
-            for contestant in contestants:
-                contestant.measure(options.hosts, options.hours)
+            measure_round(contestants, options.hosts, options.hours)
     for contestant in contestants:
         print(contestant.describe())
 

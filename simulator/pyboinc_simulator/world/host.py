@@ -38,8 +38,6 @@ class Host(Alarm):
 
     __slots__ = (
         "_backoff_stream",
-        "_full_buffer",
-        "_min_buffer",
         "_next_reports",
         "_queue",
         "_queued_seconds",
@@ -80,8 +78,6 @@ class Host(Alarm):
         self.availability = availability
         self._server = server
         self._record = server.register(number, flops, self.cores)
-        self._min_buffer = server.policies.buffer_min * self.cores
-        self._full_buffer = (server.policies.buffer_min + server.policies.buffer_extra) * self.cores
         self._reliability = reliability
         self._reports_drawn = len(first_reports)
         """For how many instances a report was drawn."""
@@ -135,7 +131,7 @@ class Host(Alarm):
         on_fraction = uptime / elapsed if uptime < elapsed else 1.0
         if on_fraction < 0.1:
             on_fraction = 0.1  # as sched/sched_send.cpp has it
-        min_buffer = self._min_buffer * on_fraction
+        min_buffer = self._server.policies.buffer_min * self.cores * on_fraction
         backlog = self._backlog(uptime) if running or queue else 0.0
         if backlog < min_buffer + _ROUNDING_SECONDS and now >= self._request_at:
             self._report(finished, now)
@@ -236,14 +232,16 @@ class Host(Alarm):
         *on_fraction* is the share of time that the host is on.
         """
         server = self._server
-        seconds = self._full_buffer - backlog / on_fraction
+        policies = server.policies
+        full_buffer = (policies.buffer_min + policies.buffer_extra) * self.cores
+        seconds = full_buffer - backlog / on_fraction
         tasks = server.send_work(self._record, now, seconds, backlog, on_fraction)
         reply_at = server.schedule_reply(now, len(tasks)) if server.replies_take_time else now
         if not tasks:
             self._back_off(reply_at)
             return
         self._refusals_in_a_row = 0
-        self._request_at = reply_at + server.policies.fetch_period
+        self._request_at = reply_at + policies.fetch_period
         for task in tasks:
             if self._next_reports:
                 task.event = self._next_reports.pop()
