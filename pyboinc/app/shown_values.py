@@ -218,7 +218,7 @@ def _read_results(output: bytes) -> _CallResults:
 
 
 def _results_of_ends(ends: Sequence[Any]) -> _CallResults:
-    """Return the results in *ends*, which are :class:`pyboinc.executor.program_calls.End`."""
+    """Return the results in *ends*: each a :class:`pyboinc.executor.program_calls.CallRecord`."""
     results = _CallResults([], {}, "".join(text for end in ends for text in end.args[4]))
     for number, (kind, value, *_) in enumerate(end.args for end in ends):
         if kind == "raised":

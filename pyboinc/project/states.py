@@ -16,6 +16,7 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum, IntFlag
 from math import inf
+from operator import attrgetter
 from typing import TypeAlias
 
 from pyboinc.errors import PyboincError
@@ -191,7 +192,7 @@ class Workunit:
 
     def copy(self) -> Workunit:
         """Return an equal row that may be changed."""
-        return replace(self)
+        return Workunit(*workunit_columns(self))
 
 
 @dataclass(slots=True)
@@ -244,8 +245,12 @@ class Result:
 
     def copy(self) -> Result:
         """Return an equal row that may be changed."""
-        return replace(self)
+        return Result(*result_columns(self))
 
+
+# Return the values of a row, in the order of its fields.
+workunit_columns = attrgetter(*Workunit.__slots__)
+result_columns = attrgetter(*Result.__slots__)
 
 #: The results of one workunit, in the order of their numbers.
 Results: TypeAlias = tuple[Result, ...]

@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from enum import IntEnum
-from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from pyboinc.project import (
@@ -47,6 +46,7 @@ from pyboinc.project import (
     transition,
     validate,
 )
+from pyboinc.project.states import result_columns, workunit_columns
 
 
 class Event(IntEnum):
@@ -93,9 +93,6 @@ RIGHT_OUTPUT, UNUSABLE_OUTPUT = "right", "garbage"
 """Labels of outputs; a wrong one is ("wrong", instance)."""
 
 DAEMONS = DEFAULT_ORDER
-
-_workunit_values = attrgetter(*Workunit.__slots__)
-_result_values = attrgetter(*Result.__slots__)
 
 
 class StateChange:
@@ -211,7 +208,7 @@ class StateTable:
 
     def _find_state(self, workunit: Workunit, results: Results) -> WorkunitState:
         """The one state with these rows, which is made if no workunit has been in it."""
-        key = _workunit_values(workunit), *map(_result_values, results)
+        key = workunit_columns(workunit), *map(result_columns, results)
         state = self._states.get(key)
         if state is None:
             state = self._states[key] = WorkunitState(workunit, results, self)
