@@ -1,15 +1,14 @@
-"""What a backend has to do.
+"""The interface between the master (the user's program) and whatever runs its jobs.
 
-A backend lets computers do the jobs of a batch.  It begins the batch, makes a job of each spooled
-call, says how far the batch is, puts outcomes into ``new/``, and cancels jobs.  The master may
-submit a call again, after a crash for example; then the name of the job shows that it was made
-already.  A backend knows nothing about handlers, and the master knows no particular backend.
+The master appends each ``pyboinc_call`` to a log, the *spool*, under a *sequence* number.  A
+backend turns each call into a job, sends *instances* (attempts) of the job to hosts, and delivers
+the *outcome* (an output or a failure report) into ``new/`` in the job directory.  The master may
+submit a call twice, for example after a crash; the job's name reveals the duplicate.
 
 Third parties add a backend through the entry-point group ``pyboinc.backends``.  The entry names a
 callable that takes a :class:`~pyboinc.jobdir.JobDirectory` and
-:class:`~pyboinc.config.Settings`, and returns a :class:`Backend`.  Its class should inherit from
-:class:`Backend`, which has defaults for the methods that not every backend needs
-(:mod:`pyboinc.backends.finding`).
+:class:`~pyboinc.config.Settings`, and returns a :class:`Backend`.  Inherit from :class:`Backend`
+to get defaults for the optional methods.
 """
 
 from __future__ import annotations
@@ -44,13 +43,12 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """How far a batch is: numbers of jobs, and of instances that had to be replaced.
+    """The progress of a batch: the number of jobs in each state.
 
-    ``queued`` + ``running`` + ``done`` + ``failed`` == ``total``.  ``retries`` counts the instances
-    that were made beyond the first ones.  ``partial`` is how much of the running jobs is done, and
-    ``pace`` is how much more of them is done each second.  Both are in jobs, as the slaves say, and
-    0 if nobody knows.  ``arriving`` is how many of the queued jobs are done at the project, and
-    will be here in a moment.
+    ``queued + running + done + failed == total``.  ``retries`` counts replacement instances.
+    ``partial`` is the completed share of the running jobs (in jobs) and ``pace`` its growth per
+    second; slaves report both, and they are 0 if unknown.  ``arriving`` counts the queued jobs
+    that have finished at the project but are not delivered yet.
     """
 
     total: int = 0
@@ -64,13 +62,13 @@ class Counts:
     arriving: int = 0
 
     def as_known(self) -> Counts:
-        """Return the counts that people see, in which arriving jobs count as done."""
+        """Return the counts to display, in which arriving jobs count as done."""
         arriving = min(self.arriving, self.queued)
         return replace(self, queued=self.queued - arriving, done=self.done + arriving, arriving=0)
 
     @classmethod
     def of_outcomes(cls, directory: JobDirectory) -> Counts:
-        """Count the outcomes in a job directory, if its project can't be asked."""
+        """Count the outcomes in a job directory, for when its project is unreachable."""
         outcomes = [outcome.kind for outcome in directory.outcomes()]
         total, failed = directory.jobs_made, outcomes.count(ERROR)
         return cls(
@@ -82,71 +80,59 @@ class Counts:
 
 
 GIVEN_UP = " (given up)"
-"""In :attr:`Backend.first_errors`, this follows the name of a result whose job has failed."""
+"""Suffix of a result's name in :attr:`Backend.first_errors` if its job has failed for good."""
 
 
 class Backend(Protocol):
-    """Lets computers do jobs.  Every method may raise :class:`BackendError`.
+    """Runs the jobs of a batch on hosts.  Every method may raise :class:`BackendError`.
 
-    A method that returns something here has a default, which a backend may keep.
+    Methods with a body beyond the docstring are optional: that body is the default.
     """
 
     first_errors: list[str]
-    """The first error of each kind ("<result>: <last line>"); the display shows and removes them.
-
-    :data:`GIVEN_UP` follows the result if its job is not tried again.
-    """
+    """The first error of each kind ("<result>: <last line>"), until the display removes it."""
 
     judged: bool = False
-    """Whether the app's ``validate`` has accepted every output in new/.
-
-    Otherwise the master calls ``validate`` itself.
-    """
+    """Whether outputs in new/ already passed the app's ``validate``; if not, the master runs it."""
 
     seeds: Path | None = None
-    """A file in which the slaves on this computer write which random seeds they use."""
+    """The file in which local slaves record the random seeds they use."""
     variables: Path | None = None
-    """A file in which the first of them writes which variables its modules have."""
+    """The file in which the first local slave records the variables of its modules."""
 
     # A batch and its jobs.
 
     def check_settings(self) -> None:
-        """Raise if a new batch would be refused.
-
-        This is called before ``--fresh`` gives up the present batch.
-        """
+        """Raise if a new batch would be refused; called before ``--fresh`` discards the old one."""
         return
 
     def begin_batch(self, token: str) -> str:
         """Return the ID of the batch with this *token*; begin the batch if there is none."""
 
     def submit(self, first: int, last: int) -> None:
-        """Make jobs of the spooled calls first <= sequence < last that have none yet.
+        """Create the missing jobs for the spooled calls with first <= sequence < last.
 
-        The jobs are durable when this returns.  Their names are ``<batch>_<sequence>``.  Raises
-        :class:`CheckpointMismatch` if a job with such a name was made for another input.  That
-        happens if the logs here were restored from a backup that is older than the project's state.
+        The jobs, named ``<batch>_<sequence>``, are durable on return.  Raises
+        :class:`CheckpointMismatch` if a job of that name exists with a different input, which
+        happens when the job directory was restored from a backup older than the project's state.
         """
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
-        """Let jobs that are not done run other archives than they were called with.
+        """Switch unfinished jobs to new archives of the slave's code.
 
-        *archives* has the new digest for each old one.  Instances that hosts still run with an old
-        archive don't count.  If a batch is continued, this method is called first.
+        *archives* maps old digests to new ones.  Instances still running an old archive are
+        discarded.  When a batch is resumed, this method is called first.
         """
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
-        """Let these jobs be done again, because their outcomes were lost or refused, or are old.
+        """Run these jobs again, because their outcomes are lost, rejected or outdated.
 
-        With *unless_there*, do not repeat a job whose outcome is in new/ or old/ by now: the
-        project may have noticed before the master that the outcome was lost.
+        With *unless_there*, skip jobs whose outcome has meanwhile appeared in new/ or old/: the
+        project may have noticed the loss before the master did.
         """
 
     def withdraw(self, sequences: Sequence[int]) -> None:
-        """Cancel the unfinished ones of these jobs: the program does not need them any more.
-
-        If it needs them later after all, :meth:`reissue` is called.
-        """
+        """Cancel these jobs if unfinished; the master calls :meth:`reissue` to get them back."""
         return
 
     def cancel(self) -> int:
@@ -155,36 +141,37 @@ class Backend(Protocol):
     # The work of hosts.
 
     def start_early(self) -> None:
-        """Let hosts begin while jobs are still being made.
+        """Let hosts start while jobs are still being created.
 
-        This is called only if no earlier job has to be done again, withdrawn or changed.
+        Called only if no earlier job has to be reissued, withdrawn or changed.
         """
         return
 
     def start(self) -> None:
-        """Let the hosts begin to work, if they have not."""
+        """Let the hosts start working, if they have not started yet."""
 
     def all_is_handled(self) -> None:
-        """Note that all calls were handled before, so no job is made unless a handler makes one.
+        """Note that earlier runs handled every call, so only a result handler can still add jobs.
 
-        The last master may have been killed before it could end the batch.
+        The previous master may have been killed before it could end the batch.
         """
         return
 
     def wait(self, timeout: float) -> None:
-        """Return when something may have come into new/, or after *timeout* seconds."""
+        """Block until an outcome may have arrived in new/, or for at most *timeout* seconds."""
 
     def wait_for_news(self, timeout: float) -> bool:
-        """Wait until there is news for :meth:`wait`, without a lock; return False if it can't.
+        """Block, holding no lock, until :meth:`wait` has work to do; return False if unsupported.
 
-        The program of a pool may fork meanwhile, and its child would never release the lock.
+        A program using ``pyboinc.Executor`` may fork during the wait, and a lock held at that
+        moment would never be released in the child.
         """
         return False
 
     def close(self) -> None:
-        """Stop working, and release everything; the batch can be continued later."""
+        """Stop working and release all resources; the batch can be resumed later."""
 
-    # What is known of jobs.
+    # Queries about jobs.
 
     def counts(self) -> Counts:
         """Return how many jobs the batch has in each state."""
@@ -193,34 +180,31 @@ class Backend(Protocol):
         """Return the instances of job *name* that were sent, in order."""
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
-        """Yield the name and the instances of each job that has not failed, but an instance has.
-
-        Also yield each job whose outputs do not agree so far.
-        """
+        """Yield (name, instances) of jobs that survived a failed instance, or lack agreement."""
 
     def last_trickle(self) -> tuple[str, float, str] | None:
-        """Return the last message of a running slave: the result's name, the time (s), the text."""
+        """Return the latest message from a running slave as (result name, time in s, text)."""
         return None
 
     def longest_running(self) -> tuple[int, float] | None:
-        """Return the number of the job that has run longest, and when it was sent (s)."""
+        """Return the longest-running job as (sequence, time sent in s)."""
         return None
 
     def is_at_client(self, sequence: int) -> bool:
-        """Return whether a BOINC client has this job; then a new time limit does not change it."""
+        """Return whether a BOINC client holds this job, so that a new time limit can't reach it."""
         return False
 
     def left_at_clients(self) -> int:
-        """Return how many jobs are at clients that can't report them, because no server runs.
+        """Return how many jobs are stranded at BOINC clients because no server is running.
 
-        The next master lets these jobs be done again.
+        The next master reissues these jobs.
         """
         return 0
 
     def platforms(self) -> tuple[list[str], bool]:
-        """Return BOINC's names of the platforms with an app version, and whether jobs may mix them.
+        """Return (BOINC platforms that have an app version, whether a job may mix platforms).
 
-        Jobs mix them if the instances of one job go to different platforms, although their outputs
-        must be the same to the last bit.
+        A job mixes platforms if its instances go to different ones even though their outputs must
+        be bit-identical.
         """
         return [], False

@@ -1,4 +1,4 @@
-"""Finds which error messages have the same cause.
+"""Extracts the cause of a failed instance (one attempt at a job), and groups similar errors.
 
 Used by the progress display, ``pyboinc errors`` and the pages of a served project, so that all of
 them group errors in the same way.
@@ -10,30 +10,30 @@ import re
 from collections.abc import Hashable
 
 INJECTED_ERROR_START = "injected error (the emulator told"
-"""The beginning of an injected error's message, which says nothing about the program."""
+"""The start of an injected error's message; such an error says nothing about the program."""
 
 LIMIT_REACHED = re.compile(
     r"^(?:memory|disk|time|output) limit .* reached|^deadline .* missed", re.M
 )
-"""The beginning of a line that says which limit an instance has reached."""
+"""Matches a stderr line reporting that an instance reached a limit."""
 
 TRACEBACK_START = "Traceback (most recent call last)"
 
 PROGRAM_EXIT_STATUSES = range(1, 190)
-"""Exit statuses that programs choose; if a BOINC client ends a program, it reports another one."""
+"""Exit statuses chosen by a program, as opposed to a BOINC client that aborts it."""
 
 _VARYING_PARTS = re.compile(
     r"0x[0-9a-fA-F]+|'[^']*'|\"[^\"]*\"|[0-9]+(?:\.[0-9]+)?(?:e[+-]?[0-9]+)?"
 )
 
 _MAX_KINDS_PER_LINE = 50
-"""If a line of code has more kinds of message, they are one kind with names that vary."""
+"""The most kinds of message tracked per source line; further ones join the last kind."""
 
 _MAX_COMPARED_LENGTH = 400
-"""How many characters of a message decide its kind; strangers may send more."""
+"""How many characters of a message are compared; untrusted hosts may send far more."""
 
-_MAX_SHOWN, _MAX_SHOWN_LENGTH = 20, 1000
-"""The most errors that are shown while a batch goes on, and characters of each."""
+_MAX_SHOWN_ERRORS = 20
+_MAX_SHOWN_LENGTH = 1000
 
 
 def last_line(text: str) -> str:
@@ -42,11 +42,11 @@ def last_line(text: str) -> str:
 
 
 def cause_of_end(stderr: str, exit_status: int, by_signal: bool) -> str:
-    """Return why an instance has failed: the last line of its stderr, and perhaps its exit status.
+    """Return why an instance failed: the last line of its stderr, plus the exit status if useful.
 
-    The exit status is added if the line may not explain it, as before an ``os._exit(9)``.  It is
-    not added if it is 1, which is Python's own after an exception.  If a signal has ended the
-    instance, *exit_status* is the number of that signal, and the line names it already.
+    The status is appended when the line may be unrelated to it, as after ``os._exit(9)``.  Status 1
+    is omitted because Python exits with it after any exception.  With *by_signal*, *exit_status* is
+    the signal number, which the line already names.
     """
     line = last_line(stderr)
     is_explained = by_signal or TRACEBACK_START in stderr or LIMIT_REACHED.search(stderr)
@@ -56,7 +56,7 @@ def cause_of_end(stderr: str, exit_status: int, by_signal: bool) -> str:
 
 
 def without_numbers(text: str) -> str:
-    """Return *text* with ``#`` for each part that varies among jobs: numbers and quoted names."""
+    """Replace the parts of *text* that vary between jobs (numbers, quoted names) with ``#``."""
     return _VARYING_PARTS.sub("#", text)
 
 
@@ -70,7 +70,7 @@ class ErrorKinds:
         return sum(map(len, self._kinds.values()))
 
     def classify(self, message: str, line: Hashable = None) -> str:
-        """Return the kind of *message*, which comes from this *line* of code, if that is known."""
+        """Return the kind of *message*; *line* identifies the source line it came from, if any."""
         pattern = without_numbers(message[:_MAX_COMPARED_LENGTH])
         kinds = self._kinds.setdefault(line, [])
         for kind in kinds:
@@ -81,7 +81,7 @@ class ErrorKinds:
         return pattern if line is None else kinds[-1]
 
     def is_new(self, message: str) -> bool:
-        """Whether *message* is the first of its kind."""
+        """Classify *message*, and return whether it started a new kind."""
         before = len(self)
         self.classify(message)
         return len(self) > before
@@ -90,8 +90,8 @@ class ErrorKinds:
 class FirstErrors(list[str]):
     """The first error of each kind, as ``"<result>: <cause>"``, for a display to take and show.
 
-    They are few and short, because a master reads none while it handles a result, which may take an
-    hour.  Its project must not have to wait for that.
+    The list is capped in length and size.  A master does not read from its project while it handles
+    a result, which may take an hour, and the project must not block on sending errors meanwhile.
     """
 
     def __init__(self) -> None:
@@ -100,8 +100,8 @@ class FirstErrors(list[str]):
 
     @property
     def is_full(self) -> bool:
-        """Whether there were so many errors that no more are shown."""
-        return len(self._kinds) >= _MAX_SHOWN
+        """Whether the cap is reached, so that further errors are dropped."""
+        return len(self._kinds) >= _MAX_SHOWN_ERRORS
 
     def note(self, result: str, cause: str) -> None:
         """Add the error of *result*, if it is the first of its kind."""
@@ -109,7 +109,7 @@ class FirstErrors(list[str]):
             self.append(f"{result}: {cause[:_MAX_SHOWN_LENGTH]}")
 
     def take(self) -> list[str]:
-        """Return the errors that have come since the last call."""
+        """Remove and return the errors collected since the last call."""
         new_errors = list(self)
         self.clear()
         return new_errors
@@ -118,7 +118,7 @@ class FirstErrors(list[str]):
 def _are_similar(message: str, other: str) -> bool:
     """Whether two messages are the same, except perhaps for a name in the middle.
 
-    They are if their common prefix and suffix have at least half of the words.
+    That is assumed if their common prefix and suffix cover at least half of the shorter message.
     """
     if message == other:
         return True

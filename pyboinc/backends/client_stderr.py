@@ -1,4 +1,7 @@
-"""Reads what a BOINC client reports of an ended task: the task's stderr, and a message."""
+"""Parses the text in which a BOINC client reports a finished task.
+
+The text holds the stderr of the *slave* (the user's worker program) and a message from the client.
+"""
 
 from __future__ import annotations
 
@@ -19,17 +22,17 @@ _ADVICE_ON_OUTPUT_SIZE = (
 )
 
 LIMITS_BY_EXIT_STATUS = {196: "disk", 197: "delay_bound", 198: "memory"}
-"""For each exit status that stands for a limit: the limit (BOINC's ``lib/error_numbers.h``).
+"""The limit that each exit status stands for (BOINC's ``lib/error_numbers.h``).
 
-The only limit of time is the deadline, at which a slave ends itself.
+The only time limit is the deadline (delay bound), at which a slave terminates itself.
 """
 
 
 class TaskReport(NamedTuple):
-    """What the slave has written, what the client adds, and the signal that has ended the slave.
+    """The slave's stderr, the client's message, and how the slave ended.
 
-    *signal* is 0 if there was none.  *status* is the exit status of a slave that has failed, if
-    only the slave says so, and else 0.
+    *signal* is the signal that killed the slave, or 0.  *status* is the exit status that a failed
+    slave announced at the end of its stderr, or 0.
     """
 
     stderr: str
@@ -41,8 +44,8 @@ class TaskReport(NamedTuple):
 def read_task_report(text: str) -> TaskReport:
     """Split *text* into the slave's stderr and the client's message, which keeps its tags.
 
-    The client writes the bytes of letters beyond ASCII as numbers: ``é`` as ``&#195;&#169;``.
-    Everything else is as the slave has written it, even ``<`` and ``&``.
+    The client escapes non-ASCII bytes (``é`` becomes ``&#195;&#169;``) but nothing else, not even
+    ``<`` and ``&``, so the text can't be parsed as XML.
     """
     before, _, rest = text.partition("<stderr_txt>")
     stderr, _, after = rest.rpartition("</stderr_txt>")

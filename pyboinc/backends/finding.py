@@ -1,4 +1,7 @@
-"""Finds a backend by its name: one of PyBOINC's own, or one that an installed package adds."""
+"""Finds a backend by name: either a built-in one or one registered by an installed package.
+
+Backends are imported only when opened, so that a run loads just the backend it uses.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,7 @@ def find_backend(name: str) -> Opener:
 
 
 def _open_with_defaults(opener: Opener, directory: JobDirectory, settings: Settings) -> Backend:
-    """Open a backend; if it was written for an earlier PyBOINC, add the methods that it lacks."""
+    """Open a backend, and fill in the attributes it lacks if it targets an older PyBOINC."""
     backend: Any = opener(directory, settings)
     if Backend not in type(backend).__mro__:
         if hasattr(backend, "use_program") and not hasattr(backend, "use_archives"):
@@ -82,9 +85,9 @@ def _open_with_defaults(opener: Opener, directory: JobDirectory, settings: Setti
 
 
 def _use_programs(backend: Any, directory: JobDirectory, archives: Mapping[str, str]) -> None:
-    """Tell an earlier backend the archive of each slave.
+    """Implement ``use_archives`` for an older backend that only has ``use_program``.
 
-    It can't use different archives of one slave for different phases, so it is not told of those.
+    That method takes a single code archive per slave, so slaves with several are skipped.
     """
     for slave, digests in directory.spool.archives.items():
         current_digests = {archives.get(digest, digest) for digest in digests}

@@ -1,8 +1,8 @@
-"""What is known about a job: its attempts, why it has failed, and what its handler gets.
+"""Records that describe a job: its attempts, its failure, and the view given to result handlers.
 
-A job that fails has had several instances, and each may say something else.  The one that explains
-the failure best is shown by the display, by ``pyboinc errors`` and on the pages of a served
-project.
+An *instance* is one run of a job on one host, recorded as an :class:`Attempt`.  The instances of a
+failed job may report different errors; this module picks the most informative one for the progress
+display, ``pyboinc errors`` and the web pages.
 """
 
 from __future__ import annotations
@@ -27,27 +27,27 @@ from pyboinc.backends.causes import (
 from pyboinc.errors import RejectedResult
 
 _RETURNED_NOTHING = "without an output: it must call pyboinc_return_output"
-"""Part of the message of :mod:`pyboinc.slave.runner` if a slave only prints its answer."""
+"""Part of the error from :mod:`pyboinc.slave.runner` when a slave ends without an output."""
 
 _VALIDATE_FAILED = re.compile(
     r"^its output is not valid: validate in \S+ (?:raised|returned) ", re.M
 )
-"""The emulated project says this if the author's ``validate`` has given no verdict."""
+"""Matches the emulator's message when the user's ``validate`` failed to give a verdict."""
 
 
 class _Evidence(IntEnum):
-    """How well an instance explains why its job has failed."""
+    """How well an instance explains its job's failure; higher is better."""
 
     NONE = 0
     FAULT_OF_HOST = 1
     KILLED = 2
     EXIT_STATUS = 3
     OWN_ERROR = 4
-    """The program's own code has failed, or has reached a limit."""
+    """The program's own code failed or reached a limit."""
 
 
 WITHDRAWN = "withdrawn"
-"""The outcome of an instance that the project took back from its host, which is no error."""
+"""The outcome of an instance that the project took back from its host; not an error."""
 
 INCONCLUSIVE = "inconclusive"
 """The outcome of an instance whose output was compared with others, but too few agreed."""
@@ -66,8 +66,8 @@ _MIN_INCONCLUSIVE = 3
 class Attempt:
     """One instance of a job on one host.
 
-    ``elapsed`` is in seconds, and the other times are in seconds since the epoch.  If ``signal``,
-    ``exit_status`` is the number of the signal that has ended the instance.
+    ``elapsed`` is in seconds; the other times are seconds since the epoch.  If ``signal`` is true,
+    ``exit_status`` is the number of the signal that killed the instance.
     """
 
     instance: int
@@ -84,11 +84,10 @@ class Attempt:
 
 
 def find_best_explanation(instances: Sequence[Attempt]) -> Attempt | None:
-    """Return the instance that explains best why a job has failed; None if none does.
+    """Return the instance that best explains a job's failure, or None.
 
-    An error of the slave's own code says more than an instance that was lost or killed, or that
-    answered with garbage.  If there are several errors, the most frequent one counts, and the last
-    instance that had it is returned.
+    An error in the slave's own code outranks an instance that was lost, killed or sent garbage.
+    Among equally ranked instances, the latest one with the most frequent error wins.
     """
     best = max(map(_evidence_of, instances), default=_Evidence.NONE)
     if best is _Evidence.NONE:
@@ -102,15 +101,12 @@ def find_best_explanation(instances: Sequence[Attempt]) -> Attempt | None:
 
 
 def is_program_at_fault(instances: Sequence[Attempt]) -> bool:
-    """Whether the program itself makes a job fail.
-
-    Then its own code fails in an instance, or reaches a limit, or hosts never agree on the output.
-    """
+    """Whether the program is to blame: it raises, reaches a limit, or its outputs never agree."""
     return outputs_differ(instances) or _count_own_errors(instances) > 0
 
 
 def outputs_differ(instances: Sequence[Attempt]) -> bool:
-    """Whether a job fails because its outputs don't agree, and not because of slaves' errors."""
+    """Whether a job fails mainly because its outputs disagree, rather than because of errors."""
     inconclusive = sum(instance.outcome == INCONCLUSIVE for instance in instances)
     return inconclusive >= _MIN_INCONCLUSIVE and inconclusive > _count_own_errors(instances)
 
@@ -120,10 +116,10 @@ def _count_own_errors(instances: Sequence[Attempt]) -> int:
 
 
 def mark_uncompared_as_success(instances: Sequence[Attempt], quorum: int) -> tuple[Attempt, ...]:
-    """Return a job's *instances*; inconclusive ones that nobody has compared are successes there.
+    """Relabel inconclusive instances as successes if their outputs were never compared.
 
-    Outputs are compared only if there are as many as the *quorum*.  When BOINC gives up a job, it
-    forgets whether it has compared them.
+    Outputs are compared only once there are *quorum* of them.  When BOINC gives up on a job, it
+    no longer records whether that happened, so it is inferred from their number.
     """
     if sum(instance.outcome == INCONCLUSIVE for instance in instances) >= quorum:
         return tuple(instances)
@@ -134,7 +130,6 @@ def mark_uncompared_as_success(instances: Sequence[Attempt], quorum: int) -> tup
 
 
 def _evidence_of(instance: Attempt) -> _Evidence:
-    """Return how well an instance explains why its job has failed."""
     stderr = instance.stderr
     if not stderr.strip():
         return _Evidence.NONE
@@ -155,11 +150,11 @@ def _evidence_of(instance: Attempt) -> _Evidence:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A job that can not be done: which one, why, and what its instances said.
+    """A job that failed for good: which job, why, and what its instances reported.
 
-    ``index`` is the number of the call in the program, from 0 on, as in a :class:`Job`.
-    ``reason`` says why the project has given it up ("too many error results", for example), and
-    ``error_mask`` has BOINC's bits for the same (sched/transitioner.cpp).
+    ``index`` is the zero-based number of the call in the program, as in :class:`Job`.  ``reason``
+    says why the project gave up (for example "too many error results"), and ``error_mask`` is the
+    same information as BOINC's bit mask (sched/transitioner.cpp).
     """
 
     index: int
@@ -176,12 +171,12 @@ class Failure:
 
     @property
     def cancelled(self) -> bool:
-        """Whether somebody has cancelled the job; then the failure is not the slave's."""
+        """Whether the job was cancelled, in which case the slave is not at fault."""
         return bool(self.error_mask & 16)  # WU_ERROR_CANCELLED, db/boinc_db_types.h
 
     @property
     def cause(self) -> str:
-        """One line: the last line of the slave's stderr, or the reason if that says more."""
+        """A one-line explanation: the last line of the slave's stderr, or else the reason."""
         if outputs_differ(self.attempts) and not self.cancelled:
             return OUTPUTS_DIFFER
         best = None if self.cancelled else find_best_explanation(self.attempts)
@@ -220,7 +215,7 @@ def failure_from_bytes(data: bytes) -> Failure:
 
 
 def _check_types(record: Failure | Attempt) -> None:
-    """Raise ``TypeError`` if a field of *record* has another type than it is declared with."""
+    """Raise ``TypeError`` if a field of *record* does not have its declared type."""
     types: dict[object, Any] = {"int": int, "float": (int, float), "str": str, "bool": bool}
     for field in fields(record):
         value = getattr(record, field.name)
@@ -231,10 +226,10 @@ def _check_types(record: Failure | Attempt) -> None:
 class Job:
     """A job as its handler sees it: ``index``, ``name``, ``input``, ``attempts``, ``host``.
 
-    ``index`` is the number of the call, from 0 on.  The rest is read only when it is used:
-    ``attempts`` is a tuple of :class:`Attempt`.  ``host`` is the name of the host whose output was
-    taken, and ``sent`` and ``received`` say when it got the job and when it answered (seconds since
-    the epoch).  ``input`` is the input that was given to ``pyboinc_call``.
+    ``index`` is the zero-based number of the call.  Everything else is loaded on demand:
+    ``attempts`` is a tuple of :class:`Attempt`, and ``input`` is the value passed to
+    ``pyboinc_call``.  ``host`` names the host whose output was accepted; ``sent`` and ``received``
+    are the times it got the job and answered (seconds since the epoch).
     """
 
     __slots__ = ("_attempts", "_describe", "_load_input", "index", "name")
@@ -270,7 +265,7 @@ class Job:
 
     @property
     def host(self) -> str:
-        """The host whose output was taken; empty if the backend does not know."""
+        """The host whose output was accepted; empty if the backend does not know."""
         return self._successful.host if self._successful else ""
 
     @property

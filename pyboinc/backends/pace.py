@@ -1,7 +1,7 @@
-"""How fast a batch goes and how long it will take, in numbers and in words.
+"""Estimates and formats the speed of a batch and its remaining time.
 
-The progress display and ``pyboinc status`` use this.  If a value is not known, it is None, and "-"
-in words, because a guess that looks like a measurement is worse than none.
+Used by the progress display and ``pyboinc status``.  An unknown value is None and is shown as "-",
+because a guess that looks like a measurement is worse than no value.
 """
 
 from __future__ import annotations
@@ -13,21 +13,20 @@ from pyboinc.backends import Counts
 from pyboinc.printed import pluralize
 
 _AVERAGED_SECONDS, _AVERAGED_JOBS = 30.0, 20
-"""The rate is an average over at least this time, and over at least this number of jobs."""
+"""The averaging window covers at least this many seconds and this many jobs."""
 
 
 class _Observation(NamedTuple):
-    """How many jobs had been *handled* at a *time* (s)."""
+    """The number of jobs *handled* up to a *time* (s)."""
 
     time: float
     handled: int
 
 
 class Rate:
-    """Jobs per second: an average over the recent past, or None while too little is known.
+    """An exponentially weighted moving average of jobs per second.
 
-    The weight of the past falls exponentially with its age.  If each job takes long, the average
-    covers a longer time, because half a minute says nothing about jobs that take an hour.
+    The window grows for slow jobs, because half a minute says nothing about jobs that take an hour.
     """
 
     def __init__(self) -> None:
@@ -36,7 +35,7 @@ class Rate:
         self._weighted_jobs = self._weighted_seconds = 0.0
 
     def observe(self, now: float, handled: int) -> None:
-        """Note that *handled* jobs had been handled at the time *now* (seconds)."""
+        """Record that a total of *handled* jobs are handled at time *now* (seconds)."""
         last, self._last = self._last, _Observation(now, handled)
         if self._first is None:
             self._first = self._last
@@ -50,7 +49,7 @@ class Rate:
 
     @property
     def value(self) -> float | None:
-        """Jobs per second; None before a second and three jobs have passed."""
+        """Jobs per second; None until one second has passed and three jobs are handled."""
         if self._first is None:
             return None
         seconds, jobs = self._last.time - self._first.time, self._last.handled - self._first.handled
@@ -60,7 +59,7 @@ class Rate:
 class State(NamedTuple):
     """What the progress display shows; ``elapsed`` in seconds, ``rate`` in jobs per second.
 
-    ``work`` is how much is done, in jobs: it counts handled jobs, and the parts of running ones.
+    ``work`` is the number of handled jobs plus the completed fractions of running jobs.
     """
 
     counts: Counts
@@ -71,7 +70,7 @@ class State(NamedTuple):
 
     @property
     def time_left(self) -> float | None:
-        """Seconds until all is handled at this rate; None if that is not known."""
+        """Seconds until all jobs are handled at the current rate; None if unknown."""
         return time_left(self.counts.total - max(self.work, self.handled), self.rate)
 
 
@@ -83,12 +82,12 @@ def time_left(jobs: float, rate: float | None) -> float | None:
 
 
 def percent_text(work: float, total: int) -> str:
-    """Return the done part of *total* jobs as a percentage; 100 % only when all are done."""
+    """Format *work* out of *total* jobs as a percentage, rounded down so 100 % means done."""
     return f"{int(100 * min(work, total) / total) if total else 0} %"
 
 
 def counts_text(counts: Counts, handled: int) -> str:
-    """Return how far a batch is in one line."""
+    """Format the progress of a batch as one line."""
     parts = [f"{counts.done:,} done", f"{counts.failed:,} failed"]
     if counts.running or counts.queued:
         parts += [f"{counts.running:,} running", f"{counts.queued:,} queued"]
@@ -110,17 +109,17 @@ def rate_text(rate: float | None) -> str:
     return f"{count:.{decimals}f} jobs/{unit}"
 
 
-_UNITS = ((86400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))
+_UNIT_PAIRS = ((86400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))
 
 
 def span_text(seconds: float | None) -> str:
-    """Return a length of time for people: 0.4 s, 42 s, 3 min 20 s, 2 d 5 h; ``-`` if not known."""
+    """Format a duration: 0.4 s, 42 s, 3 min 20 s, 2 d 5 h; ``-`` if unknown."""
     if seconds is None:
         return "-"
     if seconds < 10:
         return f"{seconds:.1f} s"
     whole = round(seconds)
-    for unit, name, part, part_name in _UNITS:
-        if whole >= unit:
-            return f"{whole // unit} {name} {whole % unit // part} {part_name}"
+    for major, major_name, minor, minor_name in _UNIT_PAIRS:
+        if whole >= major:
+            return f"{whole // major} {major_name} {whole % major // minor} {minor_name}"
     return f"{whole} s"

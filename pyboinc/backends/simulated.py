@@ -1,9 +1,9 @@
-"""The backend of a master that ``pyboinc simulate`` runs: a project in virtual time.
+"""The backend used under ``pyboinc simulate``: a proxy for a BOINC project in virtual time.
 
-The command starts the master as a child process, and keeps the whole state of the project itself
-(``pyboinc_simulator.campaign.simulated_project``), so that the next master finds the project again
-if one is killed.  This backend sends each request over a socket, and waits for the answer.  When
-the master waits for outcomes, the command lets virtual time pass until one has come into new/.
+``pyboinc simulate`` runs the master (the user's program) as a child process and holds the project's
+state itself (``pyboinc_simulator.campaign.simulated_project``), so the state survives a killed
+master.  This backend forwards each request over a socket and waits for the answer.  While the
+master waits, the simulator advances virtual time until an outcome arrives in new/.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.worker.channel import Channel
 
 SOCKET_VARIABLE = "PYBOINC_SIMULATION"
-"""The environment variable with the number of the master's descriptor for the socket."""
+"""The environment variable that holds the file descriptor of the socket."""
 
 
 class SimulatedBackend(Backend):
-    """A project in virtual time, asked over the socket that :data:`SOCKET_VARIABLE` names."""
+    """Forwards requests to the simulator over the socket named by :data:`SOCKET_VARIABLE`."""
 
     judged = True
 
@@ -37,7 +37,7 @@ class SimulatedBackend(Backend):
         self._open_channel()
 
     def _open_channel(self) -> Channel:
-        """Return the channel; open it first if this phase has not done so yet."""
+        """Return the channel, connecting first if it is not open."""
         if self._channel is None:
             self._channel = _connect()
             self._ask("directory", str(self._directory.path))
@@ -49,14 +49,13 @@ class SimulatedBackend(Backend):
     def submit(self, first: int, last: int) -> None:
         record = self._directory.run_record
         position = self._directory.spool.start_of(first)
-        programs = [record.preload, record.modules]
-        self._ask("submit", first, last, position, record.limits, *programs)
+        self._ask("submit", first, last, position, record.limits, record.preload, record.modules)
 
     def start(self) -> None:
         """Do nothing: simulated hosts work whenever the master waits."""
 
     def wait(self, timeout: float) -> None:
-        """Let virtual time pass until something has come into new/, however long that takes."""
+        """Advance virtual time until an outcome arrives in new/; *timeout* is ignored."""
         self._ask("wait")
 
     def counts(self) -> Counts:
@@ -82,7 +81,7 @@ class SimulatedBackend(Backend):
         return int(self._ask("cancel"))
 
     def close(self) -> None:
-        """Leave the project, which goes on without a master."""
+        """Disconnect; the simulated project keeps running without a master."""
         if self._channel is not None:
             self._channel.close()
             self._channel = None

@@ -1,11 +1,11 @@
-"""The kinds of faults that can be injected, and which of them a seed selects.
+"""The kinds of injectable faults, and the seeded choice of which faults occur.
 
-The local emulator injects these faults into real processes, the simulator into virtual
-ones.  Both ask here what goes wrong with which instance, so that a failure rate means
-the same in both, and the same seed breaks the same instances on every machine.
+The local emulator injects these faults into real processes, the simulator into virtual ones.  Both
+ask a :class:`FaultPlan` what goes wrong with each *instance* (one attempt at a job), so a failure
+rate means the same in both, and a seed breaks the same instances on every machine.
 
-``docs/faults.md`` says what each fault does in the emulator and the simulator, and to which outcome
-of BOINC's it leads.  :mod:`pyboinc.faults.draws` says how the numbers are drawn.
+``docs/faults.md`` describes each fault and the BOINC outcome it leads to.
+:mod:`pyboinc.faults.draws` describes how the random numbers are derived.
 """
 
 from __future__ import annotations
@@ -57,12 +57,12 @@ ENDING_KINDS = (
     FaultKind.LOST_UPLOAD,
 )
 
-#: What can happen to an instance on its way, whatever its end.  Recorded seeds depend on the order
-#: of both lists, so a new kind goes last.
+#: Faults that can occur in addition to any ending.  Recorded seeds depend on the order of both
+#: tuples, so append new kinds at the end.
 ACCOMPANYING_KINDS = (FaultKind.DUPLICATE, FaultKind.RESTART, FaultKind.SUSPEND)
 
-#: How ``--failure-rate`` is divided among the kinds, in percent.  ``wrong`` is not here, because a
-#: failure rate may cost time, but never the right answer; and with a quorum of 1 nothing outvotes a
+#: How ``--failure-rate`` is divided among the kinds, in percent.  ``wrong`` is excluded: a failure
+#: rate may cost time but must never change the answer, and with a quorum of 1 nothing outvotes a
 #: wrong value.
 FAILURE_MIX_PERCENT = {
     FaultKind.CRASH: 20,
@@ -79,25 +79,24 @@ _KIND_BY_PERCENT = [kind for kind, percent in FAILURE_MIX_PERCENT.items() for _ 
 
 @dataclass(frozen=True, eq=False, repr=False)
 class FaultPlan:
-    """Which faults strike: a failure rate, a probability for each kind, and a seed.
+    """An immutable recipe for faults: a failure rate, a probability per kind, and a seed.
 
-    It is immutable.  *failure_rate* is the probability that an instance ends badly, in a way that
-    is drawn from :data:`FAILURE_MIX_PERCENT`.  *probabilities* are added to that, each for its own
-    kind.  Raises ``ConfigurationError`` if a probability is not in 0..1, or if the failure rate and
-    the probabilities of the ending kinds sum to more than 1.
+    *failure_rate* is the probability that an instance ends badly, with the kind drawn from
+    :data:`FAILURE_MIX_PERCENT`.  *probabilities* add further faults of specific kinds.  Raises
+    ``ConfigurationError`` if a probability is outside 0..1, or if the failure rate and the
+    probabilities of the ending kinds sum to more than 1.
 
-    The draws of instance *attempt* of job *sequence* are uniforms(seed, "instance",
-    sequence, attempt), numbered from 0:
+    Each instance uses the eight numbers of ``uniforms(seed, "instance", sequence, attempt)``:
 
     ====  ==========================================================================
-    0     the ending: below failure_rate it is one of the mix; the kinds with their own
-          probability lie from 1 downwards, so that a change of one does not move the other
-    1     which kind of the mix
-    2-4   duplicate, restart, suspend: each strikes below its probability
-    5-7   for the backend (:meth:`details`): how far a slave got, how late it is...
+    0     the ending: values below failure_rate select the mix; explicit kinds are
+          stacked from 1 downwards, so that changing either does not shift the other
+    1     the kind within the mix
+    2-4   duplicate, restart, suspend: each occurs if below its probability
+    5-7   left to the backend (:meth:`details`)
     ====  ==========================================================================
 
-    So the instances that fail at ``--failure-rate 0.1`` fail in the same way at 0.2.
+    As a result, instances that fail at ``--failure-rate 0.1`` fail in the same way at 0.2.
     """
 
     failure_rate: float = 0.0
@@ -116,7 +115,7 @@ class FaultPlan:
 
     @property
     def kinds(self) -> frozenset[FaultKind]:
-        """Every kind that this plan can bring about."""
+        """Every kind that this plan can inject."""
         mixed_kinds = FAILURE_MIX_PERCENT if self.failure_rate else ()
         return frozenset(mixed_kinds) | frozenset(self.probabilities)
 
@@ -126,7 +125,7 @@ class FaultPlan:
         return self.kinds.isdisjoint([*ENDING_KINDS, *ACCOMPANYING_KINDS])
 
     def require(self, supported: Collection[FaultKind], backend: str) -> None:
-        """Raise ``ConfigurationError`` unless *backend* can bring about every kind asked for."""
+        """Raise ``ConfigurationError`` unless *backend* can inject every kind in this plan."""
         missing = [str(kind) for kind in FaultKind if kind in self.kinds and kind not in supported]
         if missing:
             raise ConfigurationError(
@@ -161,9 +160,9 @@ class FaultPlan:
         return None
 
     def details(self, sequence: int, attempt: int) -> tuple[float, float, float]:
-        """Three more numbers in [0, 1) for one instance, which do not depend on its faults.
+        """Return three extra numbers in [0, 1) for an instance, independent of its faults.
 
-        They say how far a slave gets before the fault strikes, and how late it is.
+        They determine how far a slave gets before the fault strikes, and how late it is.
         """
         draws = uniforms(self.seed, "instance", sequence, attempt)
         return draws[5], draws[6], draws[7]
@@ -171,12 +170,12 @@ class FaultPlan:
     def salt(self, sequence: int, attempt: int) -> int:
         """A number that decides the details of a slave's fault, such as which value is wrong.
 
-        The instances of one job have consecutive numbers, so that no two are wrong in the same way.
+        The instances of a job get consecutive salts, so that no two are wrong in the same way.
         """
         return int(uniform(self.seed, "salt", sequence) * 2**53) + attempt
 
     def strikes(self, kind: FaultKind, *key: int | str) -> bool:
-        """Whether a fault of the project or the master strikes now, such as an outage.
+        """Whether a project-wide or master fault, such as an outage, occurs on this occasion.
 
         *key* names the occasion, for example ("poll", 17) or ("rename", 3).
         """
@@ -187,7 +186,7 @@ class FaultPlan:
 def check_probabilities(
     probabilities: Mapping[FaultKind, float], failure_rate: float = 0.0
 ) -> None:
-    """Raise ``ConfigurationError`` unless these can be the probabilities of one plan."""
+    """Raise ``ConfigurationError`` unless the probabilities form a valid :class:`FaultPlan`."""
     if not 0 <= failure_rate <= 1:
         raise ConfigurationError(
             f"failure_rate: {failure_rate!r} is not a probability; give a number from 0 to 1"
@@ -218,10 +217,10 @@ def kind_named(name: str) -> FaultKind:
 
 
 def parse_faults(text: str) -> dict[FaultKind, float]:
-    """Read ``"crash=0.05,late=0.02"``; ``ConfigurationError`` for anything else.
+    """Parse a list such as ``"crash=0.05,late=0.02"``.
 
-    Raised for an unknown kind (near ones are named), a kind given twice, a probability
-    that is not in 0..1, and ending kinds that sum to more than 1.
+    Raises ``ConfigurationError`` for an unknown or repeated kind, a probability outside 0..1, or
+    ending kinds that sum to more than 1.
     """
     faults: dict[FaultKind, float] = {}
     for item in filter(None, (part.strip(" ,;") for part in _FAULT_SEPARATOR.split(text))):

@@ -1,8 +1,8 @@
-"""Distributions of a number, written in a few words.
+"""Probability distributions, and the short notation in which users write them.
 
 ::
 
-    3.5                         always this
+    3.5                         a constant
     uniform:LOW,HIGH
     exponential:MEAN
     weibull:SHAPE,SCALE         with a shape below 1: many short values, and a few very long ones
@@ -12,8 +12,8 @@
     hyperexponential:P,RATE,... exponential with the mean 1 / RATE, with the probability P
     empirical:U=VALUE,...       measured quantiles, from 0=SMALLEST to 1=LARGEST
 
-Users write the delay of a result (``--latency``) in this way, and the properties of simulated
-hosts.  A value is the quantile at a number in [0, 1), which is a hash of what the value is for.
+The notation is used for result delays (``--latency``) and the properties of simulated hosts.  To
+sample, call :meth:`Distribution.quantile` with a number from :mod:`pyboinc.faults.draws`.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from pyboinc.typed.spelling import suggest_name
 _NO_UNITS: Units = {}
 
 _ALMOST_ZERO = 2.0**-54
-"""Stands for 0, whose quantile may be infinite.  All other numbers that are drawn are larger."""
+"""Substitutes for a draw of 0, whose quantile may be infinite; all other draws are larger."""
 
 
 @cache
 def _standard_normal() -> Callable[[float], float]:
-    from statistics import NormalDist  # slow to import, and few need it
+    from statistics import NormalDist  # slow to import, and rarely needed
 
     return NormalDist().inv_cdf
 
@@ -55,12 +55,13 @@ def _hyperexponential_quantile(u: float, *phases: float) -> float:
 
 
 def _empirical_quantile(u: float, *points: float) -> float:
+    """Interpolate linearly in *points*, which alternate between shares and values."""
     shares, values = points[::2], points[1::2]
     above = bisect_right(shares, u)
     if above == len(shares):
         return values[-1]
-    low, high, first, last = shares[above - 1], shares[above], values[above - 1], values[above]
-    return first + (last - first) * (u - low) / (high - low)
+    u0, u1, value0, value1 = shares[above - 1], shares[above], values[above - 1], values[above]
+    return value0 + (value1 - value0) * (u - u0) / (u1 - u0)
 
 
 _ANY_NUMBER = (-math.inf, math.inf)
@@ -102,9 +103,9 @@ _UNITLESS_FAMILIES = {"lognormal", "hyperexponential"}
 
 @dataclass(frozen=True)
 class Distribution:
-    """A distribution of numbers; ``ConfigurationError`` if its parameters are not possible.
+    """A probability distribution whose values are clamped to the range *low* to *high*.
 
-    A value below *low* counts as *low*, one above *high* as *high*.
+    Raises ``ConfigurationError`` if the family or its parameters are invalid.
     """
 
     family: str
@@ -134,7 +135,7 @@ class Distribution:
         return f"{self.family}:{','.join(numbers)}"
 
     def quantile(self, u: float) -> float:
-        """Return the value that a share *u* in [0, 1) of all values lies below."""
+        """Return the quantile at *u* in [0, 1), that is, the inverse of the CDF."""
         try:
             value = _FAMILIES[self.family].quantile(u, *self.parameters)
         except OverflowError:
@@ -164,7 +165,7 @@ def _check_parameters(family: str, parameters: tuple[float, ...]) -> None:
             f" ({', '.join(ranges)}), not {len(parameters)}; write decimals with a point"
         )
     for (name, (min_value, max_value)), value in zip(ranges.items(), parameters, strict=True):
-        if not min_value <= value <= max_value:  # NaN never is
+        if not min_value <= value <= max_value:  # also rejects NaN
             lower = "above 0" if min_value == _POSITIVE[0] else f"from {min_value:g}"
             raise ConfigurationError(
                 f"{family}: {name} can not be {value:g}; give a number {lower} to {max_value:g}"
@@ -204,12 +205,12 @@ def _check_quantiles(points: tuple[float, ...]) -> None:
 
 
 def parse(text: str, units: Units = _NO_UNITS) -> Distribution:
-    """Return the distribution that *text* describes; its numbers may have *units* behind them."""
+    """Parse *text* as a distribution; its numbers may end in one of the *units*."""
     return Distribution(*read_family(text, units))
 
 
 def read_family(text: str, units: Units) -> tuple[str, tuple[float, ...]]:
-    """Return the family and the parameters that *text* names; a number alone is a constant.
+    """Split *text* into family and parameters; a bare number is a constant.
 
     Raises ``ConfigurationError`` if anything but numbers follows the name.
     """
@@ -217,9 +218,9 @@ def read_family(text: str, units: Units) -> tuple[str, tuple[float, ...]]:
     if not colon:
         family, rest = "constant", family
     family = family.strip().lower()
-    if family == "fixed":  # another name for it in files of hosts
+    if family == "fixed":  # an alias used in host description files
         family = "constant"
-    # In a number that stands alone, a comma is a decimal comma: 0,5 is a half.
+    # In a bare number a comma is a decimal comma, not a separator: 0,5 means 0.5.
     parts = rest.split(";" if ";" in rest or not colon else ",")
     if family == "empirical":
         pairs = [part.partition("=") for part in parts]
@@ -251,10 +252,10 @@ def _read_number(text: str, part: str, units: Units) -> float:
 
 
 class _QuantileTable:
-    """Finds quantiles in a table of the hazard -log(1 - F(x)) at many x, with an error below 1e-4.
+    """Inverts a CDF F by interpolating in a table of its cumulative hazard, -log(1 - F(x)).
 
-    Both axes are logarithmic.  There a distribution that begins like a power or ends like an
-    exponential is nearly a straight line, which is simply continued beyond the ends of the table.
+    The error is below 1e-4.  Both axes are logarithmic, which makes a power-law start and an
+    exponential tail nearly straight, so values outside the table are extrapolated linearly.
     """
 
     STEP = 0.02
@@ -273,7 +274,7 @@ class _QuantileTable:
 
 @cache
 def _gamma_table(shape: float) -> _QuantileTable:
-    # Below the first x the distribution is a power of x; beyond the last u is 1.
+    # Below the table's range the CDF is a power of x; above the range it rounds to 1.
     return _QuantileTable(lambda x: _gamma_hazard(shape, x), min(1e-4, shape / 1e3), 50 + 4 * shape)
 
 
@@ -288,7 +289,7 @@ def _gamma_hazard(shape: float, x: float) -> float:
             term *= x / n
             total += term
         return -math.log1p(-total * math.exp(factor))
-    value = 0.0  # the continued fraction of Q, from its far end
+    value = 0.0  # the continued fraction of Q, evaluated from the innermost term outwards
     for n in range(200, 0, -1):
         value = n * (shape - n) / (x + 2 * n + 1 - shape + value)
     return math.log(x + 1 - shape + value) - factor

@@ -1,7 +1,7 @@
-"""Numbers that look random and depend on nothing but a seed and what they are about.
+"""Deterministic pseudo-random numbers, derived from a seed and a key that names their purpose.
 
-Nothing in PyBOINC is drawn from a stream of random numbers: one more draw would change all later
-ones, and two processes would have to share the stream.  Every draw is a hash::
+PyBOINC never draws from a random stream, because one extra draw would shift all later ones and
+processes would have to share the stream.  Instead, every draw is a hash::
 
     words(seed, key...) = blake2b(message, digest_size=64, person=b"pyboinc.faults.1")
                           read as eight unsigned 64-bit big-endian integers
@@ -10,8 +10,8 @@ ones, and two processes would have to share the stream.  Every draw is a hash::
                           (the length in bytes of its UTF-8, a colon, the bytes)
     uniforms            = the upper 53 bits of each word, divided by 2**53: in [0, 1)
 
-It is the same on every machine and in every version of Python.  The layout must never change, or
-recorded seeds would mean something else; ``tests/test_draws.py`` has values to compare with.
+The result is the same on every machine and Python version.  The layout must never change, or
+recorded seeds would change their meaning; ``tests/test_draws.py`` holds reference values.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _SEED_COUNT = 1_000_000
 
 def _bencode(part: int | str) -> bytes:
     if isinstance(part, str):
-        text = str.encode(part)  # not part.encode(), which a subclass may have changed
+        text = str.encode(part)  # not part.encode(), which a subclass may override
         return b"%d:%s" % (len(text), text)
     return b"i%de" % part
 

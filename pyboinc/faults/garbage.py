@@ -1,8 +1,8 @@
-"""What a broken or hostile host uploads instead of an output.
+"""Generates the garbage that a broken or hostile host uploads instead of an output.
 
-There are four variants, one of which is drawn for each instance: the output cut short, nothing at
-all, far too much, and bytes that are no output.  Most of these bytes are made to harm whoever loads
-them as a pickle.  The safe loader refuses all of them, and a test checks that.
+One of four variants is drawn for each instance (attempt at a job): truncated, empty, oversized or
+hostile.  Most hostile samples would harm a program that unpickles them; a test checks that
+PyBOINC's safe loader rejects them all.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ EVIDENCE_FILE = "pyboinc_hostile_bytes_were_run"
 
 _TOUCH_COMMAND = b"touch " + EVIDENCE_FILE.encode()
 
-#: How the bytes of a garbage output are wrong, in the order of the draw.
+#: The kinds of garbage; a draw indexes this tuple, so the order matters.
 VARIANTS = ("truncated", "empty", "oversized", "hostile")
 
 #: What a hostile host sends instead of an output.
@@ -24,16 +24,16 @@ HOSTILE_SAMPLES = (
     + bytes([len(_TOUCH_COMMAND)])
     + _TOUCH_COMMAND
     + b"\x85R.",
-    b"(S'" + _TOUCH_COMMAND + b"'\nios\nsystem\n.",  # the same by INST
-    b"\x80\x04\x8e" + (1 << 60).to_bytes(8, "little") + b".",  # an exabyte is to follow
-    b"\x80\x04" + b"(" * 300_000 + b"0" * 300_000 + b"N.",  # marks without end
+    b"(S'" + _TOUCH_COMMAND + b"'\nios\nsystem\n.",  # the same attack through INST
+    b"\x80\x04\x8e" + (1 << 60).to_bytes(8, "little") + b".",  # announces an exabyte of data
+    b"\x80\x04" + b"(" * 300_000 + b"0" * 300_000 + b"N.",  # a flood of MARK opcodes
     b"<html><body>Please log in to the network of this hotel.</body></html>\n",
     b"\xff" * 64,
 )
 
 
 def choose_variant(seed: int, sequence: int, attempt: int) -> str:
-    """Return which of :data:`VARIANTS` the output of this instance is, if it is garbage."""
+    """Return the member of :data:`VARIANTS` that this instance would upload."""
     return VARIANTS[words(seed, "garbage", sequence, attempt)[0] % len(VARIANTS)]
 
 

@@ -1,4 +1,4 @@
-"""How long results take to come back: the setting ``latency``."""
+"""The ``latency`` setting: how long results take to come back from hosts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MAX_LATENCY_SECONDS = 1e9
 
 
 class Latency(Distribution):
-    """The delay of a result in seconds, as a distribution; ``str()`` of it parses back."""
+    """The distribution of a result's delay in seconds; :meth:`parse` reads its ``str()`` back."""
 
     def __init__(self, family: str = "constant", parameters: tuple[float, ...] = (0.0,)) -> None:
         super().__init__(family, parameters, 0.0, MAX_LATENCY_SECONDS)
@@ -30,7 +30,6 @@ class Latency(Distribution):
     def sample(self, u: float) -> float:
         """The delay in seconds at quantile *u* (in [0, 1)).
 
-        Rounded to a microsecond, so that the last bit of a machine's ``log`` does not
-        make two machines differ.
+        Rounded to a microsecond, so that platform differences in ``log`` don't change the result.
         """
         return round(self.quantile(u), 6)

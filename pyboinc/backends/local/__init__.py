@@ -1,16 +1,16 @@
 """The local emulator: a BOINC project on this computer, with real slave processes.
 
-This module is the master's end.  The project itself is a process of its own:
+This module is the client side, used by the master (the user's program).  The server is a process:
 
     server.py        its main loop
-    emulator.py      its jobs, by the rules of :mod:`pyboinc.project`
+    emulator.py      its jobs, managed by the rules in :mod:`pyboinc.project`
     store.py         its database
     hosts.py         its hosts, which fail as often as the user wants
-    instances.py     what happens to each instance
+    instances.py     the life of each instance (one attempt at a job)
     worker_pool.py   the processes that run the instances (:mod:`pyboinc.worker.worker`)
 
-The master starts this process, and it ends with the master.  But if ``pyboinc serve`` runs already,
-the master uses that server (:mod:`~pyboinc.backends.local.finding_shared_server`).
+Normally the master starts its own server, which ends with it.  If ``pyboinc serve`` is running, the
+master joins that *shared* server instead (:mod:`~pyboinc.backends.local.finding_shared_server`).
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from pyboinc.worker.channel import open_channel
 from pyboinc.worker.worker import Isolation
 
 _SERVER_POLL_SECONDS = 0.1
-"""How long to wait between two looks for a shared server that is starting or ending."""
+"""The polling interval while a shared server is starting up or shutting down."""
 
 
 class LocalBackend(Backend):
@@ -56,13 +56,13 @@ class LocalBackend(Backend):
     judged = True
 
     _server_module = "pyboinc.backends.local.server"
-    """The module that the project's process runs."""
+    """The module that the server process runs."""
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings
         self.workers = settings.workers
-        """How many workers the next server has that this master starts."""
+        """The number of workers for the next server that this master starts."""
         self._isolation = choose_isolation(settings.isolation)
         self._local_folder = directory.state / "local"
         self._slots_folder = f"{self._local_folder}/slots"
@@ -74,14 +74,13 @@ class LocalBackend(Backend):
         self._archives: Mapping[str, str] = {}
         self._server: ServerConnection | None = None
         self._awaits_shared_server = False
-        """Whether the shared server has ended, and another one has to be started by its user."""
+        """Whether the shared server has ended, so that the user has to start a new one."""
         self._pending_commands: list[dict[str, Any]] = []
-        """The commands that the server has not carried out yet, as far as this master knows."""
+        """Commands that the server has not acknowledged yet."""
         self._is_started = False
-        """Whether :meth:`start` was called."""
         self._server_deaths = 0
         self._has_news = False
-        """Whether news has come since the last :meth:`wait`."""
+        """Whether a server message was consumed since the last :meth:`wait`."""
         self._counts = Counts()
         self.first_errors: list[str] = []
 
@@ -90,7 +89,7 @@ class LocalBackend(Backend):
     def check_settings(self) -> None:
         self.options()
         if self._has_shared_server():
-            self.withdraw([])  # this changes nothing, but a server with other settings refuses it
+            self.withdraw([])  # a no-op, but a server with different settings refuses it
 
     def begin_batch(self, token: str) -> str:
         if token not in self._batches:
@@ -102,7 +101,6 @@ class LocalBackend(Backend):
         return str(self._batches[token])
 
     def submit(self, first: int, last: int) -> None:
-        """Make jobs of the calls first <= sequence < last that have none; durable on return."""
         record = self._directory.run_record
         self._run_on_server(
             {
@@ -115,7 +113,7 @@ class LocalBackend(Backend):
         )
 
     def platforms(self) -> tuple[list[str], bool]:
-        """Return the platforms that have an app version; none if no clients can come."""
+        """Return the platforms that have an app version; none unless clients can connect."""
         if self._settings.serve is None and not self._has_shared_server():
             return [], False
         from pyboinc.app.versions import built_for
@@ -123,14 +121,12 @@ class LocalBackend(Backend):
         return built_for(self._directory.path, self._settings.app), False
 
     def start(self) -> None:
-        """Let the hosts begin."""
         if not self._is_started:
             self._is_started = True
             self._run_on_server({"start": True})
 
     def start_early(self) -> None:
-        """Let the emulated hosts begin as soon as there is a job."""
-        LocalBackend.start(self)  # not the method of a subclass, which also starts clients
+        LocalBackend.start(self)  # skip a subclass's override, which also starts BOINC clients
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
         self._run_on_server({"reissue": list(sequences), "unless_there": unless_there})
@@ -139,10 +135,9 @@ class LocalBackend(Backend):
         self._run_on_server({"withdraw": list(sequences)})
 
     def cancel(self) -> int:
-        """Cancel every unfinished job; return how many there were."""
         failed_before = self._count_failed()
         self._run_on_server({"cancel": True})
-        # Hosts may have finished some jobs meanwhile, so only those are counted that have failed.
+        # Hosts may have finished some jobs meanwhile, so count only the newly failed ones.
         return self._count_failed() - failed_before
 
     def _count_failed(self) -> int:
@@ -150,7 +145,7 @@ class LocalBackend(Backend):
             return store.tally(self._directory.batch_number).failed
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
-        """Let the next server use these archives; if one runs already, replace it."""
+        """Remember the archives for the next server, and stop the current server, if any."""
         self._archives = dict(archives)
         server, self._server = self._server, None
         if server is not None:
@@ -162,11 +157,11 @@ class LocalBackend(Backend):
         with closing(Store(self._database_path)) as store:
             return store.replaced_archives()
 
-    # What is known of the batch.
+    # Queries about the batch.
 
     def counts(self) -> Counts:
-        """Return how far the batch is: from the server, or from the database if none runs."""
-        if self._server is not None:  # read its latest news: a slow handler may have delayed that
+        """Return the batch's progress, from the server or, if none runs, from the database."""
+        if self._server is not None:  # catch up on messages that piled up during a slow handler
             for message in self._server.channel.receive() or ():
                 self._has_news = True
                 self._handle_message(message)
@@ -220,7 +215,7 @@ class LocalBackend(Backend):
         return closing(Store(self._database_path, read_only=True))
 
     def _has_any_server(self) -> bool:
-        """Whether a server runs for this directory, whichever master has started it."""
+        """Whether a server is running for this directory, no matter who started it."""
         return locks.lock_holder(self._local_folder / "lock") is not None
 
     def _has_shared_server(self) -> bool:
@@ -241,7 +236,7 @@ class LocalBackend(Backend):
         return server is not None
 
     def _run_on_server(self, command: dict[str, Any]) -> None:
-        """Let the server carry out *command*, and wait until its changes are durable."""
+        """Send *command* to the server, and wait until its changes are durable."""
         self._find_or_start_server()
         self._pending_commands.append(command)
         if self._server is not None:
@@ -250,10 +245,7 @@ class LocalBackend(Backend):
             self._wait_for_messages(1.0)
 
     def _wait_for_messages(self, timeout: float) -> None:
-        """Handle the server's next messages, or return after *timeout* seconds.
-
-        If the server has died, replace it.
-        """
+        """Handle the messages that arrive within *timeout* seconds; replace a dead server."""
         if self._server is None:
             if self._join_shared_server():
                 self._announce_shared_server()
@@ -270,7 +262,7 @@ class LocalBackend(Backend):
             self._handle_message(message)
 
     def _handle_message(self, message: dict[str, Any]) -> None:
-        """Handle a message of the server, which :mod:`~pyboinc.backends.local.server` describes."""
+        """Apply a server message; :mod:`~pyboinc.backends.local.server` lists the format."""
         if "counts" in message:
             self._counts = Counts(*message["counts"])
         del self._pending_commands[: message.get("ack", 0)]
@@ -285,7 +277,7 @@ class LocalBackend(Backend):
             raise getattr(errors, message["kind"])(message["refused"])
 
     def _replace_server(self) -> None:
-        """Start another server after one has died; if it was a shared one, wait for the next."""
+        """Restart a dead server; if it was shared, wait for the user to start a new one."""
         assert self._server is not None
         server, self._server = self._server, None
         status = server.end()
@@ -302,7 +294,7 @@ class LocalBackend(Backend):
         self._find_or_start_server()
 
     def _use_server(self, server: ServerConnection) -> None:
-        """Use *server* from now on, and give it the commands that the last one did not finish."""
+        """Switch to *server*, and resend the commands that its predecessor did not finish."""
         self._server, self._awaits_shared_server = server, False
         if self._is_started and {"start": True} not in self._pending_commands:
             self._pending_commands.insert(0, {"start": True})
@@ -329,7 +321,7 @@ class LocalBackend(Backend):
         )
 
     def _find_or_start_server(self) -> None:
-        """Connect to the shared server, or start one that ends with this master, if necessary."""
+        """Ensure a connection: join the shared server, or else start this master's own."""
         while self._server is None and not self._awaits_shared_server:
             disk.make_private_directory(self._local_folder)
             lock = finding_shared_server.lock_for_own_server(self._local_folder)
@@ -341,7 +333,7 @@ class LocalBackend(Backend):
                 time.sleep(_SERVER_POLL_SECONDS)
 
     def _start_own_server(self, lock: int) -> None:
-        """Start a server that ends with this master; *lock* keeps shared ones away meanwhile."""
+        """Start a server that ends with this master; *lock* blocks shared servers until then."""
         channel, server_end = open_channel()
         try:
             with server_end:
@@ -353,11 +345,11 @@ class LocalBackend(Backend):
         self._use_server(ServerConnection(channel, process, lock))
 
     def _start_process(self, server_end: socket) -> ServerProcess:
-        """Start the project's process, which reads from *server_end*."""
+        """Start the server process, which reads its commands from *server_end*."""
         return start_server_process(self._server_module, self.options(), server_end)
 
     def _join_shared_server(self) -> bool:
-        """Use the shared server from now on; return False if there is none."""
+        """Connect to the shared server; return False if there is none."""
         first_message = {
             "master": os.getpid(),
             "place": copies.identity_of(self._directory.state),
@@ -375,7 +367,6 @@ class LocalBackend(Backend):
             say(f"pyboinc: the server that stands here is used: pyboinc serve, process {process}")
 
     def close(self) -> None:
-        """Stop the hosts; the batch can be continued later."""
         server, self._server = self._server, None
         if server is not None:
             server.end()
@@ -384,9 +375,9 @@ class LocalBackend(Backend):
 
 
 def choose_isolation(setting: str) -> Isolation:
-    """Return "fork" or "spawn", as the *setting* says, or what suits this computer if it is "auto".
+    """Resolve the isolation *setting* to "fork" or "spawn"; "auto" depends on the platform.
 
-    Raises :class:`ConfigurationError` if the emulator does not run here.
+    Raises :class:`ConfigurationError` on Windows, where the emulator does not run.
     """
     if sys.platform == "win32":
         raise ConfigurationError(

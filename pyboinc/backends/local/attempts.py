@@ -1,4 +1,8 @@
-"""Turns a job in the database into what the master and people see: attempts and failures."""
+"""Converts the emulator's database rows into the public :class:`Attempt` and :class:`Failure`.
+
+One run of a job is an *instance*.  It is stored as a BOINC ``Result`` plus an ``Execution`` (how it
+ran), and shown to users as an ``Attempt``.  A *slot* is the directory in which it runs.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from pyboinc.worker.slots import has_begun, read_printed, read_stderr
 
 
 def failure_of(job: StoredJob) -> Failure:
-    """Return why a workunit failed, with its attempts."""
+    """Build the failure report of a failed job."""
     mask = job.workunit.error_mask
     reasons = [text for bit, text in REASONS_OF_ERRORS.items() if mask & bit]
     return Failure(
@@ -28,8 +32,8 @@ def failure_of(job: StoredJob) -> Failure:
 def attempts_of(job: StoredJob, slots_folder: str = "") -> tuple[Attempt, ...]:
     """Return the instances of a job that were sent to hosts.
 
-    With *slots_folder*, running instances have the stderr that is there so far, and instances that
-    still wait for their worker are left out.
+    With *slots_folder*, running instances include their stderr so far, and instances still queued
+    at a worker are omitted.
     """
     attempts = []
     for result in job.results:
@@ -48,7 +52,7 @@ def attempts_of(job: StoredJob, slots_folder: str = "") -> tuple[Attempt, ...]:
 
 
 def find_running_slot(job: StoredJob, result: Result, slots_folder: str) -> str | None:
-    """Return the slot in *slots_folder* that an instance runs in; None if it doesn't run."""
+    """Return the path of the slot in which an instance is running, or None if it is not."""
     execution = job.executions.get(result.instance)
     if result.server_state != ServerState.IN_PROGRESS or not execution or execution.slot is None:
         return None

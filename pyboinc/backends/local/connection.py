@@ -1,7 +1,7 @@
-"""A master's connection to the project's process, which it has started, or shares with others.
+"""The connection from a master (the user's program) to the emulated project's server process.
 
-The process is started with :class:`ServerOptions`.  :mod:`pyboinc.backends.local.server` describes
-the messages that go through the connection.
+The server is either the master's own child, started with :class:`ServerOptions`, or a shared one
+(``pyboinc serve``).  :mod:`pyboinc.backends.local.server` describes the messages.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from pyboinc.worker.channel import Channel
 from pyboinc.worker.worker import Isolation
 
 _MAX_DEATHS = 5
-"""If the process dies more often than this while the same master runs, it is not replaced."""
+"""How many times one master restarts a dead server before giving up."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerOptions:
-    """The options of the server, as JSON on its command line.
+    """The server's options, passed as JSON on its command line.
 
-    *failure_rate*, *faults* and *latency* say what goes wrong at the emulated *hosts*, and *seed*
-    chooses where.  *workers* is how many processes run instances at the same time, and *isolation*
-    how they start slaves.  The workers import the modules *preload* in advance.  The classes of
-    outputs are in *modules*, and an output has at most *max_output* bytes.  *archives* has the
-    archive that runs now, for each one that was replaced.
+    *failure_rate*, *faults*, *latency* and *seed* control fault injection at the emulated *hosts*.
+    *workers* is the number of processes that run jobs, *isolation* is how they start slaves, and
+    *preload* lists the modules they import in advance.  *modules* define the classes allowed in
+    outputs, and *max_output* limits an output's size in bytes.  *archives* maps the digest of each
+    replaced code archive to its replacement.
     """
 
     directory: str
@@ -62,7 +62,7 @@ class ServerOptions:
 
 
 class ServerProcess(Protocol):
-    """The project's process, as its master needs it."""
+    """The part of ``subprocess.Popen`` that the master needs to manage a server."""
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait until the process has ended, and return its exit status."""
@@ -71,7 +71,7 @@ class ServerProcess(Protocol):
 def start_server_process(
     module: str, options: ServerOptions, channel_end: socket, pass_fds: Sequence[int] = ()
 ) -> subprocess.Popen[bytes]:
-    """Start the project's process: it runs *module*, and reads from *channel_end*."""
+    """Start a server process that runs *module* and reads its commands from *channel_end*."""
     return processes.start_python(
         "the emulated project's server",
         *("-m", module, options.as_json()),
@@ -81,10 +81,7 @@ def start_server_process(
 
 
 def log_death_or_raise(deaths: int, status: int | None) -> None:
-    """Log that the project's process has died with *status*; raise if it dies too often.
-
-    *deaths* is how often it has died by now.
-    """
+    """Log the server's exit *status*; raise if the total number of *deaths* is too high."""
     log.warning("the project's process died with status %s", status)
     if deaths > _MAX_DEATHS:
         raise BackendError(
@@ -96,21 +93,21 @@ def log_death_or_raise(deaths: int, status: int | None) -> None:
 class ServerConnection:
     """A master's connection to a server through *channel*.
 
-    If the server is the master's own, *process* is its process, and *lock* keeps shared servers
-    away as long as it runs.
+    For the master's own server, *process* is set, and *lock* is the descriptor of the lock that
+    keeps a shared server from starting.
     """
 
     def __init__(
         self, channel: Channel, process: ServerProcess | None = None, lock: int = -1
     ) -> None:
-        locks.close_in_forks(channel.fileno())  # when it closes, the server ends
+        locks.close_in_forks(channel.fileno())  # a fork's copy would keep the server alive
         self.channel = channel
         self.process = process
         self._lock = lock
 
     @property
     def is_shared(self) -> bool:
-        """Whether the server goes on when this master ends."""
+        """Whether the server outlives this master."""
         return self.process is None
 
     def end(self) -> int | None:

@@ -1,10 +1,13 @@
-"""The emulated project: its jobs, what happens to them, and when it becomes durable.
+"""The state of the emulated BOINC project: its jobs, their transitions, and their persistence.
 
-The rules are those of :mod:`pyboinc.project`.  This module adds the database, the files, the queue
-of unsent results and the counts.  It gathers changes in memory, and :meth:`Emulator.commit` makes
-them durable: first the uploaded files, then the database rows that name them.  Only then it moves
-outcomes into new/.  A kill in between leaves either files that no row names yet, or files that
-:meth:`Emulator.recover` delivers.
+A job is a BOINC *workunit*; each attempt at it is a *result*, or *instance*.  Instances run either
+on emulated hosts or on real BOINC *clients*.  A job's *outcome* (its output or a failure report) is
+delivered into the job directory's new/ for the master, the user's program.
+
+:mod:`pyboinc.project` holds BOINC's rules; this module adds the database, files, queue and counts.
+Changes accumulate in memory until :meth:`Emulator.commit` syncs the uploaded files, writes the rows
+that refer to them, and finally delivers the outcomes.  A kill in between leaves either unreferenced
+files or files that :meth:`Emulator.recover` delivers.
 """
 
 from __future__ import annotations
@@ -57,11 +60,10 @@ from pyboinc.project import (
 )
 
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""A clock that nobody sets, and that goes on while the computer sleeps.
+"""A monotonic clock that keeps running while the computer is suspended.
 
-On Linux ``time.monotonic`` stands still while the computer sleeps, but the clocks of clients go on.
-They compare a result's deadline with their own clocks.  So after some nights, the deadline of each
-new result would have passed before the result was sent.
+On Linux ``time.monotonic`` stops during suspend, whereas clients check deadlines against their own
+clocks.  After a few nights of sleep, every new result would be overdue before it was sent.
 """
 
 
@@ -78,7 +80,7 @@ class Emulator:
         self.first_errors = FirstErrors()
         self.batch_limits = Limits()
         self.limits_in_program: Collection[str] = ()
-        """The names of those batch limits that the program itself sets."""
+        """The names of the batch limits that the program sets in its code."""
         self._judgement = judgement
         self._max_output = max_output
         now = max(store.time_of_last_commit(), time.time())
@@ -88,21 +90,21 @@ class Emulator:
         self._changed_jobs: dict[int, StoredJob] = {}
         self._changed_results: dict[tuple[int, int], StoredJob] = {}
         self._deliveries: list[tuple[str, str]] = []
-        """The names of uploads, each with the name that it gets in new/."""
+        """Pending deliveries as (name of the upload, name in new/)."""
         self._unneeded_uploads: list[str] = []
         self._refusals: dict[Output, str | None] = {}
-        """Why each output is not valid, or None if it is valid."""
+        """A cache of validation verdicts: the reason for refusal, or None for a valid output."""
         self.undecided: dict[int, Undecided] = {}
-        """The workunits that wait until it is known whether their outputs agree."""
+        """The workunits whose output comparison is still pending, by ID."""
         self._pending_statements: dict[object, tuple[str, tuple[object, ...]]] = {}
         self._replacements = store.replaced_archives()
-        """The archive that runs now, for each archive that was replaced."""
+        """Maps the digest of each replaced code archive to that of its replacement."""
 
     def now(self) -> float:
         """Return the project's time: seconds since the epoch, which never go backwards."""
         return self._clock_offset + time.clock_gettime(_CLOCK)
 
-    # A job is read from the database when it is needed, and stays in memory while a host has it.
+    # Jobs are loaded from the database on demand, and cached while a host is running them.
 
     def job(self, identifier: int) -> StoredJob:
         """Return the job whose workunit has this ID."""
@@ -121,7 +123,7 @@ class Emulator:
                 self._refusals.pop(result.output, None)
 
     def _update(self, job: StoredJob, workunit: Workunit, results: Iterable[Result]) -> None:
-        """Replace a workunit and its results, and let the next commit write what has changed."""
+        """Replace a job's workunit and results, and mark the changed rows for the next commit."""
         self.tally.retries -= count_retries(job.workunit, job.results)
         unchanged = {id(result) for result in job.results}
         job.results = tuple(results)
@@ -140,7 +142,7 @@ class Emulator:
         self.settle(job)
 
     def note_execution(self, job: StoredJob, instance: int) -> None:
-        """Let the next commit write how an instance ran."""
+        """Mark the execution record of an instance for the next commit."""
         self._changed_results[job.workunit.id, instance] = job
 
     def add_to_commit(self, key: object, statement: str, values: tuple[object, ...]) -> None:
@@ -149,7 +151,7 @@ class Emulator:
         self._pending_statements[key] = statement, values
 
     def settle(self, job: StoredJob) -> None:
-        """Run the project's daemons on a workunit, and remember which outcomes to deliver."""
+        """Run BOINC's transitioner, validator and assimilator on a job, and queue the effects."""
 
         def is_valid(output: Output) -> bool:
             return output is not None and not self._find_refusal(job, output)
@@ -181,9 +183,9 @@ class Emulator:
         self._discard_unneeded_uploads(job, earlier_results)
 
     def _discard_unneeded_uploads(self, job: StoredJob, results: Iterable[Result]) -> None:
-        """Let the next commit delete outputs of *results* that nobody needs any more.
+        """Schedule a delivered job's non-canonical outputs for deletion at the next commit.
 
-        BOINC's file deleter does the same.  The canonical output is moved into new/ instead.
+        This mirrors BOINC's file deleter.  The canonical output is moved into new/ instead.
         """
         workunit = job.workunit
         if workunit.delivered:
@@ -194,7 +196,7 @@ class Emulator:
             ]
 
     def _record_disagreement(self, job: StoredJob) -> None:
-        """If the outputs of a workunit do not agree, remember that for the display."""
+        """Record an error for the progress display if the job's outputs disagree."""
         workunit = job.workunit
         if workunit.succeeded or not len(job.results) > workunit.min_quorum > 1:
             return
@@ -205,7 +207,7 @@ class Emulator:
     def _find_refusal(self, job: StoredJob, output: Output) -> str | None:
         """Return why an output is not valid; None if it is valid.
 
-        It was examined when it came, but that verdict may no longer be in memory.
+        The output was validated on arrival, but that verdict may have left the cache.
         """
         if output not in self._refusals:
             data = self._read_output(job, output)
@@ -221,7 +223,7 @@ class Emulator:
         return self._judgement.same(data, other_data)
 
     def _read_output(self, job: StoredJob, output: Output) -> bytes | None:
-        """Return the bytes of an output, which is given by its digest; None if they are gone."""
+        """Return the bytes of the output with this digest, or None if its file is gone."""
         for result in job.results:
             if result.output == output:
                 delivered = f"{job.workunit.name}.out"
@@ -231,7 +233,7 @@ class Emulator:
         return None
 
     def _assimilate(self, job: StoredJob, instance: int | None) -> None:
-        """Count the outcome of a workunit, and let the next commit deliver it.
+        """Count a job's outcome, and schedule its delivery for the next commit.
 
         The outcome is the output of *instance*, or a failure report if that is None.
         """
@@ -244,20 +246,20 @@ class Emulator:
         self.uploads.write(f"{name}.error", failure_to_bytes(failure_of(job)))
         self._deliveries.append((f"{name}.error", f"{name}.error"))
 
-    # What happens to workunits.
+    # Events in the life of a workunit.
 
     def take_unsent(self) -> JobResult | None:
         """Take the next unsent result out of the queue; None if there is none."""
         return self._unsent.take()
 
     def put_back(self, job: StoredJob, result: Result) -> None:
-        """Put an unsent result into the queue, at its place."""
+        """Return an unsent result to its position in the queue."""
         self._unsent.add(job, result)
 
     def create_job(self, call: SpooledCall, limits: Limits) -> None:
         """Make the workunit of a call, with these *limits*."""
         identifier = workunit_id(self.batch, call.sequence)
-        # BOINC's rules don't use the limits of memory, disk and fpops, whose names begin with rsc_.
+        # BOINC's rules ignore the resource limits (rsc_*: memory, disk and fpops).
         columns: dict[str, Any] = {
             name: value for name, value in limits.workunit().items() if not name.startswith("rsc_")
         }
@@ -280,10 +282,10 @@ class Emulator:
         self.settle(job)
 
     def check_same_call(self, call: SpooledCall, stored: StoredCall) -> None:
-        """Raise :class:`CheckpointMismatch` if the *stored* call of a workunit is not *call*.
+        """Raise :class:`CheckpointMismatch` if *call* differs from its workunit's *stored* call.
 
-        That happens if the job directory's logs were restored from an old backup.  Then the project
-        has workunits of later calls, and a new call may get the number of one of them.
+        That happens when the job directory's logs were restored from an old backup, so that a new
+        call reuses a sequence number.  A changed spool offset or archive is simply updated.
         """
         if (call.slave, call.size, call.crc32) != (stored.slave, stored.size, stored.crc32):
             raise CheckpointMismatch(
@@ -291,7 +293,7 @@ class Emulator:
                 "than is called for now: this job directory, or a part of it, is older than the "
                 "project's state. Restore all of it from one backup, or start anew with --fresh"
             )
-        # The first versions of PyBOINC wrote the archive here that had replaced the call's own.
+        # Early versions of PyBOINC stored the replacement archive instead of the original one.
         if (call.offset, call.bundle) != (stored.offset, stored.bundle):
             job = self.job(workunit_id(self.batch, call.sequence))
             job.details.offset, job.details.bundle = call.offset, call.bundle
@@ -302,10 +304,10 @@ class Emulator:
         return self._replacements.get(job.details.bundle, job.details.bundle)
 
     def replace_archives(self, replacements: Mapping[str, str]) -> None:
-        """Let workunits run other archives than they were called with, as *replacements* says.
+        """Switch jobs to new code archives; *replacements* maps old digests to new ones.
 
-        Instances that run an old archive don't count: emulated hosts start them again, and clients
-        are told to abort them.  Errors of an old archive don't count either.
+        Instances running an old archive are discarded: emulated hosts restart them, and clients are
+        told to abort them.  Errors caused by an old archive no longer count against a job.
         """
         changed = {old for old, _ in self._replacements.items() ^ replacements.items()}
         if not changed:
@@ -322,7 +324,7 @@ class Emulator:
             self.add_to_commit(old_and_new, statement, old_and_new)
 
     def _restart_with_new_archive(self, job: StoredJob) -> None:
-        """Let emulated hosts start a workunit again, and take no reports of it from clients."""
+        """Restart a job's instances on emulated hosts, and withdraw those held by clients."""
         now = self.now()
         results: list[Result] = []
         at_clients: list[int] = []
@@ -330,7 +332,7 @@ class Emulator:
             is_awaited = result.host is not None and result.received_time is None
             if is_awaited and is_emulated(result.host):
                 result = result.copy()
-                result.sent_time = now  # so the new archive does not get the old one's checkpoint
+                result.sent_time = now  # invalidates the checkpoint written by the old code
             elif is_awaited:  # also if its deadline has passed: a client may still report it
                 at_clients.append(result.instance)
             results.append(result)
@@ -341,7 +343,7 @@ class Emulator:
         self.update_and_settle(job, *withdraw(workunit, results, at_clients, now))
 
     def send(self, job: StoredJob, instance: int, host: str, execution: Execution) -> None:
-        """Note that an instance went to *host*."""
+        """Record that an instance was sent to *host*."""
         job.executions[instance] = execution
         self._unsent.forget_retry(job.workunit.id, instance)
         self._update(job, *send(job.workunit, job.results, instance, host, self.now()))
@@ -356,10 +358,10 @@ class Emulator:
         self._update(job, workunit, results)
 
     def upload(self, slot: str, result: str) -> bytes | None:
-        """Take the output of *result* from a slot; return its digest, or None if there is none.
+        """Move the output of *result* out of its working directory; return its digest, or None.
 
-        An output that is not valid is taken, too.  The validator refuses it later, and
-        :meth:`refusal_of_examined` says why.
+        An invalid output is stored too.  The validator rejects it later, and
+        :meth:`refusal_of_examined` gives the reason.
         """
         try:
             self.uploads.take_from_slot(slot, result)
@@ -382,9 +384,9 @@ class Emulator:
         return self._refusals.get(output)
 
     def report(self, identifier: int, reported: Report, same_user: bool = False) -> None:
-        """Take a host's report about a workunit.
+        """Process a host's report about a workunit.
 
-        With *same_user*, another host than the one that got the result may report it, too.
+        With *same_user*, accept the report even from a host that the result was not sent to.
         """
         job = self.job(identifier)
         workunit, results, _ = report(
@@ -393,7 +395,7 @@ class Emulator:
         self.update_and_settle(job, workunit, results)
 
     def expire(self, identifier: int, instance: int) -> None:
-        """Make the deadline of an instance pass now."""
+        """Treat an instance as having missed its deadline now."""
         job = self.job(identifier)
         self.update_and_settle(job, *expire(job.workunit, job.results, [instance], self.now()))
 
@@ -410,7 +412,7 @@ class Emulator:
         )
 
     def cancel(self, sequences: Collection[int] | None = None) -> set[int]:
-        """Cancel the unfinished workunits of these jobs, or of all; return their IDs.
+        """Cancel the unfinished jobs among *sequences* (default: all); return their workunit IDs.
 
         Emulated hosts report their instances as aborted at once.
         """
@@ -426,10 +428,10 @@ class Emulator:
         return identifiers
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
-        """Compute finished workunits again; with *unless_there* only if their outcome is gone.
+        """Run finished jobs again; with *unless_there*, only those whose outcome is missing.
 
-        If a workunit was cancelled, real hosts abort their instances, or have gone.  So those
-        instances are not awaited any more.
+        The instances of a cancelled job that clients still hold are expired, because those clients
+        either abort them or are gone.
         """
         for sequence in sequences:
             job = self.job(workunit_id(self.batch, sequence))
@@ -452,21 +454,20 @@ class Emulator:
             if result.server_state == ServerState.IN_PROGRESS and not is_emulated(result.host):
                 self.expire(job.workunit.id, result.instance)
 
-    def _disregard_earlier_results(self, old: Workunit, new: Workunit, results: int) -> None:
-        """Note that the *results* of the *old* workunit don't count against the *new* one.
+    def _disregard_earlier_results(self, old: Workunit, new: Workunit, result_count: int) -> None:
+        """Record that the existing results of *old* don't count against the renewed workunit.
 
-        BOINC's rules have raised the limits of the *new* one by the numbers of all errors and
-        results.  Those that were disregarded before had raised the limits of the *old* one already,
-        so they are subtracted here.
+        BOINC's rules raised the limits of *new* by the total numbers of errors and results.  Those
+        disregarded earlier were already part of the limits of *old*, so subtract them here.
         """
         disregarded = self.store.disregarded_counts(old.id)
-        errors = new.max_error_results - old.max_error_results
+        error_count = new.max_error_results - old.max_error_results
         new.max_error_results -= disregarded.errors
         new.max_total_results -= disregarded.results
-        self.write_disregarded(old.id, DisregardedCounts(errors, results))
+        self.write_disregarded(old.id, DisregardedCounts(error_count, result_count))
 
     def write_disregarded(self, workunit: int, disregarded: DisregardedCounts) -> None:
-        """Let the next commit write which errors and results of a workunit don't count."""
+        """Store, at the next commit, how many of a workunit's errors and results don't count."""
         statement = "insert or replace into again values (?, ?, ?)"
         self.add_to_commit(("again", workunit), statement, (workunit, *disregarded))
 
@@ -512,7 +513,7 @@ class Emulator:
         self.reissue(self._find_lost_outcomes())
 
     def results_in_progress(self) -> list[JobResult]:
-        """Return the results that hosts have, as of the last commit."""
+        """Return the results in progress at hosts, as of the last commit."""
         return [
             JobResult(job, result)
             for job in map(self.job, self.store.workunits_in_progress(self.batch))
@@ -521,16 +522,16 @@ class Emulator:
         ]
 
     def deliver_or_delete_uploads(self) -> None:
-        """Deliver the uploads that are outcomes, and delete those that nobody needs.
+        """Deliver the uploads that are outcomes, and delete obsolete ones.
 
-        An output of batch 1, sequence 17 and instance 0 is called 1_17_0, and a report 1_17.error.
+        Outputs are named like 1_17_0 (batch, sequence, instance), failure reports like 1_17.error.
         """
         deliveries = []
         for name in self.uploads.upload_names():
             is_report = name.endswith(".error")
             workunit, _, instance = name.rpartition("." if is_report else "_")
             job = self._find_job(workunit)
-            if job is None:  # it belongs to a batch that was given up, or is no result's
+            if job is None:  # from an abandoned batch, or a stray file
                 self.uploads.delete(name)
             elif not job.workunit.delivered:
                 continue
@@ -543,7 +544,7 @@ class Emulator:
         self.uploads.deliver(deliveries)
 
     def _find_lost_outcomes(self) -> list[int]:
-        """Return the sequences of the jobs that have lost their outcome since it was delivered.
+        """Return the sequence numbers of the jobs whose delivered outcome has disappeared.
 
         A power cut may undo the last deliveries, and people or other programs may remove files.
         """
@@ -555,7 +556,7 @@ class Emulator:
         ]
 
     def _find_job(self, workunit: str) -> StoredJob | None:
-        """Return the job whose workunit has this name; None if this batch has none."""
+        """Return the job with this workunit name, or None if it is not in this batch."""
         batch, _, sequence = workunit.partition("_")
         if batch != str(self.batch) or not re.fullmatch("[0-9]{1,12}", sequence):
             return None

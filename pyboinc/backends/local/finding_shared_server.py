@@ -1,22 +1,20 @@
-"""How a master finds the shared server of its directory (``pyboinc serve DIR``).
+"""Lets a master (the user's program) find and join a shared server (``pyboinc serve DIR``).
 
-There are two files:
+Two files are involved:
 
-    .pyboinc/local/standing   a lock: the shared server holds it alone, and masters with servers of
-                              their own share it, so that there are never both; it contains the
-                              process number of the shared server
-    .pyboinc/local/channel    the socket at which the shared server listens for masters
+    .pyboinc/local/standing   a lock file, held exclusively by the shared server (and containing its
+                              PID), or in shared mode by masters that run their own server, so that
+                              the two kinds of server never coexist
+    .pyboinc/local/channel    the socket on which the shared server listens for masters
 
-Only the lock says whether a shared server runs, because the system releases it when the process
-ends.  The socket may be left from a server that was killed, or belong to a copied directory.  The
-first message of a master is
+Only the lock proves that a shared server is running, because the OS releases it on exit.  The
+socket may be left over from a killed server or a copied directory.  A master's first message is
 
     {"master": 4711, "place": "2049:131", "options": {...}, "given": {"workers": "4"}}
 
-These are its process number, its directory (:mod:`pyboinc.jobdir.copies`), the options with which
-it would start a server of its own, and the server's settings that its user has given.  After that
-they exchange the same messages as a master and its own server do
-(:mod:`pyboinc.backends.local.server`).
+It holds the master's PID, the identity of its directory (:mod:`pyboinc.jobdir.copies`), the options
+it would give its own server, and the server settings that the user set explicitly.  Later messages
+follow the protocol in :mod:`pyboinc.backends.local.server`.
 """
 
 from __future__ import annotations
@@ -53,18 +51,18 @@ SERVER_SETTINGS = (
     "app",
     "signing_key",
 )
-"""The settings of the server: a master that uses a shared server can't change them."""
+"""Settings that belong to the server; a master that joins a shared server can't change them."""
 
 _SOCKET = "channel"
 _OLD_SOCKET = "socket"
-"""The name of the socket in earlier versions, whose messages were lines of text."""
+"""The socket's name in earlier versions, which used an incompatible line-based protocol."""
 
 _MAX_SOCKET_PATH = 100
-"""The longest path of a socket, in bytes, that every system allows; some allow 108."""
+"""The longest portable socket path, in bytes; some systems allow 108."""
 
 
 def settings_of_user(settings: Settings) -> dict[str, str]:
-    """Return the server's settings that the user has given, by their names."""
+    """Return the server settings that the user set explicitly, formatted as text."""
     names = [name for name in SERVER_SETTINGS if settings.origin(name) != "default"]
     return {name: format_value(getattr(settings, name)) for name in names}
 
@@ -73,15 +71,12 @@ def settings_of_user(settings: Settings) -> dict[str, str]:
 
 
 def lock_for_own_server(local_folder: Path) -> int | None:
-    """Return a lock that keeps shared servers away while a master has its own.
-
-    Return None if a shared server runs already.
-    """
+    """Take the lock that blocks shared servers; return None if one is already running."""
     return locks.lock_shared(local_folder / "standing")
 
 
 def server_process(local_folder: Path) -> int | None:
-    """Return the process number of the shared server, 0 if unknown; None if there is no server."""
+    """Return the shared server's PID (0 if unknown), or None if no shared server is running."""
     return locks.lock_holder(local_folder / "standing")
 
 
@@ -106,7 +101,7 @@ def lock_for_shared_server(local_folder: Path) -> int:
 
 
 def refuse_beside(local_folder: Path, action: str) -> None:
-    """Raise :class:`DirectoryBusy` if a shared server runs; *action* is what it prevents."""
+    """Raise :class:`DirectoryBusy` if a shared server is running, which prevents *action*."""
     process = server_process(local_folder)
     if process is not None:
         raise DirectoryBusy(
@@ -120,10 +115,7 @@ def refuse_beside(local_folder: Path, action: str) -> None:
 
 @contextmanager
 def _short_path(local_folder: Path) -> Iterator[str]:
-    """Provide a path of the socket that is short enough for the system.
-
-    If its own path is too long, the short one leads through a temporary link.
-    """
+    """Yield a path to the socket, through a temporary symlink if the real path is too long."""
     path = str(local_folder / _SOCKET)
     if len(os.fsencode(path)) <= _MAX_SOCKET_PATH:
         yield path
@@ -135,7 +127,7 @@ def _short_path(local_folder: Path) -> Iterator[str]:
 
 def listen(local_folder: Path) -> socket.socket:
     """Return the socket that masters connect to."""
-    disk.remove(local_folder / _SOCKET)  # left by a server that has ended: this one has the lock
+    disk.remove(local_folder / _SOCKET)  # any existing socket is stale, since we hold the lock
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     with disk.wrap_os_errors("listen at", local_folder / _SOCKET):
         with _short_path(local_folder) as name:

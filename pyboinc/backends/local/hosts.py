@@ -1,7 +1,7 @@
-"""The emulated volunteers: which host gets an instance, and what goes wrong with it.
+"""Emulated volunteer hosts: chooses the host and the faults for each instance (attempt at a job).
 
-Both are drawn before the instance runs.  They depend on the seed and on the numbers of the job and
-the instance, but never on timing.
+Both are drawn before the instance runs.  They depend on the seed and on the job and instance
+numbers, never on timing.
 """
 
 from __future__ import annotations
@@ -18,10 +18,9 @@ from pyboinc.project import Result, quorum_hosts
 from pyboinc.worker import slave_faults
 
 _FAULT_DELAY_SECONDS = 0.25
-"""The average time until the deadline passes if an injected fault keeps a host from answering.
+"""The mean time until an instance expires when an injected fault silences its host.
 
-The real deadline may be a week away, and nobody wants to wait a week for an injected fault.  An
-administrator, too, would move the deadline of a host that is known to be gone.
+The real deadline may be a week away, which is too long to wait for an injected fault.
 """
 
 PYTHON_VERSION = platform.python_version()
@@ -31,8 +30,8 @@ PLATFORM_NAME = f"{platform.system()} {platform.machine()}"
 class InstancePlan(NamedTuple):
     """The host and the faults that were drawn for one instance.
 
-    The host reports the end of the instance ``latency`` seconds later.  If a fault prevents that,
-    the deadline passes after ``fault_delay`` seconds.
+    The host reports ``latency`` seconds after the instance ends.  If a fault prevents the report,
+    the instance expires after ``fault_delay`` seconds.
     """
 
     host: str
@@ -42,7 +41,7 @@ class InstancePlan(NamedTuple):
 
     @property
     def slave_fault(self) -> str | None:
-        """What the slave itself does wrong; None if it does nothing wrong."""
+        """The fault to inject into the slave process itself, or None."""
         return next((str(kind) for kind in self.faults if kind in slave_faults.KINDS), None)
 
 
@@ -61,7 +60,7 @@ def is_emulated(name: str | None) -> bool:
 
 
 class EmulatedHosts:
-    """A population of equal hosts, named host-1, host-2 and so on."""
+    """A population of identical hosts, named host-1, host-2 and so on."""
 
     def __init__(self, count: int, faults: FaultPlan, latency: Latency) -> None:
         self._host_count = count
@@ -69,20 +68,21 @@ class EmulatedHosts:
         self._latency = latency
 
     def plan(self, sequence: int, instance: int, others: Sequence[Result]) -> InstancePlan:
-        """Draw the host and the faults of an instance; *others* are those of the same workunit."""
-        draws = uniforms(self._faults.seed, "host", sequence, instance)  # from 0 to 1
+        """Draw the host and faults of an instance; *others* are the job's other results."""
+        draws = uniforms(self._faults.seed, "host", sequence, instance)
+        host_draw, latency_draw, delay_draw = draws[:3]
         return InstancePlan(
-            host=self._choose_host(int(draws[0] * self._host_count), others),
-            latency=self._latency.sample(draws[1]),
+            host=self._choose_host(int(host_draw * self._host_count), others),
+            latency=self._latency.sample(latency_draw),
             faults=self._faults.draw(sequence, instance),
-            fault_delay=_FAULT_DELAY_SECONDS * (0.5 + draws[2]),
+            fault_delay=_FAULT_DELAY_SECONDS * (0.5 + delay_draw),
         )
 
     def _choose_host(self, number: int, others: Sequence[Result]) -> str:
-        """Return the host with this *number*, from 0 on, or the next suitable one.
+        """Return the first suitable host, searching from the zero-based *number*.
 
-        The best hosts have had none of the *others*.  If there is none, a host will do if nothing
-        that it has had counts towards the quorum; and if there is none either, any host will.
+        Prefer a host that ran none of the *others*, then a host with no result that counts towards
+        the quorum, then any host.
         """
         for unsuitable in ({other.host for other in others}, quorum_hosts(others)):
             for step in range(self._host_count):

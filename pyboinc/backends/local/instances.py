@@ -1,8 +1,9 @@
 """Runs instances on the emulated hosts: starts them, injects faults, and reports how they ended.
 
-Each instance is sent to a host, and a worker of the pool runs it in a slot.  When it has ended, the
-host reports that at once, late, twice or never, or reports another outcome, as its
-:class:`~pyboinc.backends.local.hosts.InstancePlan` says.
+An *instance* is one attempt at a job.  It is nominally sent to an emulated host, but actually runs
+as a *slave* process (the user's code), started by a pool worker in a directory called a *slot*.
+Its :class:`~pyboinc.backends.local.hosts.InstancePlan` decides whether the host then reports
+promptly, late, twice, wrongly or never.
 """
 
 from __future__ import annotations
@@ -43,18 +44,17 @@ from pyboinc.worker.slots import has_begun
 from pyboinc.worker.worker import EndedInstance
 
 _CHECKPOINT_POLL_SECONDS = 0.02
-"""How long to wait between two checks whether a slave has saved a checkpoint."""
 
 _MAX_CHECKPOINT_POLLS = 100
-"""How many checks find no checkpoint before the slave is restarted without one."""
+"""How many polls to wait for a checkpoint before restarting the slave without one."""
 
 _OUTAGE_SECONDS = 0.5
-"""How long an injected outage of the server takes."""
+"""The duration of an injected server outage."""
 
 
 @dataclass(slots=True)
 class RunningInstance:
-    """An instance that a worker runs, or that waits there."""
+    """An instance that is running or queued at a worker."""
 
     workunit: int
     instance: int
@@ -64,7 +64,7 @@ class RunningInstance:
 
 
 class _Timer(NamedTuple):
-    """An *action* that is to be called when it is *due*."""
+    """An *action* to call at time *due*; *number* breaks ties in order of creation."""
 
     due: float
     number: int
@@ -72,7 +72,7 @@ class _Timer(NamedTuple):
 
 
 class InstanceRunner:
-    """Gives instances to the *workers* and reports how they ended; has their slots and timers."""
+    """Assigns instances to the *workers*, reports their ends, and manages slots and timers."""
 
     def __init__(
         self, emulator: Emulator, workers: WorkerPool, spool: AppendLog, options: ServerOptions
@@ -94,21 +94,20 @@ class InstanceRunner:
         self._instances: dict[str, RunningInstance] = {}
         self._used_slots: set[int | None] = set()
         self._to_resume: list[tuple[StoredJob, int]] = []
-        """Instances, each by its job and number, that an earlier server has left unfinished."""
+        """The (job, instance number) pairs that the previous server left unfinished."""
         self._timers: list[_Timer] = []
         self._timer_numbers = count()
-        """Timers for the same moment are called in the order of these numbers."""
         self._report_count = 0
         self._outage_until = 0.0
         self.first_errors = emulator.first_errors
 
     @property
     def running(self) -> int:
-        """How many instances the workers have."""
+        """The number of instances that are running or queued at workers."""
         return len(self._instances)
 
     def sent_instances(self) -> list[SentInstance]:
-        """Return the instances that workers have, and those that are still to be resumed."""
+        """Return the instances assigned to workers, and those waiting to be resumed."""
         at_workers = [
             (self._emulator.job(running.workunit), running.instance)
             for running in self._instances.values()
@@ -124,14 +123,14 @@ class InstanceRunner:
         ]
 
     def resume(self, unfinished: Sequence[JobResult]) -> None:
-        """Go on with instances that were running when the last emulator ended, in their slots."""
+        """Queue the instances interrupted by the last shutdown, and reserve their old slots."""
         self._to_resume = [(job, result.instance) for job, result in unfinished]
         self._used_slots = {job.executions[instance].slot for job, instance in self._to_resume}
 
-    # Time.
+    # Timers.
 
     def call_later(self, seconds: float, action: Callable[[], None]) -> None:
-        """Call *action* after this number of *seconds*."""
+        """Schedule *action* to be called after *seconds*."""
         due = self._emulator.now() + seconds
         heapq.heappush(self._timers, _Timer(due, next(self._timer_numbers), action))
 
@@ -149,9 +148,9 @@ class InstanceRunner:
     # Starting.
 
     def apply_new_limits(self, workunit: int) -> None:
-        """Restart the instances of *workunit* that run with old limits, from their checkpoints.
+        """Restart, from their checkpoints, the instances of *workunit* whose limits are outdated.
 
-        An instance that never ends has to be stopped by a new limit, too.
+        Without the restart, a new limit could never stop an instance that runs forever.
         """
         for running in self._instances.values():
             if running.workunit != workunit:
@@ -164,9 +163,9 @@ class InstanceRunner:
                 self._workers.restart(request.name)
 
     def assign_instances(self) -> None:
-        """Give the workers as many instances as they should have."""
-        is_up = time.monotonic() >= self._outage_until
-        while is_up and (computer := self._workers.computer_with_room()) is not None:
+        """Fill the workers' queues, unless an injected server outage is in progress."""
+        is_server_up = time.monotonic() >= self._outage_until
+        while is_server_up and (computer := self._workers.computer_with_room()) is not None:
             if self._to_resume:
                 self._resume_instance(computer, *self._to_resume.pop())
             elif (unsent := self._emulator.take_unsent()) is not None:
@@ -246,7 +245,7 @@ class InstanceRunner:
         return path
 
     def _restart_after_checkpoint(self, running: RunningInstance, polls_left: int) -> None:
-        """Restart a slave, as if its host rebooted, once it has a checkpoint or the polls end."""
+        """Emulate a host reboot: restart the slave once it has a checkpoint or polling gives up."""
         request = running.request
         if self._instances.get(request.name) is not running:
             return  # it has ended
@@ -302,7 +301,7 @@ class InstanceRunner:
             self._send_report(running, report)
 
     def _check_disk(self, ended: EndedInstance) -> None:
-        """Raise if the disk may have made an instance fail, because the job has not failed then."""
+        """Raise if a disk problem may have caused the failure, so that the job is not blamed."""
         disk.check_space(self._slots_folder)
         if ended.reason is not None and ended.reason.startswith("no slot"):
             raise BackendError(
@@ -319,7 +318,7 @@ class InstanceRunner:
             self._outage_until = time.monotonic() + _OUTAGE_SECONDS
 
     def _make_report(self, running: RunningInstance, ended: EndedInstance) -> Report:
-        """Return what the host reports of an instance, after it has uploaded the output."""
+        """Upload the instance's output, if any, and return the host's report."""
         instance, faults = running.instance, running.plan.faults
         if ended.reason == "output too big":
             return Report.error(instance, 0, ClientState.UPLOAD_FAILED)
@@ -335,7 +334,7 @@ class InstanceRunner:
         return self._make_output_report(running, output)
 
     def _make_output_report(self, running: RunningInstance, output: Output) -> Report:
-        """Return the report of an output; if it is not valid, add the reason to the stderr."""
+        """Return a success report for *output*; if it is invalid, append the reason to stderr."""
         refusal = self._emulator.refusal_of_examined(output)
         if refusal:
             job = self._emulator.job(running.workunit)
@@ -347,7 +346,7 @@ class InstanceRunner:
         return Report.success(running.instance, output)
 
     def _upload_garbage(self, running: RunningInstance) -> Report:
-        """Upload garbage in place of the output, and return the report of it."""
+        """Upload garbage in place of the output, and return the host's report."""
         name = running.request.name
         sequence = self._emulator.job(running.workunit).details.sequence
         try:
@@ -361,7 +360,7 @@ class InstanceRunner:
         return self._make_output_report(running, self._emulator.examine_output(name))
 
     def _store_execution(self, running: RunningInstance, ended: EndedInstance) -> None:
-        """Store how an instance ran: its duration, signal and stderr, and its last trickle."""
+        """Store an instance's duration, signal, stderr and last trickle (progress message)."""
         job = self._emulator.job(running.workunit)
         execution = job.executions[running.instance]
         execution.elapsed = ended.elapsed
@@ -371,8 +370,8 @@ class InstanceRunner:
         if ended.exit_status or ended.reason:
             cause = cause_of_end(execution.stderr, ended.exit_status, ended.signal)
             self._record_error(cause, running)
-        # From now on another instance may get this slot.  If the emulator is killed before the
-        # report of this one has come, this one is computed again, and needs another slot.
+        # The slot is free for reuse now.  If the emulator is killed before the report arrives, this
+        # instance runs again and must get a different slot.
         execution.slot = None
         self._emulator.note_execution(job, running.instance)
         if trickle := trickles.read(running.request.slot, running.instance):
@@ -384,13 +383,13 @@ class InstanceRunner:
             self.first_errors.note(running.request.name, cause or "failed without a word")
 
     def kill(self, workunits: Collection[int]) -> None:
-        """End all instances of these workunits, which were cancelled."""
+        """Kill all instances of these cancelled workunits."""
         for name, running in self._instances.items():
             if running.workunit in workunits:
                 self._workers.kill(name)
 
     def close(self) -> None:
-        """Stop the workers; their instances go on when the emulator is started again."""
+        """Stop the workers and remove unused slots; interrupted instances resume at next start."""
         self._workers.close()
         slots = set(disk.listing_if_any(Path(self._slots_folder)))
         for slot in slots.difference(map(str, self._used_slots)):
@@ -399,9 +398,9 @@ class InstanceRunner:
 
 
 def _instance_limits(job: StoredJob, plan: InstancePlan) -> tuple[float, float, float]:
-    """Return what an instance may use: seconds, bytes of memory, and bytes of disk.
+    """Return an instance's limits as (seconds, bytes of memory, bytes of disk).
 
-    If it is to hang because of an injected fault, its time is short, so that nobody has to wait.
+    An injected hang gets a short time limit, so that nobody waits for the real deadline.
     """
     seconds = plan.fault_delay if FaultKind.HANG in plan.faults else job.workunit.delay_bound
     return seconds, job.details.memory, job.details.disk

@@ -1,6 +1,7 @@
-"""Makes exactly one workunit of each call, even if the master or the project was killed meanwhile.
+"""Creates exactly one workunit per call, even across kills of the master or the server.
 
-It asks the database which workunits there are, and makes only the others.
+The master (the user's program) appends each ``pyboinc_call`` to a log, the *spool*, under a
+*sequence* number.  This module reads the spool, and skips calls that are already in the database.
 """
 
 from __future__ import annotations
@@ -18,13 +19,13 @@ from pyboinc.disk import AppendLog
 from pyboinc.jobdir.spool_and_journal import SpooledCall, read_calls
 
 _CALLS_PER_TURN = 250
-"""How many workunits are made before the server's loop looks after the workers again."""
+"""How many calls are processed before control returns to the server's main loop."""
 
 
 class JobMaker:
-    """Makes the workunits of one batch, from the calls in the *spool*, a few at a time.
+    """Creates the workunits of one batch from the calls in the *spool*, a chunk at a time.
 
-    *check_quorum* raises if it is given a quorum that can't be reached.
+    *check_quorum* must raise if it is given an unreachable quorum.
     """
 
     def __init__(
@@ -39,24 +40,24 @@ class JobMaker:
         self._spool = spool
         self._check_quorum = check_quorum
         self._submissions: deque[Iterator[None]] = deque()
-        """For each :meth:`submit`, an iterator that handles one call in each step."""
+        """One generator per pending :meth:`submit`; each step processes one call."""
 
     @property
     def has_more(self) -> bool:
-        """Whether calls were submitted that may not have a workunit yet."""
+        """Whether any submitted calls are still unprocessed."""
         return bool(self._submissions)
 
     def submit(self, first: int, last: int, position: int, limits: Limits) -> None:
-        """Let workunits be made of the calls first <= sequence < last that have none.
+        """Queue the calls with first <= sequence < last for :meth:`make_some`.
 
-        The calls are in the spool, from *position* on.  Existing workunits get these *limits*, if
-        they had other ones.
+        The calls start at *position* in the spool.  Unfinished workunits that already exist are
+        updated to the new *limits*.
         """
         self._emulator.batch_limits = limits
         self._submissions.append(self._handle_calls(first, last, position, limits))
 
     def make_some(self) -> bool:
-        """Make some workunits; return whether this has completed a :meth:`submit`."""
+        """Process the next chunk of calls; return whether that completed a :meth:`submit`."""
         if not self._submissions:
             return False
         handled = sum(1 for _ in islice(self._submissions[0], _CALLS_PER_TURN))
@@ -68,7 +69,7 @@ class JobMaker:
     def _handle_calls(
         self, first: int, last: int, position: int, batch_limits: Limits
     ) -> Iterator[None]:
-        """Make or check the workunit of one call in each step."""
+        """Create or verify the workunit of each call, yielding after every call."""
         store, batch = self._emulator.store, self._emulator.batch
         stored_calls = store.find_calls(batch, first, last)
         with_old_limits: set[int] = set()
@@ -86,7 +87,7 @@ class JobMaker:
             yield
 
     def _change_limits(self, call: SpooledCall, limits: Limits) -> None:
-        """Give the existing workunit of *call* these *limits*, also while it is running."""
+        """Apply *limits* to the existing workunit of *call*, including its running instances."""
         self._check_quorum(limits.quorum)
         workunit = workunit_id(self._emulator.batch, call.sequence)
         new_limits.change_limits(self._emulator, workunit, limits)

@@ -1,4 +1,8 @@
-"""Applies limits that changed between two runs to the jobs that are not finished."""
+"""Updates unfinished jobs when the user changes their limits between two runs.
+
+A job that was run again has *disregarded* errors and results, which no longer count against its
+limits.  Its stored maxima are the user's limits plus those counts (the table ``again``).
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ _ERROR_OUTCOMES = (Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR)
 
 
 def find_jobs_with_other_limits(store: Store, batch: int, limits: Limits) -> set[int]:
-    """Return the sequences of the unfinished jobs of *batch* whose limits are not *limits*."""
+    """Return the sequence numbers of the unfinished jobs whose limits differ from *limits*."""
     rows = store.execute(
         "select w.sequence from workunit w left join again a on a.workunit = w.id "
         f"where w.batch = ? and {IS_UNFINISHED} and not ("
@@ -35,9 +39,8 @@ def change_limits(emulator: Emulator, identifier: int, limits: Limits) -> None:
         return
     errors = sum(result.outcome in _ERROR_OUTCOMES for result in job.results)
     if errors > disregarded.errors + limits.max_errors:
-        # A lower limit must not make a job fail, so the errors that it had don't count any more.
-        # The limit may also be the same, if the job was done again by an earlier version of
-        # PyBOINC, which did not write which errors to disregard.
+        # Lowering the limit must not fail the job, so disregard its errors so far.  This also
+        # covers jobs rerun by earlier PyBOINC versions, which did not record disregarded errors.
         disregarded = DisregardedCounts(errors, len(job.results))
         emulator.write_disregarded(identifier, disregarded)
     details = job.details
@@ -61,7 +64,6 @@ def change_limits(emulator: Emulator, identifier: int, limits: Limits) -> None:
 
 
 def _has_limits(job: StoredJob, limits: Limits, disregarded: DisregardedCounts) -> bool:
-    """Whether a job has these *limits* already."""
     workunit, details = job.workunit, job.details
     values = (
         *(workunit.priority, workunit.delay_bound, workunit.min_quorum),

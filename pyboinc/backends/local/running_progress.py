@@ -1,7 +1,8 @@
-"""How far the running instances are, as their slaves say by ``pyboinc_fraction_done``.
+"""Reads the progress that running jobs report through ``pyboinc_fraction_done``.
 
-A slave writes that into a file in its slot.  So everybody who may read the job directory can read
-it: the project's process, ``pyboinc status`` and the web pages.
+Each *instance* (attempt at a job) runs the user's code, the *slave*, in a directory called a
+*slot*.  The slave writes its progress to a file there, which the server, ``pyboinc status`` and
+the web pages all read.
 """
 
 from __future__ import annotations
@@ -20,14 +21,13 @@ from pyboinc.slave import FRACTION_DONE
 from pyboinc.worker.slots import has_begun
 
 _MAX_FILE_SIZE = 100
-"""The largest file of a slave that is read, in bytes."""
+"""The maximum size of a progress file, in bytes."""
 
 
 class SentInstance(NamedTuple):
-    """An instance that a host has: its workunit, when it was sent (s), and the path of its slot.
+    """An instance sent to a host: its workunit ID, the time sent (s), and the path of its slot.
 
-    It is one of the *quorum* instances that its job needs.  An instance at a real client has no
-    slot.
+    *quorum* is the number of instances its job needs.  *slot* is None at a real BOINC client.
     """
 
     workunit: int
@@ -37,14 +37,14 @@ class SentInstance(NamedTuple):
 
 
 class SlaveProgress(NamedTuple):
-    """How much of an instance is done (0.0 to 1.0), and how much more each second, 0 if unknown."""
+    """An instance's completed fraction (0 to 1), and its growth per second (0 if unknown)."""
 
     fraction: float
     pace: float
 
 
 class RunningProgress(NamedTuple):
-    """How many jobs run, and how much of them is done, and how much more each second, in jobs."""
+    """The number of running jobs, the sum of their completed fractions, and its rate per second."""
 
     running: int = 0
     partial: float = 0.0
@@ -52,10 +52,9 @@ class RunningProgress(NamedTuple):
 
 
 def progress_of(instances: Iterable[SentInstance]) -> RunningProgress:
-    """Return how far these *instances* are.
+    """Sum up the progress of *instances*, ignoring those that are still queued.
 
-    Instances that still wait at their hosts don't count.  A slave that has not said how far it is
-    counts as being as fast as the others.
+    A slave that reports no progress is assumed to be as fast as the average of the others.
     """
     running = list(filter(is_running, instances))
     known = [(sent, progress) for sent in running if (progress := read_progress(sent.slot))]
@@ -66,7 +65,7 @@ def progress_of(instances: Iterable[SentInstance]) -> RunningProgress:
 
 
 def counts_of(tally: Tally, progress: RunningProgress) -> Counts:
-    """Return how far a batch is; *progress* is that of its running instances."""
+    """Combine a batch's *tally* with the *progress* of its running instances."""
     unfinished = tally.total - tally.done - tally.failed
     running = min(progress.running, unfinished)
     return Counts(
@@ -82,7 +81,7 @@ def counts_of(tally: Tally, progress: RunningProgress) -> Counts:
 
 
 def sent_instances(store: Store, batch: int, slots_folder: str) -> list[SentInstance]:
-    """Return the instances of *batch* that hosts have; their slots are in *slots_folder*."""
+    """Return the in-progress instances of *batch*, with slot paths under *slots_folder*."""
     rows = store.execute(
         "select w.id, r.sent_time, r.host, r.slot, w.min_quorum from result r join workunit w "
         "on w.id = r.workunit where w.batch = ? and r.server_state = ? "
@@ -90,8 +89,8 @@ def sent_instances(store: Store, batch: int, slots_folder: str) -> list[SentInst
         (batch, int(ServerState.IN_PROGRESS)),
     )
     return [
-        # An emulated instance has no slot any more while its report is on its way.  Then this path
-        # ends with "None", and does not exist.
+        # An emulated instance whose report is delayed has already released its slot.  Its path then
+        # ends in "None" and does not exist, so the instance counts as not running.
         SentInstance(
             workunit, sent or 0.0, f"{slots_folder}/{slot}" if is_emulated(host) else None, quorum
         )
@@ -100,7 +99,7 @@ def sent_instances(store: Store, batch: int, slots_folder: str) -> list[SentInst
 
 
 def read_progress(slot: str | None) -> SlaveProgress | None:
-    """Return how far the slave in *slot* is; None if it has not said so."""
+    """Return the progress of the slave in *slot*, or None if it has reported none."""
     if slot is None:
         return None
     try:
@@ -113,5 +112,5 @@ def read_progress(slot: str | None) -> SlaveProgress | None:
 
 
 def is_running(instance: SentInstance) -> bool:
-    """Whether *instance* runs; if it is at a real client, nobody knows, and the answer is yes."""
+    """Whether *instance* has started; instances at real clients are assumed to have."""
     return instance.slot is None or has_begun(instance.slot, instance.sent)

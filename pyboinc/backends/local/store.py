@@ -1,7 +1,10 @@
 """The emulated project's database: its workunits and results, in SQLite.
 
-Only the project's server process writes; others may read meanwhile (write-ahead log).  A commit is
-durable when it returns, and needs one fsync, however many rows it writes.
+Only the server process writes; write-ahead logging lets other processes read concurrently.  A
+commit is durable on return, and costs one fsync however many rows it writes.
+
+A *job* is a workunit with its results; an *instance* is one of those results.  Each job comes from
+a *call* of ``pyboinc_call``, logged in the *spool* file under a *sequence* number.
 """
 
 from __future__ import annotations
@@ -32,9 +35,9 @@ from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 class WorkunitDetails:
     """What the emulator knows about a workunit, in addition to BOINC's columns.
 
-    *sequence* is its number in the batch, *slave* its program, and *bundle* the digest of the
-    archive that it was called with.  Its input has *size* bytes in the spool, from *offset* on.  It
-    may use *memory* and *disk* (bytes), and *fpops* is its estimated work.
+    *sequence* is its number in the batch, *slave* its program, and *bundle* the digest of its
+    original code archive.  Its input is the *size* bytes at *offset* in the spool.  *memory* and
+    *disk* are limits in bytes, and *fpops* is the estimated work.
     """
 
     sequence: int
@@ -49,7 +52,7 @@ class WorkunitDetails:
 
 
 class StoredCall(NamedTuple):
-    """The call that a workunit was made for, as the database has it."""
+    """The columns of a workunit that identify the call it was created for."""
 
     slave: str
     size: int
@@ -74,8 +77,7 @@ class Execution:
 class StoredJob:
     """A workunit with its results, and how each of them ran.
 
-    The number of an instance is the index of its result, and the key of its execution.  An instance
-    that was not sent yet has no execution.
+    The instance number indexes both *results* and *executions*; an unsent one needs no execution.
     """
 
     workunit: Workunit
@@ -96,7 +98,7 @@ class QueueEntry(NamedTuple):
 
     minus_priority: int
     calls_before: int
-    """How many calls come before it: a retry comes after all calls that there are."""
+    """The number of calls sent first; a retry goes behind all calls that existed at its time."""
     sequence: int
     instance: int
     workunit: int
@@ -104,7 +106,7 @@ class QueueEntry(NamedTuple):
 
 @dataclass(slots=True)
 class Tally:
-    """How many workunits there are, succeeded and failed, and how many retries were made."""
+    """The numbers of all, successful and failed workunits, and of retries."""
 
     total: int = 0
     done: int = 0
@@ -123,8 +125,8 @@ IS_UNFINISHED = "w.canonical_instance is null and w.error_mask = 0"
 
 _OUTCOMES_WITHOUT_ERROR = (Outcome.INIT, Outcome.SUCCESS, Outcome.DIDNT_NEED)
 
-# The table "replaced" has the archives that workunits run now in place of those they were "called"
-# with, and "again" has the DisregardedCounts of workunits that were done again.
+# The table "replaced" maps original code archives ("called") to their replacements ("runs").
+# The table "again" holds the DisregardedCounts of workunits that were run again.
 _SCHEMA = f"""
 create table if not exists project (version integer, clock real);
 create table if not exists batch (id integer primary key autoincrement, token text unique);
@@ -149,7 +151,7 @@ _SEQUENCE_BITS = 40
 
 
 def upsert(table: str, columns: Sequence[str]) -> str:
-    """Return the SQL statement that writes a row of *table*, in place of one with the same key."""
+    """Return an SQL statement that inserts a row, replacing any row with the same key."""
     marks = ", ".join("?" * len(columns))
     return f"insert or replace into {table} ({', '.join(columns)}) values ({marks})"
 
@@ -161,7 +163,7 @@ _SELECT_RESULTS = f"select {', '.join([*_RESULT_COLUMNS, *_EXECUTION_COLUMNS])} 
 
 
 class DisregardedCounts(NamedTuple):
-    """How many errors and results of a workunit don't count, because it was done again after them.
+    """The numbers of errors and results that predate a workunit's rerun, and no longer count.
 
     Its ``max_error_results`` is the limit that the user has set, plus these *errors*.
     """
@@ -209,7 +211,7 @@ class Store:
             database.execute("insert into project values (?, 0)", (SCHEMA_VERSION,))
 
     def _wrap_error(self, error: sqlite3.Error) -> BackendError | DirectoryDamaged:
-        """Return an error of PyBOINC's own that explains one of SQLite's."""
+        """Translate an SQLite error into a PyBOINC error with advice for the user."""
         if isinstance(error, sqlite3.OperationalError):
             return BackendError(
                 f"the emulated project's database {self.path} can not be used: {error}; mend that "
@@ -221,7 +223,7 @@ class Store:
         )
 
     def execute(self, statement: str, values: tuple[object, ...] = ()) -> list[Any]:
-        """Run an SQL statement and return its rows; errors are raised as PyBOINC's own."""
+        """Run an SQL statement and return its rows; SQLite errors become PyBOINC errors."""
         try:
             return self._database.execute(statement, values).fetchall()
         except sqlite3.Error as error:
@@ -232,8 +234,8 @@ class Store:
     ) -> int:
         """Return the ID of the batch with this *token*; begin the batch if there is none.
 
-        If its database was lost, *earlier_id* is the ID that it had there, which the names of its
-        outcomes contain.  Otherwise the batch gets a new ID, which is not among the *taken_ids*.
+        If the database was lost, pass the batch's *earlier_id* to keep the names of its delivered
+        files valid.  Otherwise the batch gets a new ID that is not in *taken_ids*.
         """
         query = "select id from batch where token = ?"
         if not self.execute(query, (token,)):
@@ -259,7 +261,7 @@ class Store:
     ) -> None:
         """Write workunits and single results in one transaction; durable when it returns.
 
-        *now* is the project's time.  *statements* change other tables; each comes with its values.
+        *now* is the project's time.  *statements* are extra (SQL, values) pairs for other tables.
         """
         try:
             self._database.execute("begin immediate")
@@ -273,7 +275,7 @@ class Store:
             raise self._wrap_error(error) from error
 
     def find_calls(self, batch: int, first: int, last: int) -> dict[int, StoredCall]:
-        """Return the calls first <= sequence < last that have a workunit, by their sequences."""
+        """Return the stored calls with first <= sequence < last, keyed by sequence."""
         rows = self.execute(
             "select sequence, slave, size, crc32, offset, bundle from workunit "
             "where id >= ? and id < ?",
@@ -290,14 +292,14 @@ class Store:
             workunit = Workunit(*row[:first_detail])
             details = WorkunitDetails(*row[first_detail:])
             jobs[workunit.id] = StoredJob(workunit, (), details, {})
-        first_of_execution = len(_RESULT_COLUMNS)
+        execution_start = len(_RESULT_COLUMNS)
         query = f"{_SELECT_RESULTS} where workunit in {ids} order by workunit, instance"
         for row in self.execute(query):
-            identifier, *values = row[:first_of_execution]
+            identifier, *values = row[:execution_start]
             job = jobs[identifier]
             result = Result(identifier, job.workunit.name, *values)
             job.results += (result,)
-            job.executions[result.instance] = Execution(*row[first_of_execution:])
+            job.executions[result.instance] = Execution(*row[execution_start:])
         return [jobs[identifier] for identifier in workunits if identifier in jobs]
 
     def disregarded_counts(self, workunit: int) -> DisregardedCounts:
@@ -306,7 +308,7 @@ class Store:
         return DisregardedCounts(*rows[0]) if rows else DisregardedCounts()
 
     def unsent_results(self, batch: int) -> list[QueueEntry]:
-        """Return an entry for the queue of every unsent result."""
+        """Return a queue entry for every unsent result."""
         rows = self.execute(
             "select -w.priority, case when r.instance < w.min_quorum then w.sequence "
             "else (select count(*) from workunit where batch = ?) end, "
@@ -331,18 +333,18 @@ class Store:
         return self._workunits_with_result(batch, "r.server_state = ?", in_progress)
 
     def workunits_at_hosts(self, batch: int) -> list[int]:
-        """Return the IDs of workunits that were sent, if a result may still come.
+        """Return the IDs of sent workunits that may still receive a result.
 
-        That is also a finished workunit, if a host has not reported its instance.
+        This includes finished workunits with an instance that was never reported.
         """
         return self._workunits_with_result(
             batch, f"r.sent_time is not null and (r.received_time is null or ({IS_UNFINISHED}))"
         )
 
     def retried_workunits(self, batch: int) -> list[int]:
-        """Return the IDs of workunits that have not failed, although an instance has.
+        """Return the IDs of workunits that survived a failed instance.
 
-        An instance has also failed if its output does not agree with others.
+        An instance whose output disagrees with the others counts as failed.
         """
         has_failed = "(r.outcome not in (?, ?, ?) or r.validate_state in (?, ?))"
         disagrees = ValidateState.INVALID, ValidateState.INCONCLUSIVE
@@ -386,7 +388,7 @@ class Store:
         return jobs[0] if jobs else None
 
     def replaced_archives(self) -> dict[str, str]:
-        """Return the archive that runs now, for each archive that was replaced."""
+        """Return a map from the digest of each replaced code archive to its replacement."""
         return dict(self.execute("select called, runs from replaced"))
 
     def close(self) -> None:
@@ -396,8 +398,8 @@ class Store:
 def _read_only_mode(path: Path) -> str:
     """Return the mode in which SQLite can read a database, even if its directory is not writable.
 
-    Usually a reader makes a file that it shares with the writer.  If the reader can't make it, and
-    there is no write-ahead log, then nobody is writing, and the reader can do without that file.
+    A reader normally creates a shared-memory file next to the database.  If it can't, and no
+    write-ahead log exists, then nobody is writing, and the file can be opened as immutable.
     """
     if os.access(path.parent, os.W_OK) or os.path.exists(f"{path}-wal"):
         return "ro"
@@ -410,7 +412,7 @@ def workunit_id(batch: int, sequence: int) -> int:
 
 
 def sequence_of(workunit: int) -> int:
-    """Return the number that the workunit with this ID has in its batch."""
+    """Return the sequence number encoded in a workunit ID."""
     return workunit % (1 << _SEQUENCE_BITS)
 
 
@@ -430,7 +432,7 @@ def _values(row: object, columns: Sequence[str]) -> list[object]:
 def count_retries(workunit: Workunit, results: Results) -> int:
     """Return how many instances were made beyond the quorum; withdrawn ones don't count.
 
-    :meth:`Store.tally` counts those of a whole batch in the database, which is quicker.
+    :meth:`Store.tally` does the same in SQL for a whole batch.
     """
     if len(results) <= workunit.min_quorum:
         return 0

@@ -1,4 +1,4 @@
-"""Makes the stderr and the exit status that the project stores of an ended instance."""
+"""Builds the stderr and exit status that the emulator stores for a finished job instance."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance
 
 _EXIT_STATUSES = {"memory limit": 198, "disk limit": 196, "killed": 203, "stderr flood": 196}
-"""For each reason to end a task: the exit status that BOINC has for it (lib/error_numbers.h)."""
+"""BOINC's exit status for each reason to abort a task (lib/error_numbers.h)."""
 
 _BEGINNING_LENGTH, _END_LENGTH = 2_000, 6_000
-"""How many characters are stored of the stderr of an instance that has ended well."""
+"""How many leading and trailing characters of a successful instance's stderr are kept."""
 
 _NAMES_OF_LIMITS = {
     "memory limit": ("memory", "memory"),
@@ -22,11 +22,11 @@ _NAMES_OF_LIMITS = {
     "time limit": ("delay_bound", "time_limit"),
     "output too big": ("max_output", "max_output"),
 }
-"""For each reason that is a limit: its name as a setting, and as an attribute of a RunRequest."""
+"""Maps each limit-related abort reason to (name of the setting, attribute of RunRequest)."""
 
 
 def exit_status(reason: str) -> int:
-    """Return the exit status that a client reports if it has ended an instance for this reason."""
+    """Return the exit status that a BOINC client reports when it aborts a task for *reason*."""
     return _EXIT_STATUSES.get(reason, 1)
 
 
@@ -36,10 +36,10 @@ def stderr_to_store(
     batch_limits: Limits | None = None,
     in_program: Collection[str] = (),
 ) -> str:
-    """Return an instance's stderr, with a last line that says which limit or signal has ended it.
+    """Return an instance's stderr, plus a line naming the limit or signal that ended it, if any.
 
-    That line also says where to change the limit.  The program itself sets the limits *in_program*,
-    and those that differ from the *batch_limits*.
+    The line also tells the user where to change the limit.  A limit counts as set in the program's
+    code if it is listed in *in_program* or differs from *batch_limits*.
     """
     text = read_stderr(request.slot)
     if not ended.reason and not ended.exit_status:

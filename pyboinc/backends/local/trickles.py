@@ -1,9 +1,9 @@
-"""Trickles: messages of running instances to the project, kept for people to read.
+"""Stores trickles: messages that a running instance (attempt at a job) sends to the project.
 
-A slave writes a trickle into its slot (:func:`pyboinc.slave.pyboinc_send_trickle_up`).  A BOINC
-client sends it to the scheduler at once.  An emulated host sends only the last one, when the
-instance has ended.  The same request may come twice, and must not add the same trickle again.  So a
-trickle is identified by its instance and the time at which it was sent.
+The user's code, the *slave*, writes a trickle into its working directory, the *slot*
+(:func:`pyboinc.slave.pyboinc_send_trickle_up`).  A BOINC client forwards it at once; an emulated
+host forwards only the last one, when the instance ends.  Requests may be repeated, so trickles are
+deduplicated by instance and timestamp.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pyboinc.backends.local.store import Store
 
 MAX_TRICKLES = 20
-"""How many trickles of an instance are kept: the last ones."""
+"""How many of an instance's most recent trickles are kept."""
 
 _MAX_FILE_SIZE = 8 * MAX_TRICKLE_BYTES
 _UPSERT_TRICKLE = "insert or replace into trickle values (?, ?, ?, ?, ?)"
@@ -44,7 +44,7 @@ class Trickle(NamedTuple):
 
 
 def parse(instance: int, time: float, content: str) -> Trickle:
-    """Return the trickle whose file has this *content*: perhaps its variety, and its text."""
+    """Parse the *content* of a trickle file: an optional variety tag, followed by text."""
     first_line = _VARIETY.match(content)
     variety = first_line.group(1) if first_line else ""
     text = content[first_line.end() :] if first_line else content
@@ -63,7 +63,7 @@ def read(slot: str, instance: int) -> Trickle | None:
 
 
 def keep(emulator: Emulator, workunit: int, trickle: Trickle) -> None:
-    """Let the next commit write *trickle*, and delete the oldest ones of its instance."""
+    """Store *trickle* at the next commit, and prune its instance's oldest trickles."""
     instance_key = workunit, trickle.instance
     trickle_key = "trickle", *instance_key, trickle.time
     emulator.add_to_commit(trickle_key, _UPSERT_TRICKLE, (workunit, *trickle))

@@ -1,7 +1,7 @@
-"""The queue of unsent results: by priority, and then in the order in which they were made.
+"""The queue of unsent results (attempts at jobs), ordered by priority and then by creation.
 
-A retry comes after all calls that there were when it was made.  So each job is sent once before any
-job is sent again, as at a real project.
+A retry goes behind all jobs that existed when it was created, so every job is sent once before any
+job is sent again, as on a real BOINC project.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pyboinc.project import Result, ServerState
 
 
 class UnsentQueue:
-    """The unsent results of a *batch*; those in *store* are there from the beginning.
+    """The unsent results of a *batch*, initially loaded from *store*.
 
     *get_job* returns the job whose workunit has the given ID.
     """
@@ -24,11 +24,11 @@ class UnsentQueue:
         self._entries = store.unsent_results(batch)
         heapq.heapify(self._entries)
         self._calls_before_retry: dict[tuple[int, int], int] = {}
-        """By the workunit and the instance of each retry: how many calls are sent before it."""
+        """Maps the (workunit ID, instance) of each retry to the number of jobs ahead of it."""
 
-    def add_retry(self, job: StoredJob, result: Result, calls: int) -> None:
-        """Add a retry, which comes after the *calls* that there are now."""
-        self._calls_before_retry[job.workunit.id, result.instance] = calls
+    def add_retry(self, job: StoredJob, result: Result, job_count: int) -> None:
+        """Add a retry behind the *job_count* jobs that exist now."""
+        self._calls_before_retry[job.workunit.id, result.instance] = job_count
         self.add(job, result)
 
     def add(self, job: StoredJob, result: Result) -> None:
@@ -51,5 +51,5 @@ class UnsentQueue:
         return None
 
     def forget_retry(self, workunit: int, instance: int) -> None:
-        """Forget the place of a retry, because it was sent and won't be put back."""
+        """Forget the position of a retry that was sent and won't be put back."""
         self._calls_before_retry.pop((workunit, instance), None)

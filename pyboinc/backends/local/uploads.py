@@ -1,8 +1,8 @@
-"""The outputs that hosts have uploaded, until they are delivered into new/.
+"""Holds uploaded outputs until they are delivered to the user's program.
 
-From the report of a result until its workunit is assimilated, its output is in ``upload/``, under
-the name of the result.  Then one rename delivers it.  When a server starts, ``upload/`` may have
-files from a server that was killed; the database says whether they have to be delivered.
+An output stays in ``upload/``, named after its result, until its workunit is assimilated.  One
+rename then delivers it into the job directory's new/, from where the program moves it to old/.  A
+killed server may leave files in ``upload/``; the database tells whether to deliver them.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from pyboinc.errors import RejectedResult
 _MIN_FILES_FOR_SYNCFS = 16
 """For this many files or more, one syncfs is cheaper than an fsync for each file."""
 
+_SPECIAL_MODE_BITS = stat.S_ISUID | stat.S_ISGID | stat.S_ISVTX
+
 
 class Uploads:
     """The upload directory, from which outcomes are delivered into the job directory's new/."""
@@ -32,9 +34,9 @@ class Uploads:
         self._unsynced_paths: set[str] = set()
 
     def take_from_slot(self, slot: str, result: str) -> None:
-        """Move the file ``out`` of a slot here; raises ``FileNotFoundError`` if there is none.
+        """Move ``out`` from a job's working directory, *slot*, into the upload directory.
 
-        The slave may have changed the permissions of the file and of its slot.
+        Raises ``FileNotFoundError`` if it is missing.  Repairs permissions that the job changed.
         """
         path = f"{self._folder}/{result}"
         try:
@@ -44,17 +46,17 @@ class Uploads:
         except PermissionError:
             os.chmod(slot, 0o700)
             mode = _move_plain_file(f"{slot}/out", path)
-        if mode & 0o7400 != 0o400:  # the owner can't read it, or it is set-user-ID or the like
+        if mode & _SPECIAL_MODE_BITS or not mode & stat.S_IRUSR:
             os.chmod(path, 0o644)
         self._unsynced_paths.add(path)
 
     def take_file(self, path: str, result: str) -> None:
-        """Move the plain file *path*, which a client has uploaded, here."""
+        """Move the regular file *path*, received from a BOINC client, into the upload directory."""
         os.rename(path, f"{self._folder}/{result}")
         self._unsynced_paths.add(f"{self._folder}/{result}")
 
     def write(self, name: str, data: bytes) -> None:
-        """Write a file here; it is durable after the next :meth:`sync`."""
+        """Create an upload from *data*; it is durable after the next :meth:`sync`."""
         path = f"{self._folder}/{name}"
         if os.path.lexists(path):  # left by a killed server, or put there by a slave
             self.delete(name)
@@ -69,7 +71,7 @@ class Uploads:
     def read(self, name: str, delivered_name: str, max_size: int) -> bytes | None:
         """Return the bytes of file *name*; None if it is gone, or has more than *max_size* bytes.
 
-        If it was delivered, it is in new/ or old/ under the name *delivered_name*.
+        An already delivered file is looked up as *delivered_name* in new/ and old/.
         """
         places = (
             f"{self._folder}/{name}",
@@ -84,13 +86,13 @@ class Uploads:
         return None
 
     def has_upload(self, name: str, md5_digest: str, max_size: int) -> bool:
-        """Whether the file *name* is here, with at most *max_size* bytes and this MD5."""
+        """Whether the upload *name* exists, with at most *max_size* bytes and this MD5."""
         return has_md5(f"{self._folder}/{name}", md5_digest, max_size)
 
     def sync(self) -> None:
-        """Make all files durable that have come since the last call.
+        """Make all files added since the last call durable.
 
-        Do this before the database names them.  Deliveries need not be durable: if a power cut
+        Call this before the database refers to them.  Deliveries need no sync: if a power cut
         undoes the last ones, :meth:`Emulator.recover` delivers the files again.
         """
         paths, self._unsynced_paths = self._unsynced_paths, set()
@@ -103,10 +105,7 @@ class Uploads:
             disk.sync_directory(self._folder)
 
     def deliver(self, deliveries: Iterable[tuple[str, str]]) -> None:
-        """Move files into new/; each is given by its name here, and its name there.
-
-        A file that is not here any more was delivered before.
-        """
+        """Move each (upload name, delivered name) into new/, skipping those already moved."""
         for name, delivered_name in deliveries:
             with suppress(FileNotFoundError):
                 target = f"{self._new_folder}/{delivered_name}"
@@ -120,11 +119,11 @@ class Uploads:
 
     def outcome_names(self) -> set[str]:
         """Return the names of the outcomes in new/ and old/."""
-        # In this order, too.
+        # List new/ first, for the same reason as in has_outcome.
         return {*disk.listing(Path(self._new_folder)), *disk.listing(Path(self._old_folder))}
 
     def delete(self, result: str) -> None:
-        """Remove the file of a result, if it is still here."""
+        """Remove the upload of *result*, if it still exists."""
         self._unsynced_paths.discard(f"{self._folder}/{result}")
         disk.remove_tree(Path(self._folder, result))
 
@@ -139,7 +138,7 @@ def output_digest(data: bytes) -> bytes:
 
 
 def has_md5(path: str, md5_digest: str, max_size: int) -> bool:
-    """Whether *path* is a plain file of at most *max_size* bytes with this MD5."""
+    """Whether *path* is a regular file of at most *max_size* bytes with this MD5."""
     try:
         data = disk.read_bounded(path, max_size)
     except (FileNotFoundError, RejectedResult):
@@ -148,7 +147,7 @@ def has_md5(path: str, md5_digest: str, max_size: int) -> bool:
 
 
 def _move_plain_file(source: str, target: str) -> int:
-    """Rename a file and return its mode; raises ``FileNotFoundError`` if it is no plain file."""
+    """Rename a regular file and return its mode; raise ``FileNotFoundError`` for other types."""
     mode = os.lstat(source).st_mode
     if not stat.S_ISREG(mode):
         raise FileNotFoundError(f"{source} is no plain file")

@@ -1,10 +1,9 @@
-"""Shares the instances among the workers, so that none waits behind a long one.
+"""Distributes instances (attempts at jobs) among workers, so that none waits behind a long one.
 
-A worker that gets one instance at a time has to wait for the server after each.  So it gets a queue
-of several short ones.  But nobody knows how long an instance takes before it has ended.  If an
-instance takes longer than the whole queue should have taken, and another worker is idle, then the
-waiting instances are given to other workers.  The worker with the long instance is *held up*: it
-gets no more until that instance has ended.
+A worker given one instance at a time would idle while waiting for the next, so each worker gets a
+queue of short instances.  Durations are unknown in advance, though.  If an instance outlasts the
+time planned for the whole queue while another worker is idle, the queued instances are moved to
+other workers.  The slow worker is then *held up*: it gets nothing new until that instance ends.
 """
 
 from __future__ import annotations
@@ -22,26 +21,25 @@ from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Worker
 
 QUEUE_SECONDS = 0.1
-"""How long the instances of a worker should take together; it has at least one."""
+"""The target duration of a worker's whole queue; a queue holds at least one instance."""
 
 _MAX_QUEUE_LENGTH = 64
-"""The most instances that a worker has at a time."""
 
 _LAST_INSTANCE_WEIGHT = 0.1
-"""The weight of the last instance in the mean duration of all instances."""
+"""The weight of the latest instance in the moving average of durations."""
 
 _MAX_DEATHS_WITH_INSTANCE = 3
-"""How many workers may die while they run the same instance, before it counts as failed."""
+"""An instance counts as failed once this many workers have died while running it."""
 
 _MAX_EARLY_DEATHS = 10
-"""If more workers than this die before any slave has ended, no slave can be started here."""
+"""If more workers die before any instance has ended, this system is assumed unable to run any."""
 
 
 @dataclass(slots=True, eq=False)
 class Computer:
-    """A worker, and how much it has to do.
+    """A place in the pool: a worker process, which is replaced if it dies, and its load.
 
-    *instance_count* is how many it has, and *busy_since* when it began the first of them.
+    *instance_count* includes queued instances; *busy_since* is when the current instance started.
     """
 
     number: int
@@ -51,7 +49,7 @@ class Computer:
     is_held_up: bool = False
 
     def enqueue(self, request: RunRequest) -> None:
-        """Let the worker run an instance after those that it has."""
+        """Append an instance to the worker's queue."""
         if not self.instance_count:
             self.busy_since = time.monotonic()
         self.instance_count += 1
@@ -60,10 +58,7 @@ class Computer:
 
 @dataclass(slots=True)
 class _Assignment:
-    """An instance that a computer runs, or that waits there.
-
-    *deaths* is how many workers have died while they ran it.
-    """
+    """An instance assigned to a computer; *deaths* counts the workers that died running it."""
 
     request: RunRequest
     computer: Computer
@@ -80,20 +75,20 @@ class WorkerPool:
         self._make_worker = partial(Worker, *arguments)
         self._worker_count = options.workers
         self.computers: list[Computer] = []
-        self._instances: dict[str, _Assignment] = {}
+        self._assignments: dict[str, _Assignment] = {}
         self._mean_seconds = QUEUE_SECONDS / 4
         self._deaths = 0
         self._has_slave_ended = False
 
     def start(self) -> None:
-        """Start the processes, if they don't run yet."""
+        """Start the worker processes, unless they are already running."""
         if not self.computers:
             self.computers = [Computer(n, self._make_worker()) for n in range(self._worker_count)]
 
-    # Who gets the next instance.
+    # Choosing a worker.
 
     def computer_with_room(self) -> Computer | None:
-        """Return the computer that should get the next instance; None if all have enough."""
+        """Return the computer that should get the next instance; None if all queues are full."""
         computer = self._least_loaded()
         instances_in_time = int(QUEUE_SECONDS / max(self._mean_seconds, 1e-4))
         queue_length = min(_MAX_QUEUE_LENGTH, max(1, instances_in_time))
@@ -110,23 +105,23 @@ class WorkerPool:
         return any(not computer.instance_count for computer in self.computers)
 
     def seconds_to_next_check(self, maximum: float) -> float:
-        """Return the seconds until a worker may be held up, but at most *maximum*."""
+        """Return the seconds until :meth:`rebalance` may have work, but at most *maximum*."""
         start_times = [computer.busy_since for computer in self._computers_with_waiting()]
         if not start_times:
             return maximum
         return max(0.0, min(maximum, min(start_times) + QUEUE_SECONDS - time.monotonic()))
 
     def _computers_with_waiting(self) -> list[Computer]:
-        """Return the computers with waiting instances that an idle one could run."""
+        """Return the computers with queued instances, provided that another computer is idle."""
         if not self.has_idle():
             return []
         return [computer for computer in self._available() if computer.instance_count > 1]
 
-    # Orders to the workers.
+    # Commands to the workers.
 
     def assign(self, computer: Computer, request: RunRequest) -> None:
         """Add an instance to the queue of *computer*."""
-        self._instances[request.name] = _Assignment(request, computer)
+        self._assignments[request.name] = _Assignment(request, computer)
         computer.enqueue(request)
 
     def rebalance(self) -> None:
@@ -139,47 +134,46 @@ class WorkerPool:
 
     def kill(self, name: str) -> None:
         """End the instance *name*."""
-        self._instances[name].was_killed = True
-        self._instances[name].computer.worker.kill(name)
+        self._assignments[name].was_killed = True
+        self._assignments[name].computer.worker.kill(name)
 
     def restart(self, name: str) -> None:
         """End the instance *name* and start it again in its slot, as if its host restarted."""
-        self._instances[name].must_restart = True
-        self._instances[name].computer.worker.kill(name)
+        self._assignments[name].must_restart = True
+        self._assignments[name].computer.worker.kill(name)
 
     # How instances end.
 
     def take_ended(self, computer: Computer) -> list[EndedInstance]:
-        """Return the instances that have ended at *computer*, and start others again.
+        """Process the reports of *computer*, and return the instances that have ended for good.
 
-        Those are the instances that were taken back, have to restart, or were running when their
-        worker died.
+        Instances that were taken back, must restart, or lost their worker are started again.
         """
         finished = []
         for ended in computer.worker.reports():
-            instance = self._instances[ended.name]
+            assignment = self._assignments[ended.name]
             if ended.reason == "taken back":
-                self._move_to_other_worker(instance)
+                self._move_to_other_worker(assignment)
                 continue
             if ended.reason == "worker died":
-                runs_again = self._replace_dead_worker(instance)
+                runs_again = self._replace_dead_worker(assignment)
             else:
                 self._has_slave_ended = True
-                runs_again = instance.must_restart and ended.reason == "killed"
-            instance.must_restart = False
-            if runs_again and not instance.was_killed:
-                instance.computer.worker.start(instance.request)
+                runs_again = assignment.must_restart and ended.reason == "killed"
+            assignment.must_restart = False
+            if runs_again and not assignment.was_killed:
+                assignment.computer.worker.start(assignment.request)
             else:
-                self._remove(instance, ended.elapsed)
+                self._remove(assignment, ended.elapsed)
                 finished.append(ended)
             computer.busy_since, computer.is_held_up = time.monotonic(), False
         self._replace_if_dead(computer)
         return finished
 
-    def _remove(self, instance: _Assignment, elapsed: float) -> None:
-        """Forget an instance that has ended after *elapsed* seconds."""
-        del self._instances[instance.request.name]
-        instance.computer.instance_count -= 1
+    def _remove(self, assignment: _Assignment, elapsed: float) -> None:
+        """Drop an ended instance, and add its *elapsed* seconds to the moving average."""
+        del self._assignments[assignment.request.name]
+        assignment.computer.instance_count -= 1
         self._mean_seconds += _LAST_INSTANCE_WEIGHT * (elapsed - self._mean_seconds)
 
     def _replace_if_dead(self, computer: Computer) -> None:
@@ -187,30 +181,30 @@ class WorkerPool:
             computer.worker.close()
             computer.worker = self._make_worker()
 
-    def _move_to_other_worker(self, instance: _Assignment) -> None:
+    def _move_to_other_worker(self, assignment: _Assignment) -> None:
         """Give an instance that has waited behind a long one to another worker."""
-        instance.computer.instance_count -= 1
+        assignment.computer.instance_count -= 1
         other = self._least_loaded()
         assert other is not None, "the worker that was idle is not held up"
-        instance.computer = other
-        other.enqueue(instance.request)
-        if instance.was_killed or instance.must_restart:  # the first worker may not know that
-            other.worker.kill(instance.request.name)
+        assignment.computer = other
+        other.enqueue(assignment.request)
+        if assignment.was_killed or assignment.must_restart:  # the old worker may miss the kill
+            other.worker.kill(assignment.request.name)
 
-    def _replace_dead_worker(self, instance: _Assignment) -> bool:
+    def _replace_dead_worker(self, assignment: _Assignment) -> bool:
         """Replace the worker that died while it ran an instance.
 
-        Return whether the instance may run again: it may not if it seems to kill its workers.
+        Return whether to retry the instance, which is not done if it seems to kill its workers.
         Raises :class:`BackendError` if this system can't run slaves.
         """
-        instance.deaths += 1
+        assignment.deaths += 1
         self._deaths += 1
-        worker = instance.computer.worker
+        worker = assignment.computer.worker
         log.warning(
-            "worker %d died while it had %s", instance.computer.number, instance.request.name
+            "worker %d died while it had %s", assignment.computer.number, assignment.request.name
         )
-        stderr = read_stderr(instance.request.slot)
-        if instance.deaths >= _MAX_DEATHS_WITH_INSTANCE:
+        stderr = read_stderr(assignment.request.slot)
+        if assignment.deaths >= _MAX_DEATHS_WITH_INSTANCE:
             worker.check_system(stderr)
         if not self._has_slave_ended and self._deaths > _MAX_EARLY_DEATHS:
             message = f", saying:\n{stderr}" if stderr else "; what they said stands above; "
@@ -218,8 +212,8 @@ class WorkerPool:
                 f"slaves can not be started here: the worker processes end at once{message}pyboinc "
                 "doctor looks for the cause; --isolation spawn may help"
             )
-        self._replace_if_dead(instance.computer)  # at once: it may get its waiting instances again
-        return instance.deaths < _MAX_DEATHS_WITH_INSTANCE or not worker.is_ready
+        self._replace_if_dead(assignment.computer)  # now, as its queued instances are resubmitted
+        return assignment.deaths < _MAX_DEATHS_WITH_INSTANCE or not worker.is_ready
 
     def close(self) -> None:
         """End all processes."""
