@@ -28,6 +28,9 @@ import pytest
 import starter
 from sweep.shared import memory
 
+from pyboinc.reuse.listener import LISTENER
+from pyboinc.reuse.program_reads import start_recording
+
 CI = os.environ.get("CI", "").lower() not in ("", "0", "false")
 
 # A test sees no setting that the developer has made.
@@ -35,6 +38,10 @@ for name in list(os.environ):
     if name.startswith(("PYBOINC_", "BOINC_")) and not name.startswith("PYBOINC_TEST_"):
         del os.environ[name]
 
+# A process that imports the master records every file that it opens.  This one is not a program,
+# and would be slowed down for nothing: `scripted.install` turns it on for tests that need it.
+start_recording()
+LISTENER.recorder = LISTENER._files_opened = None
 
 # Nothing is fetched from elsewhere: a test of `pyboinc build` names a mirror of its own.  Nobody
 # answers at this address, as its port is taken here, and not listened at.

@@ -145,7 +145,7 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     monkeypatch.setattr(functions, "_masters", {})
     monkeypatch.setattr(functions, "find_caller", _caller)
     PROGRAM_READS.forget()  # what other tests of this process have read
-    monkeypatch.setattr(LISTENER, "_files_opened", None)  # other processes open files here, too
+    monkeypatch.setattr(LISTENER, "recorder", PROGRAM_READS)
     # Nor does a program import the modules of all tests, to be compared from run to run.
     monkeypatch.setattr(origin, "users_file", lambda module: "")
     _hide_other_tests(monkeypatch)

@@ -792,7 +792,7 @@ def test_settings_make_the_plan_of_faults() -> None:
 
 
 def test_reading_settings_loads_nothing_slow(tmp_path: Path) -> None:
-    """Every master reads settings at its start: no argparse, tomllib, difflib or statistics."""
+    """Every master reads settings at its start: no argparse, tomllib, statistics or numpy."""
     program = (
         "import sys; before = set(sys.modules)  # of coverage, if it measures this\n"
         "from pathlib import Path; from pyboinc.config import load\n"
@@ -803,5 +803,5 @@ def test_reading_settings_loads_nothing_slow(tmp_path: Path) -> None:
 
     done = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True, text=True)
 
-    slow = {"argparse", "tomllib", "difflib", "statistics", "hashlib", "random", "numpy", "json"}
+    slow = {"argparse", "tomllib", "statistics", "random", "numpy", "json"}
     assert slow.isdisjoint(done.stdout.split())

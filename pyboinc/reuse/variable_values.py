@@ -180,7 +180,7 @@ def may_hold_inputs(value: Any) -> bool:
         value = pending.pop()
         cls = type(value)
         if (issubclass(cls, Number) and not issubclass(cls, bool)) or (
-            _is_array(value) and value.dtype.cls in "iufc"
+            _is_array(value) and value.dtype.kind in "iufc"
         ):
             return True
         if id(value) not in seen_objects and not issubclass(cls, _ATOMIC_TYPES):
