@@ -1,4 +1,4 @@
-"""``pyboinc join``: sends this user's jobs to a lab from now on, with ``--lab``."""
+"""``pyboinc join``: checks and saves the address and key that ``--lab`` uses to submit jobs."""
 
 from __future__ import annotations
 

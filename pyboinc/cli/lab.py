@@ -1,4 +1,4 @@
-"""``pyboinc lab``: one place for a whole lab, whose office computers do everybody's jobs."""
+"""``pyboinc lab``: serves and administers a lab, which runs its users' jobs on office computers."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def command(
     their jobs there with --lab, and may close their laptops meanwhile.
     """
     check_installed()
-    from pyboinc.lab.server import Lab, LabOptions, url_of  # it imports optional packages
+    from pyboinc.lab.server import Lab, LabOptions, url_of  # needs optional packages
 
     folder = folder.absolute()
     if withdraw:
@@ -110,7 +110,7 @@ def command(
 
 
 def read_argument(name: str, reader: Callable[[str], Any], text: str) -> Any:
-    """Return ``reader(text)``; if that is no valid value, raise an error about *name*."""
+    """Parse *text* with *reader*; report an invalid value as an error in the argument *name*."""
     try:
         return reader(text)
     except ValueError as error:
@@ -125,26 +125,30 @@ def _read_hours(text: str) -> tuple[int, int]:
 
 
 def _build(folder: Path, packages: Sequence[str]) -> None:
-    """Build what computers run anew, with these *packages* and those of the last time."""
+    """Build a new app version for every platform, adding *packages* to those built in before."""
     package_list = folder / "packages"
     earlier = package_list.read_text().split() if package_list.exists() else []
-    names = {re.split("[^A-Za-z0-9_.-]", package)[0]: package for package in [*earlier, *packages]}
+    # Keyed by package name, so that a new requirement ("scipy==1.15") replaces an earlier one.
+    by_name = {
+        re.split("[^A-Za-z0-9_.-]", package)[0]: package for package in [*earlier, *packages]
+    }
     public_key = ArchiveSigner(folder / "bundles", folder / "keys", None).public_key
+    # BOINC numbers version 1.00 as 100, so the default makes 1.00 the first version.
     newest = max((version.number for version in versions_in(folder / "apps" / APP)), default=99)
     version = f"{(newest + 1) // 100}.{(newest + 1) % 100}"
     app_versions = [app_version(APP, version, platform, public_key) for platform in TARGETS]
     try:
-        build(app_versions, folder, [*names.values()], os.environ.get(MIRROR_VARIABLE, ""))
+        build(app_versions, folder, [*by_name.values()], os.environ.get(MIRROR_VARIABLE, ""))
     except DownloadFailed as error:
         raise ConfigurationError(
             f"{error}: name a mirror or a folder that has it in the variable {MIRROR_VARIABLE}"
         ) from None
-    disk.publish(package_list, "".join(f"{package}\n" for package in names.values()).encode())
-    echo(f"All computers get version {version}, with {' '.join(names) or 'no package'}.")
+    disk.publish(package_list, "".join(f"{package}\n" for package in by_name.values()).encode())
+    echo(f"All computers get version {version}, with {' '.join(by_name) or 'no package'}.")
 
 
 def _build_first(folder: Path) -> None:
-    """Build what computers run; without it, computers with Python do with that."""
+    """Build the first app version.  If that fails, computers fall back on their own Python."""
     echo("Building what computers run; that takes a minute ...")
     try:
         _build(folder, [])
@@ -158,8 +162,8 @@ def _build_first(folder: Path) -> None:
 def _print_instructions(folder: Path, url: str, keys: AccessKeys) -> None:
     attach = shell_quote("boinccmd", "--acct_mgr", "attach", url, OFFICE, keys.word)
     echo(f"The lab is at {url}")
-    echo(f"On package office computer, where BOINC is installed, once:\n    {attach}")
+    echo(f"On each office computer, where BOINC is installed, once:\n    {attach}")
     echo("  or in BOINC Manager: Tools, Use account manager; there give the same three words.")
     invite = shell_quote("pyboinc", "lab", folder)
-    echo(f"For package person who sends jobs, once:\n    {invite} --invite NAME")
+    echo(f"For each person who sends jobs, once:\n    {invite} --invite NAME")
     echo(f"Who does what is seen at {url} with your key: {keys.administrator_key}")

@@ -1,8 +1,8 @@
-"""The three kinds of keys of a lab.
+"""Creates, stores and checks the three kinds of credentials of a lab.
 
-* The *office's word* lends a computer: a BOINC client gets jobs with it, and nothing else is shown.
-* An *invitation* sends jobs and reads one's own results.
-* The *administrator's key* reads everything.
+* The *word* is the password that office computers share.  It only lets a BOINC client fetch jobs.
+* An *invitation* is a personal key for submitting jobs and reading their results.
+* The *administrator's key* gives read access to everything.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from pyboinc.backends.served.keys import same_secret
 from pyboinc.errors import ConfigurationError
 
 OFFICE = "office"
-"""The name with which known computer is attached; the word is its password."""
+"""The login name of every office computer; the word is its password."""
 
 ADMINISTRATOR = ""
-"""Stands for the administrator where others have the name of a person."""
+"""The placeholder that identifies the administrator in place of a person's name."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,39}", re.ASCII)
 _MAX_BYTES = 1_000_000
 
 
 class AccessKeys:
-    """The keys in the folder *path* of a lab, which are made when they are missing."""
+    """The credentials of the lab in the directory *path*, generated on first use."""
 
     def __init__(self, path: Path) -> None:
         self._file, self._invited_file = path / "lab.json", path / "people.json"
@@ -45,23 +45,23 @@ class AccessKeys:
         self.word, self.administrator_key = str(contents["word"]), str(contents["key"])
 
     def is_office_login(self, name: str, password_hash: str) -> bool:
-        """Whether a BOINC client that calls itself *name* has the office's word."""
+        """Return whether a BOINC client sent the office's login name and password."""
         expected = md5(f"{self.word}{OFFICE}".encode(), usedforsecurity=False).hexdigest()
         return name.lower() == OFFICE and same_secret(password_hash, expected)
 
     def name_of(self, key: str) -> str | None:
-        """Return whose *key* it is: a name, or :data:`ADMINISTRATOR`; None if it is nobody's."""
+        """Return the owner of *key*: a person's name, :data:`ADMINISTRATOR`, or None if unknown."""
         if same_secret(key, self.administrator_key):
             return ADMINISTRATOR
         digest = _digest(key)
-        invited = _read(self._invited_file)  # known time: another process may invite somebody
+        invited = _read(self._invited_file)  # not cached: another process may add invitations
         for name, digests in invited.items():
             if any(same_secret(digest, known) for known in digests):
                 return name
         return None
 
     def invite(self, name: str) -> str:
-        """Return a new key for the person *name*, whose earlier keys stay valid."""
+        """Create and return a new key for the person *name*.  Earlier keys stay valid."""
         if not _NAME.fullmatch(name):
             raise ConfigurationError(
                 f"{name!r} can't be the name of a person here: use letters, digits, and - or _"

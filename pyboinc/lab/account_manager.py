@@ -1,11 +1,12 @@
-"""Tells BOINC clients for which programs to work: BOINC's protocol for account managers.
+"""Parses requests and writes replies of BOINC's account manager protocol.
 
-A client that was attached to the lab once asks here every :data:`REPEAT_SECONDS`.  The answer names
-projects, fields signed by the lab's key.  A client asks all but one of them for no more work, and
-finishes the jobs that it has.  It leaves projects whose batches are over.
+An account manager tells BOINC clients which projects to work for.  Clients attached to the lab poll
+it every :data:`REPEAT_SECONDS`.  The reply lists projects, with URLs signed by the lab's key.  The
+client fetches new work from the chosen project, finishes the jobs it holds from the others, and
+detaches from projects whose batches have ended.
 
-The protocol is in BOINC's ``client/acct_mgr.cpp``.  After an answer that it can't read, a client
-waits for ten minutes and more.
+The protocol is defined by BOINC's ``client/acct_mgr.cpp``.  After a reply that it can't parse, a
+client backs off for at least ten minutes.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from pyboinc.backends.served.scheduler_request import (
 )
 
 REPEAT_SECONDS = 10
-"""How often clients ask.  A new program waits so long for its first computer, at most."""
+"""The polling interval of clients, and so the longest wait for a new program's first computer."""
 
 _BAD_PASSWORD = -206
 
@@ -36,31 +37,32 @@ class ComputerRequest(NamedTuple):
     name: str
     password_hash: str
     cpid: str
-    """The number by which BOINC knows a computer everywhere."""
+    """BOINC's cross-project ID of the computer."""
     domain_name: str
     cores: int
     system: str
     projects: tuple[str, ...]
-    """The addresses of the projects to which the lab has attached the client."""
+    """The URLs of the projects to which the lab has attached the client."""
     running: tuple[str, ...]
-    """Those of them whose jobs it runs now."""
+    """The subset of ``projects`` with jobs in progress."""
     with_jobs_left: tuple[str, ...]
-    """Those of them with jobs that it has not begun."""
+    """The subset of ``projects`` with jobs that the client has not started yet."""
     preferences_time: float
-    """When the preferences that it has were changed."""
+    """The modification time of the client's current preferences."""
 
     @property
     def identity(self) -> str:
-        """What tells this computer from all others."""
+        """A string that identifies the computer."""
         return self.cpid or self.domain_name
 
 
 @dataclass(frozen=True, slots=True)
 class ProjectAccount:
-    """A project that a client is told of, and whether it should ask that for more work.
+    """A project's entry in the reply to a client.
 
-    The fallback project is asked only if the chosen one has no work.  Of the others the client only
-    has jobs left; *comes_first* says that it does these before those of the chosen one.
+    The client requests work from the chosen project, or from the fallback if the chosen one has
+    none.  For any other project it only finishes the jobs it holds; *comes_first* gives those jobs
+    priority over the chosen project's.  *is_over* makes the client detach.
     """
 
     url: str
@@ -70,11 +72,11 @@ class ProjectAccount:
     is_over: bool = False
     comes_first: bool = False
     must_update: bool = False
-    """Whether the client is to send it a request now."""
+    """Whether the client should contact the project immediately."""
 
 
 def parse_request(body: bytes) -> ComputerRequest:
-    """Return what is in a client's request; what is missing is empty."""
+    """Parse a client's XML request.  Missing elements get empty or default values."""
     text = body.decode("utf-8", "replace")
     names = "name|password_hash|host_cpid|domain_name|p_ncpus|os_name|mod_time"
     contents = first_contents(text, names)
@@ -86,7 +88,7 @@ def parse_request(body: bytes) -> ComputerRequest:
         if to_integer(fields.get("attached_via_acct_mgr"))
     }
 
-    def with_seconds(name: str) -> tuple[str, ...]:
+    def urls_with_positive(name: str) -> tuple[str, ...]:
         return tuple(
             url for url, fields in projects.items() if to_number(fields.get(name), 0.0) > 0
         )
@@ -99,8 +101,8 @@ def parse_request(body: bytes) -> ComputerRequest:
         cores=min(max(1, to_integer(contents.get("p_ncpus"), 1)), 10_000),
         system=clean_line(contents.get("os_name")),
         projects=tuple(projects),
-        running=with_seconds("in_progress_dur"),
-        with_jobs_left=with_seconds("not_started_dur"),
+        running=urls_with_positive("in_progress_dur"),
+        with_jobs_left=urls_with_positive("not_started_dur"),
         preferences_time=to_number(contents.get("mod_time"), 0.0),
     )
 
@@ -108,8 +110,8 @@ def parse_request(body: bytes) -> ComputerRequest:
 def write_reply(
     lab_name: str, key: Key, projects: Iterable[ProjectAccount], preferences: str
 ) -> str:
-    """Return the answer to a client: its *projects*, and when it may compute."""
-    accounts = "".join(_account(key, project) for project in projects)
+    """Return the XML reply that gives a client its *projects* and computing *preferences*."""
+    accounts = "".join(_account_xml(key, project) for project in projects)
     return (
         f"<acct_mgr_reply>\n<name>{escape(lab_name)}</name>\n"
         f"<signing_key>\n{key.public}</signing_key>\n"
@@ -117,7 +119,7 @@ def write_reply(
     )
 
 
-def _account(key: Key, project: ProjectAccount) -> str:
+def _account_xml(key: Key, project: ProjectAccount) -> str:
     url, asks_for_work = escape(project.url), project.is_chosen or project.is_fallback
     if project.is_over:
         return f"<account>\n<url>{url}</url>\n<detach>1</detach>\n</account>\n"
@@ -125,22 +127,22 @@ def _account(key: Key, project: ProjectAccount) -> str:
         f"<account>\n<url>{url}</url>\n"
         f"<url_signature>\n{key.sign(project.url.encode())}</url_signature>\n"
         f"<authenticator>{escape(project.key)}</authenticator>\n"
-        # BOINC's clients ask a project without a share only if no other one has work, and do its
-        # jobs only if they have no others.
-        f"<resource_share>{_share(project)}</resource_share>\n"
+        # A project with a share of 0 is a backup: the client requests and runs its jobs only when
+        # no other project has any.
+        f"<resource_share>{_resource_share(project)}</resource_share>\n"
         f"<dont_request_more_work>{int(not asks_for_work)}</dont_request_more_work>\n"
         f"{'<update>1</update>' if project.must_update else ''}\n</account>\n"
     )
 
 
-def _share(project: ProjectAccount) -> int:
+def _resource_share(project: ProjectAccount) -> int:
     if project.is_chosen:
         return 100
     return 10_000 if project.comes_first else 0
 
 
 def write_refusal() -> str:
-    """Return the answer to a client that does not know the office's word."""
+    """Return the XML reply to a client that sent a wrong login."""
     return (
         f"<acct_mgr_reply>\n<error_num>{_BAD_PASSWORD}</error_num>\n"
         "<error_msg>This is not the word of this lab; ask its administrator.</error_msg>\n"
@@ -151,10 +153,11 @@ def write_refusal() -> str:
 def write_preferences(
     hours: tuple[float, float] | None, while_in_use: bool, changed: float, buffer_days: float
 ) -> str:
-    """Return preferences: computers work between two *hours* of the day, and *while_in_use* or not.
+    """Return the XML preferences that tell a client when it may compute.
 
-    A client takes them only if they were *changed* later than its own.  It asks for *buffer_days*
-    of work, by the very high estimates of jobs.
+    Computers work between the two *hours* of the day, and during interactive use only if
+    *while_in_use*.  A client adopts the preferences only if the time *changed* is later than that
+    of its own.  It buffers *buffer_days* of work, measured by the jobs' (very high) time estimates.
     """
     times = (
         f"<start_hour>{hours[0]}</start_hour>\n<end_hour>{hours[1]}</end_hour>\n" if hours else ""

@@ -1,4 +1,7 @@
-"""Opens a batch when its master connects or the lab starts, and closes it when it is idle."""
+"""Tracks a lab's batches: resumes them at startup, polls them, and closes the idle ones.
+
+A batch is the set of jobs from one user's program (its *master*), identified by a random token.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from pyboinc.log import log
 _POLL_SECONDS = 1.0
 
 _IDLE_SECONDS = 600.0
-"""How long a batch without work keeps its process: its master may soon have more jobs."""
+"""How long a finished batch stays open, in case its master submits more jobs."""
 
 _RETRY_SECONDS = 60.0
 """How long to wait before a batch is opened again after an error."""
@@ -34,9 +37,9 @@ _TOKEN = re.compile("[0-9a-f]{32}", re.ASCII)
 
 
 class BatchManager:
-    """The batches of the lab in the folder *path*, which clients reach at *url*.
+    """The batches of the lab whose directory is *path* and whose public address is *url*.
 
-    If there is a *real_project*, new batches are submitted to it.
+    New batches go to *real_project* if it is given; otherwise each gets a project of its own.
     """
 
     def __init__(self, path: Path, url: str, real_project: RealProject | None) -> None:
@@ -51,11 +54,11 @@ class BatchManager:
         self.ended_urls: set[str] = set()
         """The project URLs of batches that are over."""
         self.ready = asyncio.Event()
-        """Set when each batch on the disk was opened once."""
-        ArchiveSigner(path / "bundles", path / "keys", None)  # this makes keys/archive.pem
+        """Set once startup has tried to resume every batch on disk."""
+        ArchiveSigner(path / "bundles", path / "keys", None)  # creates keys/archive.pem
 
     def get(self, person: str, token: str) -> LabBatch:
-        """Return the batch of *person* with this *token*; it need not have begun yet."""
+        """Return the batch of *person* with this *token*, creating the object if necessary."""
         if not _TOKEN.fullmatch(token):
             raise RejectedRequest("this is no batch")
         folder = self._path / "people" / person / token
@@ -65,15 +68,15 @@ class BatchManager:
         return self._batches[folder]
 
     def open_batches(self) -> list[LabBatch]:
-        """Return the batches that have a backend now, the oldest first."""
+        """Return the batches that are currently open, oldest first."""
         return [batch for batch in self._batches.values() if batch.backend is not None]
 
     def projects(self) -> dict[LabBatch, LabProject]:
-        """Return the lab's own projects that clients can reach, by their batches."""
+        """Return the lab's own projects that are accepting requests, keyed by batch."""
         return {batch: project for batch in self._batches.values() if (project := batch.project)}
 
     def slave_environment(self) -> dict[str, Any]:
-        """Return the platforms and modules of slaves; modules are None if hosts use their own."""
+        """Return the platforms and modules available to jobs (None if hosts use their own)."""
         modules: set[str] | None = None
         for version in versions_in(self._app_folder):
             included = modules_in((self._app_folder / str(version) / "version.xml").read_bytes())
@@ -85,7 +88,7 @@ class BatchManager:
         }
 
     def _open_backend(self, directory: JobDirectory, metadata: Mapping[str, Any]) -> Backend:
-        """Open the kind of backend with which the batch in *directory* was begun."""
+        """Open the backend of the batch in *directory*, of the kind that the batch started with."""
         if directory.run_record.backend == "boinc":
             if self._real_project is None:
                 raise ConfigurationError(
@@ -105,7 +108,7 @@ class BatchManager:
         return LabProject(directory, settings, self._forker, self._url, metadata["compare"])
 
     async def run(self) -> None:
-        """Resume the batches that are on the disk, and poll all batches, until cancelled."""
+        """Resume the batches on disk, then poll all open batches until cancelled."""
         versions = versions_in(self._app_folder)
         await self._resume()
         self.ready.set()
@@ -117,7 +120,7 @@ class BatchManager:
                     await self._run_or_close(batch, batch.open)
             for batch in self.open_batches():
                 await self._run_or_close(batch, batch.poll)
-                if self._is_idle(batch):
+                if self._track_idle_time(batch) > _IDLE_SECONDS:
                     self.ended_urls.add(await batch.run(batch.end))
             for batch, retry_time in list(self._retry_times.items()):
                 if time.monotonic() > retry_time:
@@ -126,7 +129,7 @@ class BatchManager:
             await asyncio.sleep(_POLL_SECONDS)
 
     async def _resume(self) -> None:
-        """Open all batches that may have jobs without an outcome."""
+        """Open every batch on disk that is not marked as over."""
         for record in sorted(self._path.glob("people/*/*/.pyboinc/run.json")):
             folder = record.parents[1]
             metadata = read_metadata(folder)
@@ -137,7 +140,7 @@ class BatchManager:
                 await self._run_or_close(batch, batch.open)
 
     async def _run_or_close(self, batch: LabBatch, method: Callable[[], None]) -> None:
-        """Run a *method* of *batch*; if it fails, close the batch, and open it again later."""
+        """Run a *method* of *batch*.  On failure, close the batch and schedule a retry."""
         try:
             await batch.run(method)
         except (PyboincError, OSError) as error:
@@ -145,13 +148,13 @@ class BatchManager:
             self._retry_times[batch] = time.monotonic() + _RETRY_SECONDS
             await batch.run(batch.close)
 
-    def _is_idle(self, batch: LabBatch) -> bool:
-        """Whether a batch has had no unfinished job for a while."""
+    def _track_idle_time(self, batch: LabBatch) -> float:
+        """Record whether *batch* is finished, and return for how many seconds it has been."""
         if not batch.is_over:
             self._idle_since.pop(batch, None)
-            return False
+            return 0.0
         since = self._idle_since.setdefault(batch, time.monotonic())
-        return time.monotonic() > since + _IDLE_SECONDS
+        return time.monotonic() - since
 
     def close(self) -> None:
         """Close all batches; clients and masters wait until the lab is started again."""

@@ -1,16 +1,16 @@
-"""The door: the HTTP interface at which masters send calls and fetch outcomes.
+"""The lab's HTTP API (the *door*) for masters, the users' programs that submit jobs.
 
-    POST door/                      checks the key; says which packages slaves have
-    POST door/TOKEN/begin           begins a batch, or goes on with it
-    POST door/TOKEN/archive         the files of a slave
-    POST door/TOKEN/calls           more calls
-    POST door/TOKEN/do              a command for the backend, such as "reissue"
-    POST door/TOKEN/look-up         what is known of a job; another master may be at work
-    POST door/TOKEN/news            outcomes, at once if there are any, or within some seconds
-    POST door/TOKEN/leave           the master ends
+    POST door/                      check the key; list the packages available to jobs
+    POST door/TOKEN/begin           begin or resume the batch identified by TOKEN
+    POST door/TOKEN/archive         upload the code that the jobs run
+    POST door/TOKEN/calls           append calls, each of which becomes a job
+    POST door/TOKEN/do              run a backend command, such as "reissue"
+    POST door/TOKEN/look-up         query job status; allowed while another master is active
+    POST door/TOKEN/news            long-poll for outcomes (outputs or failure reports)
+    POST door/TOKEN/leave           release the batch when the master exits
 
-Requests and responses are a line of JSON and then bytes (:mod:`pyboinc.backends.lab.door_client`).
-Each may be repeated, because an answer may get lost.  The key is in the header ``Authorization``.
+Each body is a JSON line followed by raw bytes (:mod:`pyboinc.backends.lab.door_client`).  Requests
+are safe to retry, since a response may be lost.  The ``Authorization`` header carries the key.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _MAX_NEWS_SECONDS = 30.0
 
 
 class Door:
-    """Answers masters; *add_package* is the command with which an administrator adds a package."""
+    """Handles masters' requests.  *add_package* is a shell command to quote in error messages."""
 
     def __init__(self, keys: AccessKeys, batches: BatchManager, add_package: str) -> None:
         self._keys = keys
@@ -51,11 +51,11 @@ class Door:
         self._add_package = add_package
 
     async def handle(self, request: web.Request) -> web.Response:
-        """Answer a request to ``door/``; the master raises the error that a response names."""
+        """Handle a request to ``door/``.  Errors are serialised for the master to re-raise."""
         try:
             body = await self._dispatch(request)
         except PyboincError as error:
-            # If the lab's own disk fails, the master waits until somebody has mended it.
+            # If the lab's disk fails, 503 makes the master retry until the disk is repaired.
             status = 503 if type(error) is JobDirectoryError else 400
             return _error_response(error, status)
         except (KeyError, TypeError, ValueError) as error:
@@ -106,7 +106,7 @@ class Door:
 
 
 async def _wait_for_news(batch: LabBatch, head: Mapping[str, Any]) -> bytes:
-    """Return the news of *batch* as soon as it has outcomes or other counts (a long poll)."""
+    """Long-poll: return the news of *batch* once it has outcomes or changed counts, or time out."""
     deadline = time.monotonic() + min(head["seconds"], _MAX_NEWS_SECONDS)
     await batch.run(batch.acknowledge, head)
     while time.monotonic() < deadline and not await batch.run(batch.has_news, head["counts"]):

@@ -1,10 +1,11 @@
 """Divides the computers equally among the people who have work.
 
-A computer works for one program at a time, because BOINC's own shares take weeks to be fair.  Each
-person and each program is charged for the core seconds that their jobs use.  When a computer asks,
-it switches to the person with the lowest usage, unless its current person is only slightly ahead.
+A computer works for one program at a time, because BOINC's own resource shares take weeks to even
+out.  Each person and each program is charged for the core seconds that their jobs use.  When a
+computer polls the lab, it switches to the person with the lowest usage, unless the person it works
+for has used only slightly more.
 
-If the chosen program has no job for it now, or can't be reached, a fallback program helps out.
+A fallback program supplies work when the chosen program has none or can't be reached.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 _LOOKAHEAD_SECONDS = 60.0
-"""A computer that is assigned to somebody counts as if it had worked for so long already."""
+"""Scores count each assigned computer as this many seconds of work already done."""
 
 _MAX_CHARGED_SECONDS = 120.0
-"""A computer that was silent for longer was off: nobody is charged for more."""
+"""The most time charged per request; a computer that was silent for longer was switched off."""
 
 
 class Program(NamedTuple):
-    """A program and its owner; each of the two names is charged for the program's jobs."""
+    """A program and its owner.  Both names are charged for the program's jobs."""
 
     name: str
     person: str
@@ -43,12 +44,12 @@ class Computer:
 
     @property
     def programs(self) -> Collection[Program]:
-        """The programs whose jobs it runs, or else the one that it is assigned to."""
+        """The programs whose jobs the computer is running or, if none, its assigned program."""
         return self.running or ([self.works_for] if self.works_for is not None else [])
 
 
 class FairShare:
-    """Assigns computers to programs, by what each person and program has used so far."""
+    """Assigns computers to programs according to the past usage of each person and program."""
 
     def __init__(self) -> None:
         self.computers: dict[str, Computer] = {}
@@ -66,12 +67,12 @@ class FairShare:
     ) -> Program | None:
         """Return the program that a computer should work for; None if no program has work.
 
-        *running* are the programs whose jobs it runs now, *waiting* those with unsent jobs.
+        *running* lists the programs it is running now, *waiting* the programs with unsent jobs.
         """
         computer = self.computers.setdefault(identity, Computer(cores))
         computer.cores = cores
         self._charge(computer, running, now)
-        self._admit(waiting)
+        self._level_newcomers(waiting)
         computer.works_for = self._best_program(computer, waiting) if waiting else None
         return computer.works_for
 
@@ -82,7 +83,7 @@ class FairShare:
         return min(others, key=lambda program: scores[program.person], default=None)
 
     def _best_program(self, computer: Computer, waiting: Sequence[Program]) -> Program:
-        """Choose the person with the lowest score, and that person's program with the lowest.
+        """Choose the person with the lowest score, then that person's lowest-scoring program.
 
         A program that has never had a computer comes first, so that its author soon sees whether
         it works.
@@ -124,16 +125,16 @@ class FairShare:
             for name in program:
                 self._usage[name] = self._usage.get(name, 0.0) + core_seconds
 
-    def _admit(self, waiting: Sequence[Program]) -> None:
-        """Raise the usage of people and programs that come (back) to the lowest of the others.
+    def _level_newcomers(self, waiting: Sequence[Program]) -> None:
+        """Raise the usage of new or returning people and programs to the lowest active usage.
 
-        So nobody saves up a claim on computers while having no work.
+        This prevents anybody from building up credit while idle.
         """
-        earlier = {name for program in self._waiting for name in program}
+        already_waiting = {name for program in self._waiting for name in program}
         self._waiting = waiting
         people = {program.person for program in waiting}
         programs = {program.name for program in waiting if program.name in self._usage}
         for names in (people, programs):
-            lowest = min((self._usage[name] for name in names & earlier), default=0.0)
-            for name in names - earlier:
+            lowest = min((self._usage[name] for name in names & already_waiting), default=0.0)
+            for name in names - already_waiting:
                 self._usage[name] = max(self._usage.get(name, 0.0), lowest)

@@ -1,11 +1,11 @@
-"""The lab's copy of a master's batch: its calls, the backend that has them done, and the outcomes.
+"""The lab's copy of one batch of jobs, submitted by a user's program (the *master*).
 
-The copy is a job directory.  The lab appends calls to it as a master does, but handles no results:
-outcomes stay in new/ until the master has fetched them, and then go to old/.  So the lab recovers
-from a kill in the same way as a master.
+The copy is an ordinary job directory, so the lab recovers from a crash the same way a master does.
+The lab appends the master's *calls* (job inputs) to it and passes them to a backend.  *Outcomes*
+(outputs or failure reports) stay in new/ until the master has fetched them, then move to old/.
 
-A batch has one master at a time.  The methods may block on a disk or a project, so the event loop
-calls them through :meth:`LabBatch.run`.  *head* is always the JSON of the master's request.
+A batch has one master at a time.  Methods may block on I/O, so the event loop calls them through
+:meth:`LabBatch.run`.  A *head* parameter is always the JSON header of the master's request.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from pyboinc.lab.output_comparison import Verdicts
 from pyboinc.lab.project_process import LabProject
 
 _MASTER_TIMEOUT_SECONDS = 60.0
-"""After so long without a request another master may take over the batch."""
+"""Another master may take over a batch whose master has been silent for this long."""
 
 _MAX_NEWS_BYTES = 16_000_000
-"""The outcomes of one answer have so many bytes at most, unless a single one has more."""
+"""The size limit of the outcomes in one response.  A single outcome may exceed it."""
 
 _MAX_RETRIED = 100
 
@@ -58,13 +58,13 @@ class LabBatch:
         self.counts = Counts()
         self.metadata: dict[str, Any] = {}
         """The contents of ``about.json``: program, folder, computer, and so on."""
-        self._master, self._master_seen = "", 0.0
+        self._master, self._last_request_time = "", 0.0
         self._last_command: tuple[int, Any] = (0, None)
         self._rate = Rate()
         self._verdicts = Verdicts(path)
 
     async def run(self, method: Callable[..., _T], *arguments: Any) -> _T:
-        """Call a *method* of this batch in a thread, while no other one runs."""
+        """Call a *method* of this batch in a worker thread, holding the batch's lock."""
         async with self._lock:
             return await asyncio.to_thread(method, *arguments)
 
@@ -99,7 +99,7 @@ class LabBatch:
             raise
 
     def _begin(self, backend: Backend) -> None:
-        """Begin the batch at *backend*, and make the jobs that a killed lab may not have made."""
+        """Begin the batch on *backend* and resubmit all calls, in case a crash left jobs unmade."""
         directory = self._directory
         batch = backend.begin_batch(self.token)
         if batch != directory.run_record.batch:
@@ -111,14 +111,14 @@ class LabBatch:
             backend.start()
 
     def close(self) -> None:
-        """End the project's process; clients can't report until the batch is opened again."""
+        """Stop the project's process.  Clients can't report results until the batch is reopened."""
         backend, self.backend = self.backend, None
         if backend is not None:
             backend.close()
         self._directory.close()
 
     def end(self) -> str:
-        """Close the batch until its master comes back; return the URL that clients should leave."""
+        """Close the batch, mark it as over, and return the URL that clients should detach from."""
         url = self.project.url if self.project else ""
         self.close()
         self._update_metadata(is_over=True, url=url)
@@ -131,7 +131,7 @@ class LabBatch:
         return counts.total > 0 and counts.done + counts.failed == counts.total
 
     def poll(self) -> None:
-        """Update the counts; a project that has died is started again."""
+        """Update the job counts, and restart the project's process if it has died."""
         if self.backend is not None:
             self.backend.wait(0.0)
             self.counts = self.backend.counts()
@@ -145,14 +145,16 @@ class LabBatch:
     # The master's requests.
 
     def admit(self, master: str) -> None:
-        """Note a request of *master*; raises :class:`DirectoryBusy` if another one is active.
+        """Record a request from *master*, or raise :class:`DirectoryBusy` if another is active.
 
-        A master in the same job directory is the successor of the last one: the directory's lock
-        keeps two from running there.
+        *master* has the form ``DIRECTORY-PID``.  A new process in the same job directory takes over
+        at once: it holds that directory's lock, so its predecessor must have ended.
         """
         if master != self._master:
             is_successor = master.partition("-")[0] == self._master.partition("-")[0]
-            is_taken = self._master and time.time() < self._master_seen + _MASTER_TIMEOUT_SECONDS
+            is_taken = (
+                self._master and time.time() < self._last_request_time + _MASTER_TIMEOUT_SECONDS
+            )
             if is_taken and not is_successor:
                 raise DirectoryBusy(
                     f"a master on {self.metadata.get('computer')} (process "
@@ -160,7 +162,7 @@ class LabBatch:
                     "(nothing is lost), and run this command again after a minute"
                 )
             self._master, self._last_command = master, (0, None)
-        self._master_seen = time.time()
+        self._last_request_time = time.time()
 
     def begin(self, head: Mapping[str, Any]) -> dict[str, Any]:
         """Begin or resume the batch; return which calls and archives the lab has."""
@@ -197,12 +199,12 @@ class LabBatch:
         return record
 
     def add_archive(self, head: Mapping[str, Any], data: bytes) -> None:
-        """Store the archive of a slave."""
+        """Store an archive of the code that jobs run."""
         self._require_backend()
         self._directory.keep_bundle(head["digest"], data)
 
     def add_calls(self, head: Mapping[str, Any], data: bytes) -> None:
-        """Append calls, unless they are here already, and make jobs of them."""
+        """Append the calls that are not stored yet, and submit the whole range as jobs."""
         backend = self._require_backend()
         directory, first, last = self._directory, head["first"], head["last"]
         spool, record = directory.spool, directory.run_record
@@ -220,7 +222,7 @@ class LabBatch:
         directory.write_checkpoint()
 
     def execute(self, head: Mapping[str, Any]) -> Any:
-        """Execute a command and return its result; a repeated one only gets the same result."""
+        """Execute a backend command and return its result.  A retry gets the cached result."""
         backend = self._require_backend()
         if head["number"] == self._last_command[0]:
             return self._last_command[1]
@@ -267,14 +269,14 @@ class LabBatch:
 
     def _use_archives(self, archives: Mapping[str, str]) -> None:
         record = self._directory.run_record
-        # If the same archives were set again, computers would lose the jobs that they have.
+        # Setting the same archives again would make computers lose their current jobs.
         if archives != record.replacement_archives():
             record.replaced = dict(archives)
             self._directory.save(record)
             self._require_backend().use_archives(archives)
 
     def _reissue(self, sequences: list[int], unless_there: bool) -> None:
-        """Have jobs done again; but if outcomes only got lost on their way, send these again."""
+        """Rerun the jobs numbered *sequences*; *unless_there* resends stored outcomes instead."""
         directory = self._directory
         outcomes = [directory.outcome(job, kind) for job in sequences for kind in (OUTPUT, ERROR)]
         if unless_there:
@@ -294,12 +296,12 @@ class LabBatch:
         self._verdicts.note(head.get("answers", {}))
 
     def has_news(self, counts: list[float]) -> bool:
-        """Whether there are outcomes for the master, or other counts than it has seen."""
+        """Return whether outcomes or questions are waiting, or the master's *counts* are stale."""
         has_files = self._waiting_outcomes() or self._verdicts.questions()
         return bool(has_files) or list(astuple(self.counts)) != counts
 
     def leave(self, head: Mapping[str, Any]) -> None:
-        """Note that the master ends, and which outcomes it has; another one may come at once."""
+        """Process the master's final acknowledgement and release the batch for another master."""
         self.acknowledge(head)
         self._master = ""
 
@@ -309,7 +311,7 @@ class LabBatch:
         return [] if directory.record is None else sorted(directory.outcomes_in(directory.new))
 
     def news(self) -> tuple[dict[str, Any], bytes]:
-        """Return the counts, and as many outcomes and questions (:class:`Verdicts`) as fit.
+        """Return the job counts and as many outcomes and :class:`Verdicts` questions as fit.
 
         The counts are read first, because an outcome is written before it is counted.
         """
@@ -327,7 +329,7 @@ class LabBatch:
                 break
             sizes.append((path.name, len(data)))
             body += data
-        # Outcomes that did not fit are not counted as finished before the master has them.
+        # Report outcomes that did not fit as unfinished until the master receives them.
         left_out = waiting[len(sizes) :]
         failed = min(sum(outcome.kind == ERROR for outcome in left_out), counts.failed)
         done = min(len(left_out) - failed, counts.done)
@@ -348,6 +350,6 @@ class LabBatch:
 
 
 def read_metadata(folder: Path) -> dict[str, Any]:
-    """Return what the lab has stored about the batch in *folder*, besides its job directory."""
+    """Return the metadata (``about.json``) of the batch in *folder*; empty if there is none."""
     path = folder / ".pyboinc" / "about.json"
     return dict(json.loads(path.read_bytes())) if path.exists() else {}

@@ -1,7 +1,7 @@
-"""Compares outputs without running the program's code, which only its author's computer does.
+"""Compares two outputs of the same job at a lab, which never runs its users' code.
 
-An output may contain objects of the author's classes.  Each is decoded as a list of the name of its
-class and its parts.
+An output may contain instances of the user's classes.  Each instance is decoded as a plain list of
+its class name and its parts.  A custom ``compare`` function runs on the user's computer instead.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _AGREE, _DIFFER = b"agree", b"differ"
 
 
 class _ListOfParts(Shape):
-    """Makes a list of the parts of each object of one class."""
+    """Decodes each instance of one class as a list of the class name and the instance's parts."""
 
     __slots__ = ()
 
@@ -57,7 +57,7 @@ class _ListOfParts(Shape):
 
 
 class _AnyClass(Registry):
-    """Knows each class by its name alone."""
+    """A registry that accepts any class name without importing the class."""
 
     def find_shape(self, module: str, name: str) -> Shape:
         return _ListOfParts(f"{module}:{name}")
@@ -70,16 +70,17 @@ class _AnyClass(Registry):
 
 
 class Verdicts:
-    """The verdicts of an author's own ``compare`` on the outputs of a *batch*.
+    """The stored results of a user's own ``compare`` for the batch in the directory *batch*.
 
-    Each pair of outputs has a file: first a question that contains both, and then the verdict.
+    Each pair of outputs gets a *question* file containing both.  The user's program fetches the
+    question and sends back its verdict, which replaces that file.
     """
 
     def __init__(self, batch: Path) -> None:
         self._folder = batch / ".pyboinc" / "local" / "verdicts"
 
     def find(self, first: bytes, second: bytes) -> bool:
-        """Return whether two outputs agree; raises :class:`Undecided` if that is not known yet."""
+        """Return whether two outputs agree; if unknown, file a question and raise `Undecided`."""
         name = sha256(sha256(first).digest() + sha256(second).digest()).hexdigest()
         verdict, question = self._folder / name, self._folder / f"{name}.question"
         if verdict.exists():
@@ -94,7 +95,7 @@ class Verdicts:
         return sorted(self._folder.glob("*.question"))
 
     def note(self, answers: Mapping[str, bool]) -> None:
-        """Keep the *answers* to questions, by the names of their files."""
+        """Store *answers*, keyed by question file name, and remove the answered questions."""
         for question in self.questions():
             if question.name in answers:
                 agree = answers[question.name]
@@ -103,10 +104,10 @@ class Verdicts:
 
 
 class OutputComparer:
-    """Says which outputs agree; the master on its author's computer decides which are valid.
+    """The validator of a lab's project.  It only compares; the user's program checks validity.
 
-    *comparison* is "bitwise", or the two tolerances of :func:`pyboinc.close_to`; without one, equal
-    values agree.  If there are *verdicts*, these say which outputs agree.
+    *comparison* is "bitwise", the two tolerances of :func:`pyboinc.close_to` separated by a space,
+    or empty for equality of values.  If *verdicts* is given, it decides instead.
     """
 
     def __init__(self, comparison: str, max_output: int, verdicts: Verdicts | None = None) -> None:
@@ -116,11 +117,11 @@ class OutputComparer:
         self._budget = codec.Budget(bytes=max_output)
 
     def refusal(self, data: bytes) -> str | None:
-        """Return None: each output is handed to the master, which looks into it."""
+        """Accept every output: the user's program validates it later."""
         return None
 
     def same(self, first: bytes, second: bytes) -> bool:
-        """Return whether two outputs agree; those that can't be read must be the same bytes."""
+        """Return whether two outputs agree.  Undecodable outputs agree only if byte-identical."""
         if first == second or self._is_bitwise:
             return first == second
         if self._verdicts is not None:
@@ -128,12 +129,12 @@ class OutputComparer:
         try:
             values = [codec.decode(data, _AnyClass({}), self._budget) for data in (first, second)]
             return (self._close or close_to(0.0))(*values)
-        except (RejectedResult, TypeError):  # an object may be a key, and a list can't be one
+        except (RejectedResult, TypeError):  # an object used as a key decodes to an unhashable list
             return False
 
     def tolerates_rounding(self) -> bool:
-        """Return whether outputs may agree that are not the same value, to the last bit."""
+        """Return whether outputs can agree without being exactly equal."""
         return self._close is not None or self._verdicts is not None
 
     def add(self, modules: Collection[str]) -> None:
-        """Do nothing: no module of a program is imported here."""
+        """Do nothing: the lab never imports a user's modules."""

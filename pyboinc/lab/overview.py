@@ -1,7 +1,7 @@
-"""The lab's page for people: who has programs at work, how far they are, and on which computers.
+"""The lab's status page: each person's programs, their progress, and the computers they use.
 
-Invited people see all programs by name, and details only of their own.  The page is rendered for
-each request, and needs no JavaScript.
+Invited people see the names of all programs, but details only of their own.  The page is rendered
+on the server for each request and needs no JavaScript.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from pyboinc.printed import pluralize, printable_line
 _COOKIE = "pyboinc_lab"
 _REFRESH_SECONDS = 10
 _SILENT_SECONDS = 120.0
-"""A computer that has not asked for so long is off, or its client is stopped."""
+"""A computer that has not polled the lab for this long is shown as off."""
 
 _PAGE = """\
 <!DOCTYPE html>
@@ -55,7 +55,7 @@ _LOGIN = """\
 
 
 class Overview:
-    """The page, and who may read it."""
+    """Serves the status page and its login form."""
 
     def __init__(self, keys: AccessKeys, batches: BatchManager, share: FairShare) -> None:
         self._keys = keys
@@ -64,13 +64,13 @@ class Overview:
         self._style = (files("pyboinc.backends.served") / "static" / "page.css").read_bytes()
 
     def add_routes(self, app: web.Application) -> None:
-        """Add the paths of the page to *app*."""
+        """Register the page's routes with *app*."""
         app.router.add_get("/", self._page)
         app.router.add_get("/page.css", self._send_style)
         app.router.add_post("/login", self._log_in)
 
     def reader(self, request: web.Request) -> str | None:
-        """Return who sends *request*: a person, :data:`ADMINISTRATOR`, or None for nobody known."""
+        """Return the sender of *request*: a person's name, :data:`ADMINISTRATOR`, or None."""
         return self._keys.name_of(key_of(request, _COOKIE))
 
     async def _send_style(self, request: web.Request) -> web.Response:
@@ -150,7 +150,7 @@ def _program_name(batch: LabBatch) -> str:
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Return a table; its *head* is text, and its *rows* are HTML."""
+    """Return an HTML table.  *head* is plain text; the cells of *rows* must already be HTML."""
     if not rows:
         return "<p class='soft'>None.</p>"
     cells = "".join(f"<th>{escape(name)}</th>" for name in head)

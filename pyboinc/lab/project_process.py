@@ -1,7 +1,7 @@
-"""The project of one batch at a lab: a served project, in a process that takes little memory.
+"""Runs a small BOINC project for each of a lab's batches, each in a process of its own.
 
-All these processes are forks of one, and share with it what they have imported.  BOINC clients
-reach them through the lab's own web server (:mod:`pyboinc.lab.reverse_proxy`).
+To save memory, all project processes are forked from one parent and share its imported modules.
+BOINC clients reach them through the lab's web server (:mod:`pyboinc.lab.reverse_proxy`).
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, channel_to_parent, open_channel
 
 _REQUEST_SECONDS = 30.0
-"""How often a computer with jobs sends a request.
+"""How often a computer that holds jobs contacts the project.
 
-A client sends only one request every seven seconds, and other projects need some, too.
+A client sends at most one request every seven seconds, which all its projects have to share.
 """
 
 _SECONDS_PER_CPU = 120.0
-"""How much work a computer has for each of its cores: with more, others would wait for longer."""
+"""The work sent to a computer per core.  More would make other programs wait longer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class ProjectOptions(ServedOptions):
 
 
 class LabServer(ServedServer):
-    """The process of a project at a lab."""
+    """The server that runs inside a project's process."""
 
     def _make_validator(self) -> OutputComparer:
         assert isinstance(self._options, ProjectOptions)
@@ -60,12 +60,12 @@ class LabServer(ServedServer):
         emulator = self._emulator
         for identifier in emulator.store.unfinished_workunits(emulator.batch):
             job = emulator.job(identifier)
-            if job.workunit.transition_time <= emulator.now():  # it was undecided, or is late
+            if job.workunit.transition_time <= emulator.now():  # awaiting a verdict, or overdue
                 emulator.settle(job)
         self._settle_decided()
 
     def _settle_decided(self) -> None:
-        """Go on with jobs whose outputs the author's computer has compared, once a second."""
+        """Every second, resume the jobs whose outputs the user's computer has now compared."""
         for identifier, undecided in list(self._emulator.undecided.items()):
             if not undecided.question.exists():
                 self._emulator.settle(self._emulator.job(identifier))
@@ -76,7 +76,7 @@ class LabServer(ServedServer):
 
 
 class LabProject(ServedBackend):
-    """The backend of one batch at a lab that clients reach at *lab_url*."""
+    """The backend that controls one batch's project process.  *lab_url* is the lab's address."""
 
     def __init__(
         self,
@@ -93,7 +93,7 @@ class LabProject(ServedBackend):
 
     @property
     def is_serving(self) -> bool:
-        """Whether the process has reported its address, which the next properties need."""
+        """Whether the process has reported its address; the properties below require that."""
         return bool(self._server_address)
 
     @property
@@ -120,10 +120,10 @@ class LabProject(ServedBackend):
 
 
 class Forker:
-    """Starts the projects' processes as forks of one that has imported all that they need."""
+    """Starts project processes by forking a helper process that has already done the imports."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # each batch has a thread
+        self._lock = threading.Lock()  # batches call start() from different threads
         self._process: subprocess.Popen[bytes] | None = None
         self._channel: Channel | None = None
 
@@ -146,10 +146,10 @@ class Forker:
             pid = self._channel.wait_for_message()
             if pid is not None:
                 return _ForkedProcess(pid)
-            self.close()  # it was killed
+            self.close()  # the helper was killed; start a new one
 
     def close(self) -> None:
-        """End the process; the projects end, too."""
+        """Stop the helper process, which also ends the projects."""
         channel, self._channel = self._channel, None
         if channel is not None and self._process is not None:
             channel.end()
@@ -157,7 +157,7 @@ class Forker:
 
 
 class _ForkedProcess:
-    """A project's process, of which the forker is the parent."""
+    """A handle on a project's process, which is a child of the helper, not of this process."""
 
     def __init__(self, pid: int) -> None:
         try:
@@ -166,7 +166,7 @@ class _ForkedProcess:
             self._descriptor = -1
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait until the process has ended; its exit status is in its own log."""
+        """Wait for the process to end.  Always return 0: only its parent could read the status."""
         if self._descriptor >= 0:
             poller = select.poll()
             poller.register(self._descriptor, select.POLLIN)
@@ -177,11 +177,11 @@ class _ForkedProcess:
 
 
 def fork_projects() -> None:
-    """Fork a project for each message of the parent, and answer with its process ID."""
+    """Run the helper: fork a project for each message from the lab and reply with its PID."""
     channel = channel_to_parent()
     gc.collect()
-    gc.freeze()  # in a fork the garbage collector would touch, and so copy, all this memory
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # so that no process stays as a zombie
+    gc.freeze()  # otherwise garbage collection in a fork would touch, and so copy, every page
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap children automatically
     while True:
         options, descriptors = channel.wait_for_message_with(1)
         if options is None:

@@ -1,7 +1,7 @@
-"""A real BOINC project that runs the jobs of a lab which has outgrown one computer.
+"""Sends a lab's jobs to a full BOINC server, for labs that have outgrown one computer.
 
-The lab's folder, and its masters, stay as they are.  Clients are told of this project instead of
-the lab's own ones, and follow by themselves.
+Nothing changes for the lab's directory or its users' programs.  Clients are directed to this
+project instead of the lab's built-in ones, and switch automatically.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pyboinc.lab.account_manager import ProjectAccount
 
 @dataclass(frozen=True, slots=True)
 class RealProject:
-    """The project in *directory*: *user* has its batches, and *signing_key* signs the slaves."""
+    """The project in *directory*.  *user* owns its batches; *signing_key* signs the jobs' code."""
 
     directory: Path
     user: str | None

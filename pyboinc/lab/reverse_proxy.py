@@ -11,7 +11,7 @@ from aiohttp import web
 from pyboinc.backends.served.connections import service_unavailable
 
 _CLIENT_PATHS = ("", "cgi", "file_upload_handler", "get_project_config.php", "download")
-"""The parts of a project's path that BOINC clients use; they tell nothing without more secrets."""
+"""The top-level paths that BOINC clients use.  They reveal nothing without further credentials."""
 
 _HOP_BY_HOP_HEADERS = {
     "connection",
@@ -29,12 +29,12 @@ _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60)
 
 
 def is_client_path(path_in_project: str) -> bool:
-    """Whether BOINC clients may ask a project for this path."""
+    """Return whether this is one of the paths that BOINC clients use."""
     return path_in_project.partition("/")[0] in _CLIENT_PATHS
 
 
 class ReverseProxy:
-    """Forwards requests to processes of this computer."""
+    """Forwards HTTP requests to servers on this computer."""
 
     def __init__(self) -> None:
         connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=30)
@@ -49,16 +49,16 @@ class ReverseProxy:
     async def forward(
         self, request: web.Request, local_url: str, extra_headers: Mapping[str, str]
     ) -> web.StreamResponse:
-        """Answer *request* as the project at *local_url* does."""
+        """Forward *request* to the project at *local_url* and stream its response back."""
         url = f"http://{urlsplit(local_url).netloc}{request.raw_path}"
-        headers = {**_end_to_end(request.headers), **extra_headers}
+        headers = {**_end_to_end_headers(request.headers), **extra_headers}
         body = request.content if request.body_exists else None
         try:
             async with self._session.request(
                 request.method, url, headers=headers, data=body, allow_redirects=False
             ) as upstream:
                 response = web.StreamResponse(
-                    status=upstream.status, headers=_end_to_end(upstream.headers)
+                    status=upstream.status, headers=_end_to_end_headers(upstream.headers)
                 )
                 if upstream.content_length is not None:
                     response.content_length = upstream.content_length
@@ -71,7 +71,7 @@ class ReverseProxy:
             raise service_unavailable() from None
 
 
-def _end_to_end(headers: Mapping[str, str]) -> dict[str, str]:
+def _end_to_end_headers(headers: Mapping[str, str]) -> dict[str, str]:
     return {
         name: value for name, value in headers.items() if name.lower() not in _HOP_BY_HOP_HEADERS
     }

@@ -1,9 +1,9 @@
-"""The process of a lab: its web server and its routes.
+"""The main process of a lab, a server that shares office computers among its users.
 
-/                    the overview, for people
-/rpc.php             BOINC clients ask for which programs to work
-/door/...            masters elsewhere
-/pyboinc_1a2b3c4d/   a batch's project, in a process of its own
+/                    the status page
+/rpc.php             the account manager, which tells BOINC clients which projects to work for
+/door/...            the API through which users' programs submit batches of jobs
+/pyboinc_1a2b3c4d/   a batch's BOINC project, proxied to its own process
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class LabOptions:
 
 
 def url_of(path: Path) -> str:
-    """Return the address of the lab in the folder *path*, as it was served the last time."""
+    """Return the URL at which the lab in the folder *path* was last served."""
     try:
         return (path / "url").read_text().strip()
     except FileNotFoundError:
@@ -66,7 +66,7 @@ def url_of(path: Path) -> str:
 
 
 class Lab:
-    """The lab in the folder *path*."""
+    """The server of the lab stored in *path*.  Construction takes its lock and binds its port."""
 
     def __init__(self, path: Path, options: LabOptions) -> None:
         self._certificate_files = certificate_files(options.tls_certificate, options.tls_key)
@@ -96,8 +96,8 @@ class Lab:
         self._share = FairShare()
         self._overview = Overview(self.keys, self._batches, self._share)
 
-        # The lab's own projects give out little at a time, and a client has to ask for it although
-        # it has jobs of others left.  A real project gives all that it is asked for.
+        # The lab's own projects ration work, so a large buffer is safe, and it keeps clients asking
+        # while they still hold other projects' jobs.  A real project sends all that is requested.
         buffer_days = 1.0 if real_project is None else 0.01
         self._start_time = int(time.time())
         self._preferences = account_manager.write_preferences(
@@ -133,7 +133,7 @@ class Lab:
         return app
 
     async def _answer_client(self, http_request: web.Request) -> web.Response:
-        """Tell a BOINC client for which project to work."""
+        """Handle an account manager request: tell a BOINC client which projects to work for."""
         request = account_manager.parse_request(await http_request.read())
         if self.keys.is_office_login(request.name, request.password_hash):
             preferences = "" if request.preferences_time == self._start_time else self._preferences
@@ -147,15 +147,15 @@ class Lab:
     def _accounts_for(self, request: ComputerRequest) -> list[ProjectAccount]:
         """Return the project that a computer should work for, and those to finish or to leave.
 
-        A client keeps a project that is not listed: the lab may only be starting.  A project that
-        the computer had before is listed, as it may have been removed there: only when the computer
-        attaches again does the project learn that its jobs are lost.
+        A client stays attached to unlisted projects, which matters while the lab is starting.
+        Projects assigned earlier stay listed in case somebody removed them on the computer: a
+        project only learns that its jobs are lost when the computer attaches again.
         """
         accounts = {
             project.url: ProjectAccount(project.url, project.account_key)
             for project in self._batches.projects().values()
         }
-        # After the lab was down, a client would wait for minutes before it reports to a project.
+        # After an outage, a client backs off for minutes unless it is told to contact projects.
         is_first_request = request.identity not in self._share.computers
         chosen, fallback = self._choose_urls(request)
         if self._real_account is not None:
@@ -165,7 +165,8 @@ class Lab:
         computer.name, computer.system = request.domain_name, request.system
         wanted = {*request.projects, *computer.projects, chosen, fallback}
         computer.projects = [url for url in accounts if url in wanted]
-        # To a client all projects are equal when they are new, so it gets one after the other.
+        # A client ranks newly attached projects equally, so enable the fallback only once the
+        # client is attached to both.
         has_both = chosen in request.projects and fallback in request.projects
         active = [
             replace(
@@ -191,7 +192,7 @@ class Lab:
         return urls[chosen] if chosen else None, urls[fallback] if fallback else None
 
     async def _forward(self, request: web.Request) -> web.StreamResponse:
-        """Let a batch's project answer; its pages are for its owner and the administrator."""
+        """Proxy to a batch's project.  Only its owner and the administrator may see its pages."""
         await self._batches.ready.wait()
         path = f"/{request.match_info['project']}/"
         for batch, project in self._batches.projects().items():

@@ -1,9 +1,9 @@
-"""Answers in the place of a lab that was killed, until it is started again.
+"""A standby process that answers BOINC clients from the time a lab is killed until it restarts.
 
-A BOINC client that finds no account manager asks again after five to ten minutes, and each time it
-waits twice as long, up to a day.  So a second process has a copy of the lab's listening socket.  If
-the lab is killed, it tells clients to come again soon.  Files that they want to send or fetch wait,
-because a client that fails with one asks for no more work for minutes.
+A client that can't reach its account manager (the lab) retries after five to ten minutes, then
+doubles the delay each time, up to a day.  To avoid that, the standby inherits the lab's listening
+socket and tells clients to poll again soon.  It stalls file transfers instead of failing them,
+because a failed transfer stops a client from requesting work for minutes.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from pyboinc.worker.channel import channel_to_parent, open_channel
 _POLL_SECONDS = 0.1
 
 _HOLD_SECONDS = 60.0
-"""How long the transfer of a file waits before its client is sent here once more.
+"""How long a file transfer is stalled before the client is redirected to the same URL.
 
-A client gives up after five minutes without an answer, and after being sent on fifty times.
+A client gives up after five minutes without a response, or after fifty redirects.
 """
 
 
 class Standby:
-    """The second process of the lab in *folder*, whose lock this process has.
+    """The lab's handle on its standby process.  The caller must hold the lock of *folder*.
 
-    An earlier standby gives up the lab's address when it sees that lock; the constructor waits for
-    that.
+    A standby left by an earlier lab releases the port when it sees that the lock is taken.  The
+    constructor blocks until then.
     """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._lock = open(folder / "keys" / "stand_in", "a")  # noqa: SIM115  # held while it lives
+        self._lock = open(folder / "keys" / "stand_in", "a")  # noqa: SIM115  # stays open as a lock
         fcntl.flock(self._lock, fcntl.LOCK_EX)
 
     def start(self, listener: socket, *certificate: Path) -> None:
@@ -58,13 +58,13 @@ class Standby:
                 *("-m", "pyboinc.lab.standby", str(self._folder)),
                 *map(str, [*descriptors, *certificate]),
                 stdin=child_end.fileno(),
-                stdout=subprocess.DEVNULL,  # who reads what the lab says should see that it ends
+                stdout=subprocess.DEVNULL,  # so that readers of the lab's output see its EOF
                 stderr=subprocess.DEVNULL,
                 pass_fds=descriptors,
             )
 
     def end(self) -> None:
-        """Let the process end with the lab."""
+        """Tell the standby that the lab is shutting down normally, and wait for it to exit."""
         self._channel.send("the lab has ended")
         self._process.wait()
 
@@ -79,7 +79,7 @@ def main(folder: str, listener: str, lock: str, *certificate_files: str) -> None
 async def _serve(
     folder: Path, listener: socket, lock: int, certificate: Certificate | None
 ) -> None:
-    """Tell clients to come again soon, until the lab is there, or its folder has gone."""
+    """Answer clients until the lab restarts or its folder is deleted."""
     text = write_reply("Lab", load_or_make_key(folder / "keys" / "account_manager"), (), "")
     lab_is_back = asyncio.Event()
 
@@ -88,7 +88,7 @@ async def _serve(
 
     async def hold_transfer(request: web.Request) -> web.Response:
         async for _ in request.content.iter_any():
-            pass  # the client sends it again
+            pass  # discard the upload; the client resends it after the redirect
         with suppress(TimeoutError):
             async with asyncio.timeout(_HOLD_SECONDS):
                 await lab_is_back.wait()

@@ -1,7 +1,8 @@
-"""The master's end of a lab: the jobs are done by the lab's computers, also while this one is off.
+"""The backend that sends a program's jobs to a lab, a shared server with office computers.
 
-The lab has a copy of the calls (:mod:`pyboinc.lab`).  Masters and pools use this backend as any
-other.
+The lab (:mod:`pyboinc.lab`) keeps a copy of the *calls* (job inputs), so work continues while the
+*master* (the user's program) is offline.  The master long-polls the lab for *news*: job counts,
+outcomes (outputs or failure reports), and *questions* (pairs of outputs for it to compare).
 """
 
 from __future__ import annotations
@@ -26,37 +27,37 @@ from pyboinc.jobdir.spool_and_journal import checksum
 from pyboinc.worker.isolated_validator import Validator
 
 PROTOCOL = 1
-"""The version of the messages between masters and labs; a lab answers all earlier ones."""
+"""The version of the protocol between masters and labs.  A lab supports all earlier versions."""
 
 OWN_FUNCTION = "own"
-"""Stands for a ``compare`` of the program's: the lab asks the master, for it runs nobody's code."""
+"""Marks a custom ``compare``.  The lab runs no user code, so it asks the master to compare."""
 
-_MAX_REQUEST = 32_000_000
-"""The most bytes of calls in one request, unless a single call has more."""
+_MAX_REQUEST_BYTES = 32_000_000
+"""The size limit, in bytes, of the calls in one request.  A single call may exceed it."""
 
 _NEWS_SECONDS = 20
-"""How long the lab waits for news before it answers that there are none."""
+"""The timeout of the long poll for news."""
 
 
 class LabBackend(Backend):
-    """The batch of one job directory, at the lab that the user has joined."""
+    """Runs the batch of one job directory at the lab that the user has joined."""
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings
-        # The lock of the directory keeps a second master out, wherever its first one has died.
-        place = f"{os.uname().nodename} {copies.identity_of(directory.state)}"
-        self._client = DoorClient(joined_lab(), f"{checksum(place.encode())}-{os.getpid()}")
+        # The ID names the job directory so that the lab lets a restarted master take over at once.
+        location = f"{os.uname().nodename} {copies.identity_of(directory.state)}"
+        self._client = DoorClient(joined_lab(), f"{checksum(location.encode())}-{os.getpid()}")
         self.first_errors: list[str] = []
         self._counts = Counts()
         self._received: list[str] = []
-        """The outcomes of the last news; the next request acknowledges them."""
+        """The file names of the outcomes last received; the next request acknowledges them."""
         self._answers: dict[str, bool] = {}
-        """The verdicts on the questions of the last news; the next request carries them."""
+        """The answers to the questions last received; the next request carries them."""
         self._validator: Validator | None = None
         self._command_count = 0
-        self._lab: Mapping[str, Any] = {}
-        """What the lab has: the batch, its calls and archives, and packages for slaves."""
+        self._lab_state: Mapping[str, Any] = {}
+        """The lab's reply to "begin": the batch, its calls and archives, and the packages."""
 
     # The batch and its jobs.
 
@@ -65,7 +66,7 @@ class LabBackend(Backend):
         self._client.request_or_fail("/", {"protocol": PROTOCOL})
 
     def begin_batch(self, token: str) -> str:
-        if not self._lab:
+        if not self._lab_state:
             record, spool = self._directory.run_record, self._directory.spool
             head = {
                 "protocol": PROTOCOL,
@@ -77,19 +78,19 @@ class LabBackend(Backend):
                 "compare": self._comparison(),
                 "max_output": record.max_output,
             }
-            # A new batch is not worth waiting for: the address may be wrong.
+            # For a new batch, fail instead of retrying: the lab's address may be wrong.
             request = self._client.request if record.batch else self._client.request_or_fail
-            self._lab, _ = request(f"/{token}/begin", head)
-            size, checksum = self._lab["bytes"], self._lab["checksum"]
+            self._lab_state, _ = request(f"/{token}/begin", head)
+            size, checksum = self._lab_state["bytes"], self._lab_state["checksum"]
             if size > spool.start_of(len(spool)) or checksum != spool.checksum(size):
                 raise CheckpointMismatch(
                     f"the lab has other jobs of this batch than {spool.path}, which may come from "
                     "an older backup; start a new batch with --fresh"
                 )
-        return str(self._lab["batch"])
+        return str(self._lab_state["batch"])
 
     def _comparison(self) -> str:
-        """Return how the lab is to compare the outputs of a job, without the author's code."""
+        """Return the rule by which the lab compares a job's outputs, encoded as a string."""
         compare = load_app_rules(self._directory.path).compare
         if isinstance(compare, CloseTo):
             return f"{compare.relative!r} {compare.absolute!r}"
@@ -98,7 +99,7 @@ class LabBackend(Backend):
         return "bitwise" if compare is bitwise else ""
 
     def submit(self, first: int, last: int) -> None:
-        """Send the calls first <= sequence < last to the lab, and wait until they have jobs."""
+        """Send the calls numbered first <= n < last, and wait until the lab has made their jobs."""
         spool, record = self._directory.spool, self._directory.run_record
         self._send_archives({call.bundle: call.slave for call in spool.calls(first, last)})
         settings = {
@@ -108,7 +109,9 @@ class LabBackend(Backend):
         }
         while True:
             end = first + 1
-            while end < last and spool.start_of(end + 1) - spool.start_of(first) < _MAX_REQUEST:
+            while (
+                end < last and spool.start_of(end + 1) - spool.start_of(first) < _MAX_REQUEST_BYTES
+            ):
                 end += 1
             end = min(end, last)
             head = {"first": first, "last": end, "at": spool.start_of(first), **settings}
@@ -118,20 +121,20 @@ class LabBackend(Backend):
             first = end
 
     def _send_archives(self, slaves: Mapping[str, str]) -> None:
-        """Send the archives that the lab lacks; *slaves* has their names by their digests."""
-        for digest in slaves.keys() - {*self._lab["archives"]}:
+        """Upload the code archives that the lab lacks.  *slaves* maps digests to script names."""
+        for digest in slaves.keys() - {*self._lab_state["archives"]}:
             self._check_packages(digest, slaves[digest])
             self._request("archive", {"digest": digest}, self._directory.bundle(digest))
-            self._lab["archives"].append(digest)
+            self._lab_state["archives"].append(digest)
 
     def _check_packages(self, digest: str, slave: str) -> None:
-        """Raise if a slave imports a package that no computer of the lab has."""
-        modules = self._lab["modules"]
+        """Raise if the job script *slave* imports a package that no computer of the lab has."""
+        modules = self._lab_state["modules"]
         missing = sorted({*self._directory.imports_of(digest)} - {*(modules or ())})
         if missing and modules is not None:
             raise ConfigurationError(
                 f"{slave} imports {', '.join(missing)}, which the lab's computers don't have; its "
-                f"administrator types: {self._lab['add_package']} {missing[0]}"
+                f"administrator types: {self._lab_state['add_package']} {missing[0]}"
             )
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
@@ -154,10 +157,10 @@ class LabBackend(Backend):
     def start(self) -> None:
         self._execute("start")
 
-    # What comes back.
+    # Outcomes and status.
 
     def wait(self, timeout: float) -> None:
-        """Return when outcomes have come into new/, or after *timeout* seconds."""
+        """Wait up to *timeout* seconds for news, and store its outcomes in new/."""
         counts = astuple(self._counts)
         head = {**self._acknowledgement(), "counts": counts, "seconds": _NEWS_SECONDS}
         answer = self._client.poll(f"/{self._token}/news", head, timeout)
@@ -191,15 +194,15 @@ class LabBackend(Backend):
         return self._validator.same(data[:first], data[first:])
 
     def _publish(self, name: str, data: bytes) -> None:
-        """Put an outcome into new/, unless it is here: the lab sends again what may be lost."""
+        """Write an outcome to new/, skipping duplicates: the lab resends unacknowledged ones."""
         directory = self._directory
         if not any((folder / name).exists() for folder in (directory.new, directory.old)):
             disk.publish(directory.new / name, data)
         self._received.append(name)
 
     def counts(self) -> Counts:
-        """Return the counts of the last news; a command such as `status`, which gets none, asks."""
-        if not self._lab and self._directory.batch_number:
+        """Return the latest job counts.  Commands that don't poll, like `status`, query the lab."""
+        if not self._lab_state and self._directory.batch_number:
             return Counts(*self._look_up("counts"))
         return self._counts
 
@@ -211,16 +214,16 @@ class LabBackend(Backend):
 
     def platforms(self) -> tuple[list[str], bool]:
         """Return the platforms that the lab has a version of the slave's program for."""
-        lab = self._lab or self._client.request_or_fail("/", {"protocol": PROTOCOL})[0]
+        lab = self._lab_state or self._client.request_or_fail("/", {"protocol": PROTOCOL})[0]
         return lab["platforms"], False
 
     def close(self) -> None:
-        """Tell the lab that this master ends; its computers go on."""
+        """Tell the lab that this master is exiting.  The lab's computers keep working."""
         self._client.cancel_poll()
-        if self._lab:
+        if self._lab_state:
             with suppress(LabUnreachable):
                 self._client.request_once(f"/{self._token}/leave", self._acknowledgement())
-            self._lab, self._received, self._answers = {}, [], {}
+            self._lab_state, self._received, self._answers = {}, [], {}
 
     # Requests.
 
@@ -232,11 +235,11 @@ class LabBackend(Backend):
         return self._client.request(f"/{self._token}/{what}", head, data)[0]
 
     def _look_up(self, what: str, *arguments: Any) -> Any:
-        """Return what the lab knows; another master may be at work for the batch."""
+        """Run a read-only query, which is allowed even while another master owns the batch."""
         return self._request("look-up", {"what": what, "arguments": arguments})["answer"]
 
     def _execute(self, command: str, *arguments: Any) -> Any:
-        """Let the lab's backend carry out a command, once, and return its answer."""
+        """Run a command on the lab's backend, numbered so that a retry does not repeat it."""
         self._command_count += 1
         head = {"command": command, "arguments": arguments, "number": self._command_count}
         return self._request("do", head)["answer"]

@@ -1,6 +1,6 @@
-"""Talks to the lab's door over HTTP (:mod:`pyboinc.lab.door` has the other end).
+"""The HTTP client for a lab's API, the *door* (:mod:`pyboinc.lab.door` is the server).
 
-A request, and its answer, is a line of JSON and then bytes, which the line describes.
+Each request and response body is a line of JSON (the *head*) followed by raw bytes (the *data*).
 """
 
 from __future__ import annotations
@@ -21,45 +21,45 @@ from pyboinc.errors import BackendError
 from pyboinc.log import log, say
 
 _TIMEOUT_SECONDS = 60.0
-"""How long the lab may be silent before it counts as away."""
+"""How long the lab may be silent before it is considered unreachable."""
 
 _RETRY_SECONDS = 2.0
-"""How long to wait before the lab is asked again after it was away."""
+"""The delay between retries while the lab is unreachable."""
 
 Response = tuple[Any, bytes]
 
 
-class LabUnreachable(Exception):  # it is no error: the lab will come back
+class LabUnreachable(Exception):  # not a PyboincError: callers retry
     """The lab can't be reached now."""
 
 
 def pack(head: Mapping[str, Any], data: bytes = b"") -> bytes:
-    """Return a message with *head* and *data*."""
+    """Serialise *head* and *data* as a message body."""
     return json.dumps(head).encode() + b"\n" + data
 
 
 def unpack(message: bytes) -> Response:
-    """Return what :func:`pack` was given."""
+    """Split a message body into its head and data; the inverse of :func:`pack`."""
     line, _, data = message.partition(b"\n")
     return json.loads(line), data
 
 
 class DoorClient:
-    """Sends the requests of one master; *master* is ``DIRECTORY-PROCESS``, which identifies it."""
+    """Sends the requests of one user's program, identified by *master* (``DIRECTORY-PID``)."""
 
     def __init__(self, lab: JoinedLab, master: str) -> None:
         self._lab = lab
         self._headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": master}
         self._address = urlsplit(lab.url)
         self._poll_connection: HTTPConnection | None = None
-        """The connection on which the lab will answer when it has news."""
+        """The connection of the pending long poll, if any."""
         self._poll_start = 0.0
         self._is_unreachable = False
 
     def request(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Response:
-        """Send a request until it is answered, and return the answer.
+        """Send a request, retrying until the lab responds, and return the response.
 
-        Nothing is done twice: the lab knows what it has done for this master.
+        Retrying is safe, because the lab detects repeated requests.
         """
         while True:
             try:
@@ -69,7 +69,7 @@ class DoorClient:
                 time.sleep(_RETRY_SECONDS)
 
     def request_or_fail(self, path: str, head: Mapping[str, Any]) -> Response:
-        """Send a request and return its answer; :class:`BackendError` if the lab is away."""
+        """Send a request once; raise :class:`BackendError` if the lab is unreachable."""
         try:
             return self.request_once(path, head)
         except LabUnreachable as error:
@@ -79,20 +79,20 @@ class DoorClient:
             ) from None
 
     def request_once(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Response:
-        """Send a request and return its answer; raises :class:`LabUnreachable` if there is none."""
+        """Send a request once; raise :class:`LabUnreachable` if there is no response."""
         return self._receive(self._send(path, pack(head, data)))
 
     def poll(self, path: str, head: Mapping[str, Any], seconds: float) -> Response | None:
-        """Return the answer to a request for news if it comes within so many *seconds*.
+        """Wait up to *seconds* for the response to a long poll; return None if none arrives.
 
-        *head* is sent only if no earlier request for news still waits for its answer.
+        A poll stays open across calls.  *head* is sent only if no poll is pending.
         """
         try:
             if self._poll_connection is None:
                 self._poll_connection = self._send(path, pack(head))
                 self._poll_start = time.monotonic()
             if not select.select([self._poll_connection.sock], [], [], seconds)[0]:
-                if time.monotonic() > self._poll_start + _TIMEOUT_SECONDS:  # this computer slept
+                if time.monotonic() > self._poll_start + _TIMEOUT_SECONDS:  # e.g. after suspend
                     self.cancel_poll()
                 return None
             connection, self._poll_connection = self._poll_connection, None
@@ -103,7 +103,7 @@ class DoorClient:
             return None
 
     def cancel_poll(self) -> None:
-        """Close the connection that waits for news."""
+        """Abandon the pending long poll, if any."""
         connection, self._poll_connection = self._poll_connection, None
         if connection is not None:
             connection.close()
@@ -139,7 +139,7 @@ class DoorClient:
         try:
             head, data = unpack(body)
         except ValueError:
-            if response.status >= 500:  # a proxy before the lab says so
+            if response.status >= 500:  # an error page from a proxy in front of the lab
                 raise LabUnreachable(f"HTTP status {response.status}") from None
             raise BackendError(
                 f"{self._lab.url} is no PyBOINC lab: it answers with HTTP status {response.status}"

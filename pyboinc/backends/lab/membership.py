@@ -1,4 +1,4 @@
-"""Remembers which lab this user has joined: its address, and the user's key there."""
+"""Stores the address of the lab (a shared job server) that this user joined, and the user's key."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class JoinedLab(NamedTuple):
     """The lab to which masters with ``--lab`` send their jobs."""
 
     url: str
-    """Its address, which ends with a slash."""
+    """The lab's address, ending with a slash."""
     key: str
 
 
@@ -27,7 +27,7 @@ def _path() -> Path:
 
 
 def join(lab: JoinedLab) -> Path:
-    """Remember *lab* for all masters of this user; return the file that says so."""
+    """Save *lab* in the user's configuration directory and return the file's path."""
     path = _path()
     disk.make_private_directory(path.parent)
     disk.publish(path, json.dumps(lab._asdict()).encode() + b"\n")
