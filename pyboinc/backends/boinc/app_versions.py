@@ -1,7 +1,8 @@
-"""The versions of an app that a project gives to its volunteers, and the packages in them.
+"""Finds out which app versions a project sends to volunteers, and which packages they contain.
 
-The project's database has the list of versions.  ``apps/APP/VERSION/PLATFORM/version.xml`` tells
-what is in one of them.
+An app version is the runtime for one platform; it runs the slave, the user's code for a job.  The
+project's database lists the versions, and ``apps/APP/VERSION/PLATFORM/version.xml`` describes the
+contents of each.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ VERSIONS_QUERY = (
 
 
 class CurrentVersion(NamedTuple):
-    """The app version that hosts of one platform get now."""
+    """The app version that is currently sent to hosts of one platform."""
 
     number: int
     platform: str
-    #: the short name of the key with which its slaves must be signed; None if that is not known
+    #: short name of the key that slaves must be signed with; None if unknown
     key: str | None = None
-    #: the modules of packages that its slaves can import; None if they are not known
+    #: third-party modules that slaves can import; None if unknown
     modules: frozenset[str] | None = None
 
     def __str__(self) -> str:
@@ -36,17 +37,17 @@ class CurrentVersion(NamedTuple):
 
 
 def version_text(number: int) -> str:
-    """Return a version as text: 1.0 for the *number* 100 in the database."""
+    """Format a version number from the database: 100 becomes ``1.0``."""
     return f"{number // 100}.{number % 100}"
 
 
 def next_version(numbers: Iterable[int]) -> str:
-    """Return the text of a version that is higher than all these *numbers*."""
+    """Return the formatted version that follows the highest of *numbers*."""
     return version_text(max(numbers, default=99) + 1)
 
 
 def read_version(version: Version, folder: Path) -> CurrentVersion:
-    """Read what ``version.xml`` in the version's *folder* says."""
+    """Read the signing key and the modules from ``version.xml`` in the version's *folder*."""
     try:
         version_xml = (folder / "version.xml").read_bytes()
     except OSError:
@@ -57,9 +58,9 @@ def read_version(version: Version, folder: Path) -> CurrentVersion:
 
 
 def current_versions(registered: Collection[tuple[int, str]], folder: Path) -> list[CurrentVersion]:
-    """Return the version that each platform gets: the *registered* one with the highest number.
+    """Return the highest *registered* version for each platform.
 
-    *registered* are pairs of number and platform.  *folder* has the files of the app's versions.
+    *registered* holds (number, platform) pairs.  *folder* is the project's ``apps/APP``.
     """
     installed = {(version.number, version.platform): version for version in versions_in(folder)}
     newest = {platform: number for number, platform in sorted(registered)}
@@ -74,7 +75,7 @@ def current_versions(registered: Collection[tuple[int, str]], folder: Path) -> l
 
 
 def read_current_versions(database: Database, root: Path, app: str) -> list[CurrentVersion]:
-    """Return the version of *app* that each platform gets from the project in *root*."""
+    """Query the project in *root* for the current version of *app* on each platform."""
     registered = {
         (int(number), platform_name(platform, plan_class))
         for number, platform, plan_class, is_deprecated, _ in database.select(VERSIONS_QUERY, app)
@@ -84,16 +85,16 @@ def read_current_versions(database: Database, root: Path, app: str) -> list[Curr
 
 
 def platform_name(platform: object, plan_class: object) -> str:
-    """Return the name of a version's folder; the arguments are columns from the database."""
+    """Return the name of a version's folder, given these two database columns."""
     return as_text(platform) + (f"__{as_text(plan_class)}" if plan_class else "")
 
 
 def modules_in_no_version(
     imports: Iterable[str], versions: Collection[CurrentVersion]
 ) -> list[str]:
-    """Return which of the imported modules no version has.
+    """Return the *imports* that none of the *versions* provides.
 
-    Return none if the modules of any version are not known.
+    The list is empty if the contents of any version are unknown.
     """
     known_modules = [version.modules for version in versions if version.modules is not None]
     if not known_modules or len(known_modules) < len(versions):
@@ -104,10 +105,10 @@ def modules_in_no_version(
 def find_outdated_versions(
     versions: Collection[CurrentVersion],
 ) -> list[tuple[CurrentVersion, list[str]]]:
-    """Return the versions that lack modules of newer versions, with the missing modules.
+    """Return (version, missing modules) for each version that lacks modules of a newer one.
 
-    The newer versions are for other platforms.  A job may be sent to any platform, so it would fail
-    on hosts that have the outdated version.
+    The newer versions belong to other platforms.  A job can be sent to any platform, so it would
+    fail on hosts that run the outdated version.
     """
     outdated = []
     for version in versions:
@@ -122,7 +123,7 @@ def find_outdated_versions(
 def commands_to_add_packages(
     modules: Iterable[str], versions: Iterable[CurrentVersion], setup_command: str
 ) -> str:
-    """Return the commands that give volunteers an app version with these *modules*, as text."""
+    """Return instructions for building and installing an app version that includes *modules*."""
     number = next_version(version.number for version in versions)
     options = [word for name in modules for word in ("--with", name)]
     build = shell_quote("pyboinc", "build", *options, "--version", number)

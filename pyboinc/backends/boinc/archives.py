@@ -1,9 +1,9 @@
-"""Signs and stages slaves' archives at the project, and removes them when no batch needs them.
+"""Signs slave archives, stages them for download, and removes them when no batch needs them.
 
-All jobs with the same slave share one archive, also those of other batches.  So the project's file
-deleter must not remove it.  ``<project>/pyboinc/archives/<batch>`` names the archives that a batch
-may still need, and the last batch that ends removes the archive.  A lock prevents one master from
-removing an archive while another one stages it.
+A slave is the user's code for a job; hosts download it as a signed zip archive.  All jobs with the
+same slave share one archive, even across batches, so BOINC's file deleter must not remove it.
+Instead, ``<project>/pyboinc/archives/<batch>`` lists the archives that a batch uses, and the last
+batch to end removes the archive.  A lock keeps staging and removal from running concurrently.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from pyboinc.jobdir.kept_files import read_signed
 from pyboinc.printed import shell_quote
 from pyboinc.slave import archive as slave_archive
 
-_MAX_LIST_BYTES = 1 << 20
+_MAX_USAGE_FILE_BYTES = 1 << 20
 
 
 class NotSigned(BackendError):
@@ -33,21 +33,21 @@ class NotSigned(BackendError):
 
 
 class Archives:
-    """The slaves' archives that one batch needs."""
+    """The slave archives that one batch uses."""
 
     def __init__(self, directory: JobDirectory, project: Project, key_file: Path | None) -> None:
         self._directory = directory
         self._project = project
         self._key_file = key_file
-        self._staged_names: dict[tuple[str, str], str] = {}
-        #: for each module of a package that a staged slave imports, the name of one such slave
+        self._staged_names: dict[tuple[str, str], str] = {}  # (slave, digest) -> file name
+        #: third-party module -> name of a staged slave that imports it
         self.imports: dict[str, str] = {}
-        #: for archives that calls name, the digests of those that are staged instead
+        #: digest of a requested archive -> digest of the archive to stage instead
         self.replacements: Mapping[str, str] = {}
         self._usage_folder = project.pyboinc_folder / "archives"
 
     def stage(self, batch: int, slave: str, digest: str) -> str:
-        """Stage the archive that a call of *slave* names, if necessary; return its file name."""
+        """Stage the archive of *slave* with this *digest* if necessary; return its file name."""
         digest = self.replacements.get(digest, digest)
         name = self._staged_names.get((slave, digest))
         if name is None:
@@ -73,7 +73,7 @@ class Archives:
         self._staged_names.clear()
 
     def _record_use(self, batch: int, name: str) -> None:
-        """Write into the project that *batch* needs the archive *name*."""
+        """Add the archive *name* to the usage file of *batch*."""
         path = self._usage_folder / str(batch)
         names = self._read_usage(str(batch))
         if name not in names:
@@ -86,7 +86,7 @@ class Archives:
         """Return the names of the archives that *batch* needs."""
         path = self._usage_folder / batch
         try:
-            return {*disk.read_bounded(path, _MAX_LIST_BYTES).decode().split()}
+            return {*disk.read_bounded(path, _MAX_USAGE_FILE_BYTES).decode().split()}
         except (FileNotFoundError, RejectedResult, UnicodeDecodeError):
             return set()
 
@@ -121,7 +121,7 @@ class Archives:
         return self._sign(slave, digest, public_key, reason)
 
     def _sign(self, slave: str, digest: str, public_key: str, reason: str) -> bytes:
-        """Sign an archive, and return it; *reason* tells why it has no valid signature yet."""
+        """Sign an archive and return it; *reason* explains why it lacks a valid signature."""
         if self._key_file is None:
             command = shell_quote("pyboinc", "sign", "--key", "FILE", self._directory.path)
             raise NotSigned(

@@ -1,4 +1,9 @@
-"""The batch of one job directory at a real BOINC project, as a master sees it."""
+"""Runs the jobs of one job directory as a batch on a real BOINC project.
+
+The *master* is the user's program, which submits jobs and handles their *outcomes* (outputs or
+failure reports).  Outcomes arrive in the job directory's ``new/``.  A job's *sequence* is its
+number within the batch, and a *slave* is the user's code that runs on volunteers' computers.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +34,11 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.log import say
 
 _POLL_SECONDS = 0.05
-"""Seconds between two checks for news while the master waits."""
+"""Seconds between checks for new outcomes while the master waits."""
 
 
 class _OpenBatch(NamedTuple):
-    """A batch at the project, and the objects that watch its jobs and make new ones."""
+    """A batch in the project's database, with the objects that watch and create its jobs."""
 
     batch: Batch
     watcher: BatchWatcher
@@ -41,10 +46,10 @@ class _OpenBatch(NamedTuple):
 
 
 class BoincBackend(Backend):
-    """The batch of one job directory at a real BOINC project.
+    """The backend for a real BOINC project.
 
-    A master calls :meth:`begin_batch`.  Commands such as ``pyboinc status`` don't, and then only
-    methods that are meant to change something, such as :meth:`cancel`, do so.
+    Only a master calls :meth:`begin_batch`.  Commands such as ``pyboinc status`` skip it, and leave
+    the project unchanged unless they call a method such as :meth:`cancel`.
     """
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
@@ -57,7 +62,7 @@ class BoincBackend(Backend):
         self._archives = Archives(directory, self._project, settings.signing_key)
         self._batch_number = 0
         self._is_master = False
-        self._must_end_batch = False  # because an earlier master could not do so
+        self._must_end_batch = False  # set if an earlier master failed to clean up
         self._jobs_made = 0
         self._reported_modules: list[str] = []
         self._written_counts: queries.OutcomeCounts | None = None
@@ -69,7 +74,7 @@ class BoincBackend(Backend):
     def check_settings(self) -> None:
         self._project.check_ready()
         check_quorum(self._project, self._settings.limits.quorum)
-        if self._database.select_if_available("select 1"):  # otherwise the master will wait for it
+        if self._database.select_if_available("select 1"):  # skip the checks during an outage
             self._batches.app_id(self._project.app)
             self._batches.owner_id(self._settings.batch_user)
 
@@ -108,9 +113,9 @@ class BoincBackend(Backend):
         return self._batches.platforms(self._project.app)
 
     def _write_registration(self, imports: Sequence[str]) -> None:
-        """Tell the project's daemons where outcomes must be put, and where the job directory is.
+        """Record the paths of new/ and of the job directory for the project's daemons.
 
-        The *imports* are for `pyboinc doctor`: the modules of packages that the slaves import.
+        *imports* lists the third-party modules that the slaves import; `pyboinc doctor` reads it.
         """
         path = self._project.pyboinc_folder / "batches" / str(self._batch_number)
         lines = [self._directory.new, self._directory.path, " ".join(imports)]
@@ -127,7 +132,7 @@ class BoincBackend(Backend):
         jobs_made = max(self._jobs_made, self._directory.jobs_made)
         missing, outdated = maker.check_existing_jobs(first, last, jobs_made)
         maker.refuse_outputs(outdated)
-        if not first:  # limits don't change while a master runs
+        if first == 0:  # once per run is enough: limits don't change while a master runs
             limit_updates.update_limits(
                 self._directory, self._database, batch.number, maker.quorum_check
             )
@@ -146,7 +151,7 @@ class BoincBackend(Backend):
         watcher.count_and_deliver()
 
     def _report_missing_packages(self) -> None:
-        """Tell the user which packages the slaves import and no volunteer has."""
+        """Warn about packages that the slaves import but no app version provides."""
         imports = sorted(self._archives.imports)
         if not imports:
             return
@@ -167,13 +172,13 @@ class BoincBackend(Backend):
             )
 
     def all_is_handled(self) -> None:
-        """Let :meth:`close` end the batch if the project still has files of it."""
+        """Make :meth:`close` clean up if files of the batch remain in the project."""
         number, folder = self._directory.batch_number, self._project.pyboinc_folder
         if any((folder / name / str(number)).exists() for name in PYBOINC_SUBFOLDERS):
             self._batch_number, self._must_end_batch = number, True
 
     def start(self) -> None:
-        """Do nothing: the project's daemons and volunteers are at work already."""
+        """Do nothing: the project's daemons and volunteers are already running."""
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
         batch, watcher, maker = self._open_batch()
@@ -219,15 +224,15 @@ class BoincBackend(Backend):
     # Progress.
 
     def wait(self, timeout: float) -> None:
-        """Return when something may have come into new/, or after *timeout* seconds."""
+        """Block until new/ changes or *timeout* seconds have passed."""
         watcher = self._open_batch().watcher
         last_change = self._new_folder_mtime()
         deadline = time.monotonic() + timeout
         while True:
             if watcher.poll():
-                has_news = watcher.outcome_counts != self._written_counts
-                self._standstill.check(self._batch_number, has_news or watcher.running > 0)
-                if has_news:
+                counts_changed = watcher.outcome_counts != self._written_counts
+                self._standstill.check(self._batch_number, counts_changed or watcher.running > 0)
+                if counts_changed:
                     self._written_counts = watcher.outcome_counts
                     self._write_progress(self.counts())
             if watcher.lost_outputs:
@@ -239,13 +244,13 @@ class BoincBackend(Backend):
             time.sleep(min(_POLL_SECONDS, remaining))
 
     def _new_folder_mtime(self) -> int:
-        """Return when new/ was changed last, in nanoseconds, or 0 if it can't be read."""
+        """Return the modification time of new/ in nanoseconds, or 0 if it can't be read."""
         with suppress(OSError):
             return os.stat(self._directory.new).st_mtime_ns
         return 0
 
     def counts(self) -> Counts:
-        """Return how far the batch is, from the last count and from what was handled since."""
+        """Return the batch's progress, combining the database's counts with handled outcomes."""
         if not self._batch_number and not self._directory.batch_number:
             return Counts()
         try:
@@ -285,7 +290,7 @@ class BoincBackend(Backend):
         return watcher.make_attempts(sequence, instances)
 
     def last_trickle(self) -> tuple[str, float, str] | None:
-        """Return the last trickle of the batch: the result's name, the time (s), and the text."""
+        """Return the batch's latest trickle-up message as (result name, time, text), or None."""
         try:
             return self._open_batch().batch.last_trickle()
         except BackendError:
@@ -293,7 +298,7 @@ class BoincBackend(Backend):
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
         batch = self._open_batch().batch
-        # Not in a generator, so that an error of the database is raised at once.
+        # Query eagerly, so that a database error is raised here rather than during iteration.
         jobs = batch.jobs_with_failed_instances()
         return ((f"{batch.number}_{job}", self._read_attempts(job)) for job in jobs)
 
@@ -309,13 +314,10 @@ class BoincBackend(Backend):
     # Ending.
 
     def close(self) -> None:
-        """Write the progress into the batch's row, and close the database.
-
-        The batch can be continued later.
-        """
+        """Save the batch's progress and close the database.  The batch can be resumed later."""
         self._database.timeout = READER_TIMEOUT_SECONDS
         if self._is_master or self._must_end_batch:
-            # After an error, the next master does it.
+            # If this fails, the next master writes the final state.
             with suppress(BackendError, JobDirectoryError, OSError):
                 self._write_final_state()
         self._is_master = self._must_end_batch = False
@@ -323,7 +325,7 @@ class BoincBackend(Backend):
         self._database.close()
 
     def _write_final_state(self) -> None:
-        """Retire the batch if all jobs were handled or it was given up; else write its progress."""
+        """Retire the batch if it is fully handled or abandoned; otherwise save its progress."""
         record, watcher = self._directory.record, self._open_batch().watcher
         if not watcher.has_counted:
             watcher.count_without_delivering()
@@ -337,7 +339,7 @@ class BoincBackend(Backend):
             self._write_progress(counts)
 
     def _write_progress(self, counts: Counts) -> None:
-        """Write into the batch's row how far it is, for the project's web pages."""
+        """Save the progress in the batch's row, where the project's web pages read it."""
         counts = counts.as_known()
         self._open_batch().batch.update(
             fraction_done=(counts.done + counts.failed) / max(1, counts.total),

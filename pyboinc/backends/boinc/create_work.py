@@ -1,10 +1,10 @@
 """Creates workunits with the project's program ``bin/create_work --stdin``.
 
-The caller must count the workunits afterwards, because the program's exit status is 0 after some
-errors, too: for example if the output template is missing and no workunit was created.
+The caller must count the workunits afterwards, because create_work exits with status 0 after some
+errors, for example when the output template is missing.
 
-The program outlives a master that is killed.  It holds a lock in the job directory until it ends,
-and the next master waits for that lock.
+If the master (the user's program) is killed, create_work keeps running.  It holds a lock in the job
+directory until it exits, and the next master waits for that lock.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ _MAX_ERROR_CHARACTERS = 300
 
 
 class StagedJob(NamedTuple):
-    """A job whose files are staged.  Its input is the file ``<name>.in``."""
+    """A job whose files are ready for download: its code (*archive*) and ``<name>.in``."""
 
     name: str
     archive: str
 
 
 class CreateWork:
-    """Runs create_work for one batch; *state_folder* is .pyboinc in its job directory."""
+    """Runs create_work for one batch; *state_folder* is ``.pyboinc`` in the job directory."""
 
     def __init__(self, project: Project, batch: int, state_folder: Path) -> None:
         self._project = project
@@ -48,7 +48,7 @@ class CreateWork:
     def run(self, jobs: Iterable[StagedJob], limits: Limits) -> str | None:
         """Create a workunit for each job; return the program's error message, if any.
 
-        All *jobs* have the same limits, because old servers use one template for all lines.
+        All *jobs* share the same *limits*, because old servers allow only one template per run.
         """
         template = ensure_template(self._project, limits)
         command = [
@@ -75,7 +75,7 @@ class CreateWork:
 
     def _execute(self, command: list[str], lines: str) -> tuple[int, str]:
         """Run *command* with *lines* as its input; return its exit status and its stderr."""
-        # Files and not pipes, so that the program reads whole lines even if the master is killed.
+        # Use files rather than pipes, so that no line is cut short if the master is killed.
         with (
             TemporaryFile() as stdin,
             TemporaryFile() as stderr,
@@ -92,7 +92,7 @@ class CreateWork:
                 stdout=subprocess.DEVNULL,
                 stderr=stderr,
                 pass_fds=[lock.fileno()],
-                start_new_session=True,  # ^C must end the master alone, after its jobs are made
+                start_new_session=True,  # Ctrl-C must reach only the master
                 timeout=_TIMEOUT_SECONDS,
             )
             stderr.seek(0)
@@ -100,7 +100,7 @@ class CreateWork:
 
 
 def wait_for_create_work(state_folder: Path) -> None:
-    """Wait for the end of a create_work that a killed master has left running."""
+    """Wait until any create_work left running by a killed master has exited."""
     path = state_folder / _LOCK_FILE
     with disk.wrap_os_errors("lock", path), open(path, "a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -1,4 +1,4 @@
-"""The daemons in config.xml, and the commands that PyBOINC needs them to have."""
+"""Parses the daemons in a project's config.xml, and defines the commands that PyBOINC needs."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from pyboinc.backends.boinc.xml_elements import Element
 VALIDATOR, ASSIMILATOR = "validator", "assimilator"
 
 KINDS = (VALIDATOR, ASSIMILATOR)
-"""The daemons of an app: a validator judges results, and an assimilator delivers them."""
+"""The daemons that each app needs: a validator checks results, and an assimilator delivers them."""
 
 MAX_CREDIT = 100_000
-"""The highest credit for a result: that of 25 days on a core of 20 GFLOPS.
+"""The cap on a result's credit, equal to 25 days on a 20 GFLOPS core.
 
-Credit depends on how long a host claims to have worked, and no limit of a workunit bounds that.
+Credit depends on the run time that a host claims, which no workunit limit restricts.
 """
 
 _CREDIT_FLAG = f"--max_granted_credit {MAX_CREDIT}"
@@ -33,9 +33,9 @@ VALIDATOR_COMMANDS = {
 """The command for each name that `pyboinc setup --validator` accepts."""
 
 _SAMPLE_VALIDATORS = {"sample_trivial_validator": "trivial", "sample_bitwise_validator": "bitwise"}
-"""BOINC's own validators, which earlier versions set up, and the names of those like them.
+"""Maps BOINC's sample validators to their equivalents in :data:`VALIDATOR_COMMANDS`.
 
-They may find two missing outputs equal.
+Earlier PyBOINC releases installed these.  They may treat two missing outputs as equal.
 """
 
 _ASSIMILATOR_COMMAND = (
@@ -43,10 +43,9 @@ _ASSIMILATOR_COMMAND = (
 )
 
 _ASSIMILATOR_SCRIPTS = {scripts.ASSIMILATE, "pyboinc_deliver"}
-"""What an assimilator may call to deliver results to PyBOINC.
+"""The programs that an assimilator may call to deliver results to PyBOINC.
 
-An earlier version set up the compiled program ``pyboinc_deliver``, which calls the script for
-everything unusual.
+``pyboinc_deliver`` is a compiled program from an earlier release; it falls back on the script.
 """
 
 _FEEDER_ORDER_FLAGS = (
@@ -105,7 +104,7 @@ class Daemon(NamedTuple):
 
     @property
     def validator_name(self) -> str | None:
-        """The key in :data:`VALIDATOR_COMMANDS` of the validator that calls the same scripts."""
+        """This validator's key in :data:`VALIDATOR_COMMANDS`, or None if it matches none."""
         if self.program == "script_validator":
             for name, command in VALIDATOR_COMMANDS.items():
                 if _scripts_in(self.words) == _scripts_in(command.split()):
@@ -114,12 +113,12 @@ class Daemon(NamedTuple):
 
     @property
     def missing_feeder_flags(self) -> list[str]:
-        """The flags that this daemon needs and lacks, if it is a feeder.
+        """The required flags that this feeder lacks; empty for other daemons.
 
-        A feeder offers a hundred results, each until some host gets it.  No host may get the next
-        result of a job that has failed on every host, so a hundred such jobs block the project.
-        `--purge_stale` replaces them after a minute, and `--random_order` keeps them from coming
-        back at once.  An order that somebody has chosen stays.
+        The feeder has 100 slots, and a result stays in its slot until a host takes it.  No host is
+        eligible for a job that has failed on every host, so 100 such jobs block the project.
+        `--purge_stale` evicts them after a minute, and `--random_order` keeps them from returning
+        immediately.  An order that the administrator chose is left alone.
         """
         if self.program != "feeder":
             return []
@@ -139,9 +138,9 @@ def daemon_command(kind: str, app: str, validator: str) -> str:
 
 
 def daemon_xml(kind: str, app: str, validator: str) -> str:
-    """Return the element of config.xml for a daemon.
+    """Return the ``<daemon>`` element for config.xml.
 
-    Log and pid file are named after the app, because other apps may use the same program.
+    The log and pid files are named after the app, because other apps may use the same program.
     """
     return _DAEMON_XML.format(command=daemon_command(kind, app, validator), name=f"{app}_{kind}")
 
@@ -156,7 +155,7 @@ def parse_daemons(xml_root: Element) -> list[Daemon]:
 
 
 def find_daemons(daemons: Iterable[Daemon], app: str, kind: str) -> list[Daemon]:
-    """Return those *daemons* of this *kind* that work for *app*."""
+    """Return the *daemons* of the given *kind* that serve *app*."""
     return [daemon for daemon in daemons if daemon.app == app and kind in daemon.program]
 
 

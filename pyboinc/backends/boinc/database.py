@@ -1,8 +1,8 @@
 """A connection to the project's database that reconnects when it is lost.
 
-Every statement commits by itself.  Otherwise a long-lived connection would keep seeing the rows of
-its first query (InnoDB's REPEATABLE READ).  If the server is restarted or drops the connection, the
-statement is sent again, so all statements must be idempotent.
+The connection uses autocommit; otherwise it would keep seeing the snapshot taken by its first query
+(InnoDB's REPEATABLE READ).  If the server restarts or drops the connection, the statement is
+retried, so all statements must be idempotent.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from pyboinc.log import say
 from pyboinc.typed.project_xml import encode_text
 
 READER_TIMEOUT_SECONDS = 3.0
-"""Seconds that ``pyboinc status`` and the like wait for the database."""
+"""How long short-lived commands such as ``pyboinc status`` wait for the database."""
 
 _WARN_AFTER_SECONDS = 2.0
-"""Seconds of waiting after which a master says what it waits for."""
+"""How long an outage lasts before the user is warned."""
 
 _RETRY_SECONDS = 0.25
-"""Seconds between two attempts to reach a server that does not answer."""
+"""The delay between attempts to reach an unavailable server."""
 
 _CONNECT_TIMEOUT_SECONDS = 10
 _READ_TIMEOUT_SECONDS = 600
@@ -36,7 +36,7 @@ _TEMPORARY_ERRORS = frozenset(
 )
 """MySQL's error numbers for no connection, too many connections, a shutdown and a deadlock."""
 
-_ACCESS_ERRORS = frozenset({1044, 1045, 1049, 1698})
+_ACCESS_ERRORS = frozenset({1044, 1045, 1049, 1698})  # access denied, or unknown database
 _DISK_FULL_ERRORS = frozenset({1021, 1114})
 
 _SOCKET_PATHS = ("/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock", "/tmp/mysql.sock")
@@ -45,15 +45,12 @@ Row = tuple[Any, ...]
 
 
 def as_text(value: Any) -> str:
-    """Return the text in a column.  Some servers return it as bytes."""
+    """Return a column's value as text.  Some servers return text columns as bytes."""
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value or "")
 
 
 class Database:
-    """A connection to the database that *login* names.
-
-    If the server does not answer, a statement is repeated for up to *timeout* seconds.
-    """
+    """A connection that retries each statement for up to *timeout* seconds during an outage."""
 
     def __init__(self, login: DatabaseLogin, timeout: float = math.inf) -> None:
         self._login = login
@@ -63,13 +60,13 @@ class Database:
         self._unavailable_since: float | None = None
 
     def select(self, query: str, *values: object) -> list[Row]:
-        """Return the rows that *query* finds; wait for the server if it does not answer."""
+        """Run *query* and return its rows, waiting for the server if it is unavailable."""
         while (rows := self.select_if_available(query, *values)) is None:
             time.sleep(_RETRY_SECONDS)
         return rows
 
     def count(self, source: str, *values: object) -> int:
-        """Return the number of rows in *source*: a table, and perhaps a ``where`` clause."""
+        """Return the number of rows in *source*: a table name and an optional ``where`` clause."""
         return int(self.select(f"select count(*) from {source}", *values)[0][0])
 
     def change(self, query: str, *values: object) -> None:
@@ -77,7 +74,7 @@ class Database:
         self.select(query, *values)
 
     def select_if_available(self, query: str, *values: object) -> list[Row] | None:
-        """Return the rows that *query* finds, or None if the server does not answer just now."""
+        """Run *query* and return its rows, or None if the server is currently unavailable."""
         try:
             rows = self._execute(query, values)
         except _ServerUnavailable as error:
@@ -93,7 +90,7 @@ class Database:
         return rows
 
     def _handle_outage(self, error: _ServerUnavailable) -> None:
-        """Raise if the server has not answered for too long; before that, warn once."""
+        """Warn once about an outage, and raise when it exceeds the timeout."""
         if self._unavailable_since is None:
             self._unavailable_since = time.monotonic()
         waited = time.monotonic() - self._unavailable_since
@@ -102,8 +99,8 @@ class Database:
                 f"the project's database does not answer: {error}; nothing is lost: run the same "
                 "command when the project is well again"
             ) from None
-        is_master = self.timeout > READER_TIMEOUT_SECONDS
-        if is_master and waited > _WARN_AFTER_SECONDS and not self._has_warned:
+        waits_long = self.timeout > READER_TIMEOUT_SECONDS
+        if waits_long and waited > _WARN_AFTER_SECONDS and not self._has_warned:
             self._has_warned = True
             say(
                 f"pyboinc: the project's database does not answer ({error}); nothing is lost, and "
@@ -122,7 +119,7 @@ class Database:
             return list(cursor.fetchall())
         except (err.MySQLError, OSError) as error:
             translated = self._translate_error(error)
-        # If this were raised above, its context would keep the connection alive.
+        # Raised outside the except block, where its context would keep the connection alive.
         self.close()
         raise translated
 
@@ -159,7 +156,7 @@ class Database:
 
 
 class _ServerUnavailable(Exception):
-    """The server does not answer just now."""
+    """The server is temporarily unavailable."""
 
 
 def _connect(login: DatabaseLogin) -> Any:
@@ -184,7 +181,7 @@ def _connect(login: DatabaseLogin) -> Any:
 
 
 def _connect_socket(path: str) -> socket.socket:
-    """Return a socket connected to *path*.  After an error, the driver would not close its own."""
+    """Return a socket connected to *path*.  The driver would leak its own socket on an error."""
     connection = socket.socket(socket.AF_UNIX)
     try:
         connection.settimeout(_CONNECT_TIMEOUT_SECONDS)
@@ -197,10 +194,10 @@ def _connect_socket(path: str) -> socket.socket:
 
 
 def _address_arguments(host: str) -> dict[str, Any]:
-    """Return the driver's arguments for the address *host*.
+    """Return the driver's connection arguments for *host*.
 
-    For this computer that is the server's socket, if it is found.  A socket gets no TLS, which
-    would take a tenth of a second.
+    A local server is reached through its Unix socket if one is found.  TLS is disabled on Unix
+    sockets, because it would add a tenth of a second.
     """
     if host.startswith("/"):
         return {"unix_socket": host, "ssl_disabled": True}

@@ -1,4 +1,8 @@
-"""Converts rows of the project's database into attempts and failures for the master."""
+"""Converts rows of BOINC's ``result`` table into the reports that the user's program receives.
+
+An :class:`Attempt` describes one instance of a job: one run of the slave (the user's code) on one
+host.  A :class:`Failure` describes a job that the project gave up, with all of its attempts.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +29,14 @@ _CLIENT_MESSAGE = re.compile(r"<message>\n?(.*?)</message>", re.DOTALL)
 
 
 def make_attempt(row: InstanceRow) -> Attempt:
-    """Return the attempt that is in a *row* of the database."""
+    """Convert a database *row* into an :class:`Attempt`."""
     stderr = as_text(row.stderr)
     report = read_task_report(stderr)
     outcome, exit_status = "in progress", row.exit_status
     if row.server_state == ServerState.OVER:
         outcome = describe_outcome(row.outcome, row.validate_state)
     if row.outcome in (Outcome.SUCCESS, Outcome.VALIDATE_ERROR) and not row.has_output:
-        # The slave has failed, but has not told its client.
+        # No output means that the slave failed, even though the BOINC client reported success.
         outcome, exit_status = OUTCOME_TEXTS[Outcome.CLIENT_ERROR], 1
     return Attempt(
         instance=int(row.name.rpartition("_")[2]),
@@ -49,7 +53,7 @@ def make_attempt(row: InstanceRow) -> Attempt:
 
 
 def slave_stderr(text: str) -> str:
-    """Return what the slave wrote, without the client's tags, or else the client's message."""
+    """Return the slave's stderr without the client's tags; if empty, the client's error message."""
     report = read_task_report(text)
     if report.stderr.strip():
         return report.stderr.removeprefix("\n")
@@ -59,9 +63,9 @@ def slave_stderr(text: str) -> str:
 
 
 def add_limit_message(attempt: Attempt, limits: Limits, own_limits: Collection[str]) -> Attempt:
-    """Return *attempt* with a line in its stderr about the limit that it has exceeded, if any.
+    """Return *attempt*, with a line appended to its stderr if it exceeded a limit.
 
-    *own_limits* are the names of the limits that the program has set.
+    *own_limits* names the limits that the user's program set itself.
     """
     name = LIMITS_BY_EXIT_STATUS.get(attempt.exit_status)
     if name is None or attempt.signal or attempt.outcome != OUTCOME_TEXTS[Outcome.CLIENT_ERROR]:
@@ -80,12 +84,12 @@ def make_failure(
     own_limits: Collection[str] = (),
     is_purged: bool = False,
 ) -> Failure:
-    """Return the failure of a job whose workunit was given up with this *error_mask*.
+    """Build the report for job number *sequence*, whose workunit ended with *error_mask*.
 
-    *own_limits* are the names of the limits that the program has set.  *is_purged* tells that the
-    project has removed the instances from its database.
+    *own_limits* names the limits that the user's program set itself.  *is_purged* is true if the
+    project has already deleted the job's rows from its database.
     """
-    # Cancelling a job also lowers its limits, so the bits for reached limits are no reason then.
+    # Cancelling also lowers the job's limits, so "limit reached" bits are misleading in that case.
     cancel_bits = error_mask & (ErrorMask.COULDNT_SEND_RESULT | ErrorMask.CANCELLED)
     reason_bits = cancel_bits or error_mask
     reasons = [text for bit, text in REASONS_OF_ERRORS.items() if reason_bits & bit]

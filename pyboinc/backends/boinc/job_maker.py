@@ -1,8 +1,9 @@
-"""Makes one workunit for each call, even if the master was killed before and runs again.
+"""Creates exactly one workunit per job, even if the user's program is killed and restarted.
 
-Only those workunits are made that the project's database does not have.  The work is done page by
-page, so that a million jobs take no more memory than a thousand.  The files of a page are synced
-before its workunits are made, so no workunit is ever without its files.
+The job directory's *spool* stores a *call* for each job: its input, its limits and its *slave* (the
+code to run).  A job's *sequence* is its index in the spool.  Only workunits that are missing from
+the project's database are created.  Jobs are processed in pages to bound memory use, and a page's
+files are synced to disk before its workunits are created.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool_and_journal import SpooledCall
 
 _MAX_ROUNDS = 5
-"""How often create_work is told to make the missing jobs, if some of them are made each time."""
+"""How many times to try creating the jobs that are still missing."""
 
 _MAX_OUTPUT_BYTES = 1 << 32
 
 
 class JobMaker:
-    """Makes the jobs of one batch."""
+    """Creates the workunits of one batch."""
 
     def __init__(
         self, directory: JobDirectory, project: Project, batch: Batch, archives: Archives
@@ -44,18 +45,18 @@ class JobMaker:
         self._create_work = CreateWork(project, batch.number, directory.state)
         self.quorum_check = QuorumCheck(project, directory.path, batch)
         self.refusals_file = project.pyboinc_folder / "failed" / f"{batch.number}.replaced"
-        """Names the workunits whose outputs the assimilator must drop."""
+        """Lists the workunits whose outputs the assimilator must discard."""
 
     # Jobs that were made before.
 
     def check_existing_jobs(
         self, first: int, last: int, jobs_made: int
     ) -> tuple[Sequence[int], list[Workunit]]:
-        """Return which jobs from *first* to *last* are missing, and workunits with an old slave.
+        """Return the missing jobs in ``range(first, last)``, and the workunits with an old slave.
 
-        Jobs below *jobs_made* are never missing: if they have no rows, the project has purged them.
-        Inputs that a power cut has removed are staged again.  Raises :class:`CheckpointMismatch` if
-        a job was made for another input.
+        Jobs below *jobs_made* never count as missing: if they have no rows, the project purged
+        them. Inputs lost in a power cut are staged again.  Raises :class:`CheckpointMismatch` if a
+        workunit was created for a different input.
         """
         refused = self._read_refused_names()
         exists = bytearray(last - first)
@@ -65,7 +66,7 @@ class JobMaker:
             call = self._directory.spool.call(workunit.sequence)
             self._check_input(workunit, call)
             if workunit.finished:
-                # An output that is here was delivered before its workunit was refused.
+                # An output in the job directory arrived before the refusal, so it is kept.
                 is_refused = self._workunit_name(workunit) in refused
                 is_outdated = is_refused and not has_outcome(self._directory, workunit.sequence)
             else:
@@ -79,11 +80,11 @@ class JobMaker:
         return missing, outdated
 
     def refuse_outputs(self, outdated: Sequence[Workunit]) -> None:
-        """Let the assimilator drop the outputs of these workunits, whose slave was changed.
+        """Tell the assimilator to discard the outputs of workunits whose slave has changed.
 
-        This must be done before new workunits are made, because the changed slave may not be signed
-        yet.  Workunits that were refused before stay refused if others were made for their jobs.
-        The rest may be up to date again, because the user may have undone an edit.
+        Call this before creating the replacements, which fails if the new slave is not signed yet.
+        Earlier refusals remain only for workunits that were replaced.  The others may be valid
+        again, because the user may have reverted the edit.
         """
         refused = self._read_refused_names()
         if outdated or refused:
@@ -102,8 +103,8 @@ class JobMaker:
         return workunit_name(self._batch.number, workunit.sequence, workunit.reissue_number)
 
     def _read_workunits(self, first: int, last: int) -> Iterator[Workunit]:
-        """Yield the workunits of the jobs from *first* to *last*."""
-        if not first:
+        """Yield the workunits of the jobs in ``range(first, last)``."""
+        if first == 0:
             for workunits in self._batch.read_pages():
                 yield from (workunit for workunit in workunits if workunit.sequence < last)
             return
@@ -112,7 +113,7 @@ class JobMaker:
             yield from self._batch.find_by_name(names)
 
     def _check_input(self, workunit: Workunit, call: SpooledCall) -> None:
-        """Raise if the workunit was made for another input than its *call* has now."""
+        """Raise if the workunit's input differs from the input of *call*."""
         checksum = md5(self._directory.spool.data(call), usedforsecurity=False).hexdigest()
         if checksum != workunit.input_md5:
             raise CheckpointMismatch(
@@ -122,27 +123,27 @@ class JobMaker:
             )
 
     def _has_current_archive(self, workunit: Workunit, call: SpooledCall) -> bool:
-        """Return whether the workunit has the slave's archive that its call names now."""
+        """Return whether the workunit uses the slave archive that *call* now requires."""
         try:
             return self._stage_archive(call) == workunit.archive
         except NotSigned:
-            return False  # no job can have an archive before it is signed
+            return False  # an unsigned archive can't be in use by any workunit
 
     def _restore_input(self, workunit: Workunit, call: SpooledCall) -> None:
-        """Stage the workunit's input again if a power cut has removed it."""
+        """Stage the workunit's input again if it was lost, as in a power cut."""
         name = f"{self._workunit_name(workunit)}.in"
         if is_staged(self._project, name, call.size):
             return
         stage_file(self._project, name, self._directory.spool.data(call))
         disk.sync_file_system(self._project.download_folder)
-        # If the job is finished by now, the project's file deleter may not remove the file again.
+        # If the job finished meanwhile, BOINC's file deleter may have run already, so clean up.
         if any(row.finished for row in self._batch.find_by_id([workunit.id])):
             unstage_file(self._project, name)
 
     # Making jobs.
 
     def make_jobs(self, sequences: Sequence[int]) -> None:
-        """Make these jobs.  Raise :class:`BackendError` unless all of them exist afterwards."""
+        """Create a workunit for each job; raise :class:`BackendError` if any is still missing."""
         if not sequences:
             return
         expected_count = self._batch.count_workunits() + len(sequences)
@@ -154,7 +155,7 @@ class JobMaker:
             missing = self._find_missing(sequences)
             if not missing:
                 return
-            if len(missing) == len(sequences) and len(errors) > 1:
+            if len(missing) == len(sequences) and len(errors) > 1:  # no progress, repeated errors
                 break
             sequences = missing
         last_error = f" (it said: {errors[-1]})" if errors else ""
@@ -165,7 +166,7 @@ class JobMaker:
         )
 
     def _find_missing(self, sequences: Sequence[int]) -> list[int]:
-        """Return which of these jobs the project does not have."""
+        """Return the *sequences* that have no workunit in the database."""
         missing: list[int] = []
         for page in split_into_pages(sequences):
             workunits = self._batch.find_by_name(self._batch.latest_names(page))
@@ -203,16 +204,16 @@ class JobMaker:
     # Jobs that are done again.
 
     def make_jobs_again(self, workunits: Sequence[Workunit]) -> None:
-        """Make a new workunit for the job of each of these workunits."""
+        """Create a replacement for each of the *workunits*."""
         sequences = sorted(workunit.sequence for workunit in workunits)
         for sequence in sequences:
             self._batch.reissue_counts[sequence] = self._batch.reissue_counts.get(sequence, 0) + 1
         self.make_jobs(sequences)
 
     def find_finished(self, sequences: Sequence[int]) -> list[Workunit]:
-        """Return the latest workunits of those jobs that are finished.
+        """Return the latest workunit of each job in *sequences* that has finished.
 
-        If the project has purged a workunit, the one that is returned for it has the ID 0.
+        A workunit that the project has purged is represented by a placeholder with ID 0.
         """
         workunits = self._batch.find_by_name(self._batch.latest_names(sequences))
         existing = {workunit.sequence: workunit for workunit in workunits}
@@ -223,9 +224,10 @@ class JobMaker:
         ]
 
     def deliver_output_again(self, workunit: Workunit) -> bool:
-        """Put the uploaded output of a workunit into new/ again; return whether that was possible.
+        """Copy a workunit's uploaded output into the job directory's new/ again.
 
-        It is not if the project has deleted the output, or if the master has refused it before.
+        Return False if the project has deleted the output, or if it was already rejected and
+        quarantined.
         """
         if not workunit.id or not workunit.succeeded:
             return False
@@ -244,7 +246,7 @@ class JobMaker:
         return True
 
     def _quarantined_outputs(self, outcome: str) -> Iterator[bytes]:
-        """Yield the outputs in quarantine for the outcome with this file name."""
+        """Yield the contents of earlier, rejected files with the name *outcome*."""
         for path in (self._directory.state / "quarantine").glob(f"{outcome}*"):
             if path.suffix != ".reason":
                 yield path.read_bytes()

@@ -1,7 +1,7 @@
-"""Writes limits that the user has changed into the project's database, for unfinished jobs.
+"""Applies changed job limits to the unfinished workunits in the project's database.
 
-When the scheduler sends an instance, it tells the client the limits in the workunit's row.  An
-instance that was sent before keeps its limits, but its deadline may become later.
+The scheduler reads a workunit's limits when it sends a result (one instance of the job) to a host.
+Results that were already sent keep their limits, but their deadlines may be extended.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from pyboinc.backends.boinc.templates import workunit_columns
 from pyboinc.backends.boinc.workunit_names import parse_workunit
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir import JobDirectory
+from pyboinc.project.states import Outcome, ServerState, ValidateState
 
 _LIMIT_COLUMNS = (
     *("priority", "delay_bound", "min_quorum", "max_error_results"),
@@ -27,10 +28,10 @@ _LIMIT_COLUMNS = (
 def update_limits(
     directory: JobDirectory, database: Database, batch: int, quorum_check: QuorumCheck
 ) -> None:
-    """Give the undecided workunits of *batch* the limits that *directory* has for them now.
+    """Update the unfinished workunits of *batch* to the limits now stored in *directory*.
 
-    A job has the limits of the batch, except those that its call has set.  Raises if the project
-    would compare nothing for the quorum of a job.
+    A job inherits the batch's limits unless it overrides them.  Raises if a job needs a quorum but
+    the project would not compare its outputs.
     """
     spool, batch_limits = directory.spool, Limits(**directory.run_record.limits)
     has_batch_limits = " and ".join(f"{name}=%s" for name in _LIMIT_COLUMNS)
@@ -61,12 +62,12 @@ def _column_values(limits: Limits) -> tuple[float, ...]:
 
 
 def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limits) -> None:
-    """Write limits into the rows of workunits, and let the project's daemons handle the change."""
+    """Write *limits* to the workunits' rows, and have the project's daemons re-examine them."""
     columns = workunit_columns(limits)
     quorum = columns.pop("target_nresults")
     assignments = ", ".join(f"{name}=%s" for name in columns)
-    # A validator may have raised target_nresults, which stays if the quorum does.  MySQL assigns
-    # from left to right, so min_quorum still has its old value in the first assignment.
+    # Keep target_nresults, which a validator may have raised, unless the quorum changes.  MySQL
+    # assigns from left to right, so the first assignment still sees the old min_quorum.
     database.change(
         "update workunit set target_nresults=if(min_quorum=%s, target_nresults, %s), "
         f"{assignments}, transition_time=%s where {UNDECIDED} and id in %s",
@@ -74,14 +75,15 @@ def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limit
     )
     database.change(
         "update result set priority=%s, report_deadline="
-        "if(server_state=4, greatest(report_deadline, sent_time+%s), report_deadline) "
-        "where server_state<=4 and workunitid in %s",
+        f"if(server_state={ServerState.IN_PROGRESS:d}, "
+        "greatest(report_deadline, sent_time+%s), report_deadline) "
+        f"where server_state<={ServerState.IN_PROGRESS:d} and workunitid in %s",
         *(columns["priority"], columns["delay_bound"], list(workunit_ids)),
     )
     # If the quorum is lower now, there may be enough successes already.
     database.change(
         f"update workunit w set need_validate=1 where {UNDECIDED} and id in %s and min_quorum<="
-        "(select count(*) from result r where r.workunitid=w.id and outcome=1 and "
-        "validate_state in (0, 4))",
+        f"(select count(*) from result r where r.workunitid=w.id and outcome={Outcome.SUCCESS:d} "
+        f"and validate_state in ({ValidateState.INIT:d}, {ValidateState.INCONCLUSIVE:d}))",
         list(workunit_ids),
     )

@@ -1,4 +1,4 @@
-"""File permissions on a project's server: who has access, and which command grants it."""
+"""Checks file permissions on a project's server, and suggests commands that grant access."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def group_name(gid: int) -> str:
 
 
 class Barrier(NamedTuple):
-    """A directory that a user may not enter, and the command that opens it."""
+    """A directory that a user may not enter, and the command that grants access."""
 
     directory: Path
     command: str
 
 
 class User(NamedTuple):
-    """A user of this computer, and the groups that the user is in."""
+    """A Unix user and the user's group IDs."""
 
     uid: int
     groups: frozenset[int]
@@ -47,10 +47,7 @@ class User(NamedTuple):
         return user_name(self.uid)
 
     def command_to_grant(self, path: Path, rights: str) -> str | None:
-        """Return the command that gives this user *rights*, such as ``wx``.
-
-        Return None if the user has these rights.
-        """
+        """Return a chmod command that grants *rights*, such as ``wx``; None if none is missing."""
         status = path.stat()
         # Only the first class that the user belongs to counts: owner, group or others.
         user_class, shift = "o", 0
@@ -60,12 +57,12 @@ class User(NamedTuple):
             user_class, shift = "g", 3
         permissions = status.st_mode >> shift
         missing = [right for right in rights if not permissions & _PERMISSION_BITS[right]]
-        if not missing or not self.uid:
+        if not missing or self.uid == 0:  # root needs no permission
             return None
         return shell_quote("chmod", f"{user_class}+{''.join(missing)}", path)
 
     def find_barrier(self, path: Path) -> Barrier | None:
-        """Return the first directory above *path* that is closed to this user, if any."""
+        """Return the topmost ancestor of *path* that this user may not enter, or None."""
         for directory in reversed(path.resolve().parents):
             if command := self.command_to_grant(directory, "x"):
                 return Barrier(directory, command)
@@ -88,9 +85,9 @@ def current_user() -> User:
 
 
 def why_no_access(path: Path, root: Path, rights: str = "rwX") -> str:
-    """Return why this user can't use *path* of the project in *root*, and the command to change it.
+    """Explain why the current user can't access *path*, and how to fix that.
 
-    *rights* are those that the user needs, written as for `chmod`.
+    *root* is the project's directory.  *rights* are the required permissions, in `chmod` syntax.
     """
     user = current_user()
     for directory in reversed(path.absolute().parents):
@@ -99,11 +96,11 @@ def why_no_access(path: Path, root: Path, rights: str = "rwX") -> str:
             return (
                 f"{directory} does not let {user.name} pass; its owner, or root, types: {command}"
             )
-    project = root.stat()
-    group = group_name(project.st_gid)
-    if user.uid != project.st_uid and project.st_gid not in user.groups:
+    root_stat = root.stat()
+    group = group_name(root_stat.st_gid)
+    if user.uid != root_stat.st_uid and root_stat.st_gid not in user.groups:
         return (
-            f"{user.name} is neither {user_name(project.st_uid)}, who owns the project, nor a "
+            f"{user.name} is neither {user_name(root_stat.st_uid)}, who owns the project, nor a "
             f"member of its group {group}; as root: "
             f"{shell_quote('usermod', '-a', '-G', group, user.name)}, then log in anew"
         )

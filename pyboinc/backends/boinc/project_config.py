@@ -1,7 +1,7 @@
-"""A BOINC project on this computer: where its parts are, and whether this user may use them.
+"""Reads the configuration of a local BOINC project, and checks that the current user can use it.
 
-``config.xml`` tells where everything is, for PyBOINC as for BOINC's own programs.  The user must be
-the project's owner or a member of its group.  Error messages name the command that helps.
+Like BOINC's own programs, PyBOINC takes all paths from ``config.xml``.  The user must own the
+project or belong to its group.  Error messages include the command that fixes the problem.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ from pyboinc.printed import escape_for_crontab, shell_quote
 CONFIG_XML = "config.xml"
 
 PYBOINC_FOLDER = "pyboinc"
-"""The directory in a project that belongs to PyBOINC; ``pyboinc setup`` makes it."""
+"""PyBOINC's own directory inside a project, created by ``pyboinc setup``."""
 
 PYBOINC_SUBFOLDERS = ("batches", "failed", "kept", "archives")
-"""The directories in :data:`PYBOINC_FOLDER`, into which the project's group may write."""
+"""The group-writable directories in :data:`PYBOINC_FOLDER`."""
 
 ONE_RESULT_PER_HOST = "one_result_per_host_per_wu"
 ONE_RESULT_PER_USER = "one_result_per_user_per_wu"
-"""Options in ``<config>``.  With either of them no host gets several results of a job."""
+"""Options in ``<config>``; either one prevents a host from getting two results of the same job."""
 
 _FOLDER_OPTIONS = ("download_dir", "upload_dir", "app_dir", "log_dir")
-"""Options in ``<config>`` that name directories which ``make_project`` makes in the project."""
+"""Options in ``<config>`` for the directories that ``make_project`` creates inside the project."""
 
 _DEFAULT_FANOUT = "1024"
-"""How many directories a hierarchy has for BOINC if config.xml does not say."""
+"""BOINC's default number of subdirectories in the download and upload hierarchies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class DatabaseLogin:
 
 
 class Project:
-    """The project in the directory *root*, which has the application *app*."""
+    """The BOINC project in the directory *root*, used with its application *app*."""
 
     def __init__(self, root: Path, app: str) -> None:
         self.root = root.absolute()
@@ -113,7 +113,7 @@ class Project:
         return parse_daemons(self.read_xml(CONFIG_XML)[1])
 
     def read_code_sign_key(self) -> str:
-        """Return BOINC's public key for the files of app versions; it is empty if there is none."""
+        """Return BOINC's public key for verifying app version files, or "" if there is none."""
         path = self.key_folder / "code_sign_public"
         return path.read_text("ascii", "replace") if path.is_file() else ""
 
@@ -125,7 +125,7 @@ class Project:
         return config.value(name)
 
     def _read_fanout(self, config: Element) -> int:
-        """Return how many directories the download and the upload hierarchy have."""
+        """Return the number of subdirectories in the download and upload hierarchies."""
         text = config.value("uldl_dir_fanout") or _DEFAULT_FANOUT
         if not text.isdecimal() or int(text) < 1:
             raise ConfigurationError(
@@ -163,30 +163,30 @@ class Project:
         return self.upload_folder / self._hashed_directory(name) / name
 
     def _hashed_directory(self, name: str) -> str:
-        """Return the directory that BOINC chooses for a file, by digits 1 to 7 of an MD5 hash."""
+        """Return BOINC's subdirectory for a file, derived from hex digits 1 to 7 of an MD5 hash."""
         digits = md5(name.encode(), usedforsecurity=False).hexdigest()[1:8]
         return f"{int(digits, 16) % self.fanout:x}"
 
     def find_misplacement(self) -> tuple[str, str] | None:
-        """Return fault and remedy if the project was copied or moved, and config.xml not changed.
+        """Return (problem, remedy) if config.xml still points to where the project used to be.
 
-        Then config.xml still names the old directory.  The daemons there do not deliver the outputs
-        of batches that are registered here.
+        That happens when a project is copied or moved.  Daemons in the old location do not deliver
+        the outputs of batches registered in the new one.
         """
         config_path = self.root / CONFIG_XML
-        for root in dict.fromkeys(folder.parent for folder in self._configured_folders):
-            remedy = f"write {self.root} for {root} in {config_path}"
+        for old_root in dict.fromkeys(folder.parent for folder in self._configured_folders):
+            remedy = f"write {self.root} for {old_root} in {config_path}"
             try:
-                is_copy = not root.samefile(self.root) and (root / CONFIG_XML).is_file()
+                is_copy = not old_root.samefile(self.root) and (old_root / CONFIG_XML).is_file()
             except FileNotFoundError:
                 return (
-                    f"{config_path} names {root}, which is gone",
+                    f"{config_path} names {old_root}, which is gone",
                     f"if it was moved here: {remedy}",
                 )
             except PermissionError:
                 continue
             if is_copy:
-                return f"{config_path} is that of the project {root}", (
+                return f"{config_path} is that of the project {old_root}", (
                     f"work there; or if this is to be a project of its own: {remedy}, and give it "
                     "a database of its own"
                 )
@@ -199,7 +199,7 @@ class Project:
             raise ConfigurationError("; ".join(fault))
 
     def check_ready(self) -> None:
-        """Raise unless the project has all that a batch needs, and this user may use it."""
+        """Raise unless the project is set up for PyBOINC and the current user can submit jobs."""
         self.check_location()
         folders = (
             self.pyboinc_folder / "batches",
@@ -207,7 +207,7 @@ class Project:
             self.download_folder,
             self.root / "templates",
         )
-        # Without the output template create_work would make nothing, and return 0.
+        # Without the output template, create_work would create nothing but still exit with 0.
         for path in (*folders, self.root / self.output_template):
             if not path.exists():
                 raise ConfigurationError(
@@ -238,9 +238,9 @@ class Project:
         owner = self.root.stat().st_uid
         group = self.root.stat().st_gid
         status = folder.stat()
-        if owner in (0, status.st_uid):
+        if owner in (0, status.st_uid):  # root and the folder's owner need no grant
             return
-        mode = stat.S_IMODE(status.st_mode) | 0o2070
+        mode = stat.S_IMODE(status.st_mode) | stat.S_ISGID | stat.S_IRWXG
         try:
             if status.st_gid != group:
                 os.chown(folder, -1, group)
@@ -266,9 +266,9 @@ def distinct_result_column(config: Element) -> str | None:
 
 
 def is_enabled(text: str | None) -> bool:
-    """Return whether an option with this *text* is on for BOINC's programs.
+    """Return whether BOINC treats a boolean option with this *text* as enabled.
 
-    An empty element means yes, like any number but 0.  *text* is None if there is no element.
+    An empty element or a non-zero number enables it.  *text* is None if the element is absent.
     """
     if text is None:
         return False
@@ -281,12 +281,12 @@ def setup_command(root: Path, app: str) -> str:
 
 
 def cron_line(root: Path) -> str:
-    """Return the line of a crontab that restarts daemons that have ended."""
+    """Return a crontab line that restarts any stopped daemons."""
     return escape_for_crontab(f"*/5 * * * * {shell_quote('cd', root)} && bin/start --cron")
 
 
 def find_project(settings: Settings, record: RunRecord | None) -> Project:
-    """Return the project that the settings name, or else the one that has the batch of *record*."""
+    """Return the project named in *settings*, falling back on the one saved in *record*."""
     values = {"app": settings.app}
     if record is not None:
         values.update(record.project)

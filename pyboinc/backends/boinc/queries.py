@@ -1,11 +1,11 @@
 """Reads and changes batches, workunits and results in the project's database.
 
-Queries that may find a million rows read them in pages.  The only query that runs every second
-finds a single row by its ID.
+A *job* is identified by its *sequence*, its number within the batch.  Reissuing a job creates a new
+workunit that supersedes the old one.  An *instance* is a row of BOINC's ``result`` table: one run
+of a workunit on one host.
 
-The numbers in the SQL are those of :mod:`pyboinc.project.states`.  A result's ``server_state`` is 2
-if it is unsent, 4 in progress, and 5 over.  Its ``outcome`` is 3 for a client error, 4 for no
-reply, 5 if it was not needed, 6 for a validate error, and 7 if its host has detached.
+Queries that may return a million rows are paginated.  The only query that runs every second looks
+up a single row by ID.
 """
 
 from __future__ import annotations
@@ -26,17 +26,19 @@ from pyboinc.project.states import (
     EXIT_ABORTED_BY_PROJECT,
     AssimilateState,
     ErrorMask,
+    Outcome,
+    ServerState,
     ValidateState,
 )
 
 PAGE_SIZE = 2000
-"""How many workunits a query reads or changes."""
+"""The maximum number of workunits that one query reads or changes."""
 
 FEEDER_SLOTS = 100
-"""How many results the feeder offers at a time, if config.xml does not set another number."""
+"""How many results BOINC's feeder offers at a time, unless config.xml overrides it."""
 
 _MAX_CANCELLED_PER_SECOND = 100
-"""Cancelled workunits that the transitioner gets in a second.  It handles about 300 in all."""
+"""Throttles cancellations, because the transitioner handles only about 300 workunits a second."""
 
 INIT, IN_PROGRESS, COMPLETE, ABORTED, RETIRED = range(5)
 """The states of a batch (``html/inc/common_defs.inc``)."""
@@ -45,17 +47,24 @@ UNDECIDED = "canonical_resultid=0 and error_mask=0"
 """The SQL condition for workunits that have neither succeeded nor been given up."""
 
 _FAILED = "canonical_resultid=0 and error_mask<>0"
+_UNSENT, _RUNNING = int(ServerState.UNSENT), int(ServerState.IN_PROGRESS)
+_FAILED_OUTCOMES = (
+    Outcome.CLIENT_ERROR,
+    Outcome.NO_REPLY,
+    Outcome.VALIDATE_ERROR,
+    Outcome.CLIENT_DETACHED,
+)
 
 _MAX_RANDOM = 2**31 - 1
-"""The highest value of the column ``random``.  The feeder offers such results last."""
+"""The highest value of the column ``result.random``; the feeder offers such results last."""
 
 _SELECT_STATE = "select state from batch where id=%s"
 _RESULTS_OF_WORKUNIT = "select * from result r where r.workunitid=w.id and"
 
 _MAX_MESSAGES_SEARCHED = 10_000
-"""How many of the project's last messages are searched for one of a batch."""
+"""How many of the project's most recent trickle messages :meth:`Batch.last_trickle` searches."""
 
-# A workunit's XML names its files: the slave's archive first, and the MD5 of the input last.
+# A workunit's XML lists two files: first the archive with the user's code, then the input.
 _ARCHIVE_COLUMN = "substring_index(substring_index(xml_doc, '</name>', 1), '<name>', -1)"
 _INPUT_MD5_COLUMN = (
     "substring_index(substring_index(xml_doc, '<md5_cksum>', -1), '</md5_cksum>', 1)"
@@ -73,13 +82,13 @@ class Workunit:
     """A workunit that PyBOINC has made for a job."""
 
     id: int
-    #: the number of the job
+    #: the job's number within the batch
     sequence: int
-    #: how many workunits were made for the same job before
+    #: how many earlier workunits the same job had
     reissue_number: int
     succeeded: bool
     error_mask: int
-    #: the file name of the slave's archive; None if the project has purged the row
+    #: file name of the archive with the user's code; None if the project has purged the row
     archive: str | None = None
     input_md5: str | None = None
 
@@ -109,12 +118,12 @@ class InstanceRow(NamedTuple):
 
 
 class OutcomeCounts(NamedTuple):
-    """How many workunits a batch has, and how many of them have an outcome."""
+    """The number of jobs in a batch, in total and by outcome."""
 
     total: int = 0
     done: int = 0
     failed: int = 0
-    #: workunits that have succeeded and whose outputs were not delivered yet
+    #: jobs that succeeded, but whose outputs have not been delivered yet
     arriving: int = 0
 
 
@@ -125,10 +134,10 @@ def split_into_pages(values: Sequence[_Value]) -> Iterator[Sequence[_Value]]:
 
 
 def _tried_by_all_hosts(distinct_column: str) -> str:
-    """Return the SQL condition that all active hosts have had a result of the workunit ``w``.
+    """Return an SQL condition: every active host has already had a result of the workunit ``w``.
 
-    The condition has two parameters.  Both are the time after which an active host has asked the
-    project for work.
+    The condition takes the same timestamp as both of its parameters.  A host is active if it has
+    contacted the project since that time.
     """
     host_column = "id" if distinct_column == "hostid" else "userid"
     active_hosts = (
@@ -143,7 +152,7 @@ def _tried_by_all_hosts(distinct_column: str) -> str:
 
 
 class BatchTable:
-    """The batches of a project, with the apps and the accounts that they belong to."""
+    """Finds and creates batches, and looks up the apps and accounts that they refer to."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -154,7 +163,7 @@ class BatchTable:
         return int(rows[0][0]) if rows else None
 
     def create(self, name: str, app: str, user: str | None, description: str) -> int:
-        """Make a batch called *name*, unless there is one, and return its number."""
+        """Create a batch called *name* unless it exists, and return its number."""
         columns = {
             "user_id": self.owner_id(user),
             "create_time": int(time.time()),
@@ -163,8 +172,8 @@ class BatchTable:
             "state": INIT,
             "description": description.encode("utf-8", "replace").decode(),
         }
-        # BOINC's columns have no defaults.  With "ignore", a strict server fills in those that are
-        # missing here, and cuts off a description that is too long.
+        # BOINC's columns have no defaults.  "insert ignore" makes a strict server fill in the
+        # omitted columns and truncate an overlong description.
         self._database.change(
             f"insert ignore into batch ({', '.join(columns)}) "
             f"select {', '.join(['%s'] * len(columns))} "
@@ -216,11 +225,12 @@ class BatchTable:
         return int(rows[0][0])
 
     def account_id(self, login: str) -> int:
-        """Return the ID of the project's account for this computer's user *login*, or 0.
+        """Return the ID of the BOINC account that matches the Unix user *login*, or 0.
 
-        The account must have this name, or an e-mail address that begins with it.  Anybody can
-        register such an account, and the owner of a batch can abort it and remove its outputs on
-        the web pages.  So the account must also be the only one of these that may submit jobs.
+        An account matches if its name, or the local part of its e-mail address, equals *login*.
+        Anybody can register such an account, and a batch's owner can abort it and delete its
+        outputs on the web pages.  So the account must also be the only match that is allowed to
+        submit jobs.
         """
         rows = self._database.select(
             "select u.id from user u join user_submit s on s.user_id=u.id "
@@ -237,7 +247,7 @@ class Batch:
         self._database = database
         self.number = number
         self.reissue_counts = self._read_reissue_counts()
-        """For each job that was made again, how many workunits were made before the last one."""
+        """Maps the sequence of each reissued job to the number of times it was reissued."""
 
     def state(self) -> int:
         """Return the state of the batch, or ``INIT`` if somebody has removed its row."""
@@ -245,7 +255,7 @@ class Batch:
         return int(rows[0][0]) if rows else INIT
 
     def state_if_available(self) -> int | None:
-        """Return the same as :meth:`state`, or None if the database does not answer just now."""
+        """Like :meth:`state`, but return None if the database is currently unavailable."""
         rows = self._database.select_if_available(_SELECT_STATE, self.number)
         if rows is None:
             return None
@@ -269,7 +279,7 @@ class Batch:
         return {job.sequence: job.reissue_number for job in jobs if job is not None}
 
     def is_latest(self, job: Workunit | JobName) -> bool:
-        """Return whether no later workunit was made for the same job."""
+        """Return whether this is the newest workunit of its job."""
         return job.reissue_number == self.reissue_counts.get(job.sequence, 0)
 
     def workunit_names(self, sequence: int) -> list[str]:
@@ -282,7 +292,7 @@ class Batch:
         return [self.workunit_names(sequence)[-1] for sequence in sequences]
 
     def superseded_names(self) -> list[str]:
-        """Return the names of the workunits for which later ones were made."""
+        """Return the names of the workunits that were replaced by reissuing their jobs."""
         return [name for job in self.reissue_counts for name in self.workunit_names(job)[:-1]]
 
     # Workunits.
@@ -342,11 +352,11 @@ class Batch:
         return bool(self._database.select(query, self.number))
 
     def count_outcomes(self, is_aborted: bool, only_delivered: bool) -> OutcomeCounts:
-        """Count the latest workunit of each job, and the outcomes.
+        """Count the jobs by outcome, considering only the latest workunit of each.
 
-        With *only_delivered*, an outcome counts after the assimilator has delivered it.  The
-        failures of an aborted batch always count, because it may take days until the assimilator is
-        told of workunits that were never sent.
+        With *only_delivered*, an outcome counts only once the assimilator has delivered it.
+        Failures in an aborted batch always count, because workunits that were never sent can take
+        days to reach the assimilator.
         """
         if_delivered = f" and assimilate_state={AssimilateState.DONE:d}" if only_delivered else ""
         is_failed = _FAILED if is_aborted else _FAILED + if_delivered
@@ -363,16 +373,17 @@ class Batch:
         return OutcomeCounts(total, done, failed, arriving=succeeded - done)
 
     def count_running_and_retries(self) -> tuple[int, int]:
-        """Return how many jobs have a running instance, and how many instances were retries.
+        """Return the number of jobs with a running instance, and the number of retries.
 
-        Withdrawn instances are no retries: if a cancelled job is done after all, it may have
-        succeeded at the first try.
+        Withdrawn instances don't count as retries: a cancelled job that is run after all may still
+        succeed on its first try.
         """
         rows = self._database.select(
             "select coalesce(sum(is_running), 0), coalesce(sum(greatest(made-min_quorum, 0)), 0) "
             "from ("
-            "select w.min_quorum, max(r.server_state=4) as is_running, "
-            f"sum(r.outcome<>5 and r.exit_status<>{EXIT_ABORTED_BY_PROJECT}) as made "
+            f"select w.min_quorum, max(r.server_state={_RUNNING}) as is_running, "
+            f"sum(r.outcome<>{Outcome.DIDNT_NEED:d} "
+            f"and r.exit_status<>{EXIT_ABORTED_BY_PROJECT}) as made "
             "from workunit w join result r on r.workunitid=w.id where w.batch=%s "
             "group by w.id, w.min_quorum) as jobs",
             self.number,
@@ -387,19 +398,20 @@ class Batch:
         return [int(number) for (number,) in rows]
 
     def cancel(self, workunit_ids: Sequence[int], reason: ErrorMask = ErrorMask.CANCELLED) -> None:
-        """Give up the undecided ones of these workunits, and add *reason* to their error masks.
+        """Cancel the workunits that are still undecided, adding *reason* to their error masks.
 
-        ``bin/cancel_jobs`` does nearly the same.  But then the assimilator starts a script for each
-        workunit, and the results of all other batches wait.  Here the workunits are marked as
-        delivered, because their master knows of them, or looks for them.
+        ``bin/cancel_jobs`` is similar, but makes the assimilator start a script for each workunit,
+        which delays all other batches.  This method marks the workunits as assimilated instead,
+        since the program that submitted them finds them by itself.
 
-        A validator that has read a row before may write the old error mask back minutes later.  It
-        doesn't write the limits, so the lowered limit still prevents further instances.
+        A validator that read a row earlier may write the old error mask back minutes later.  It
+        never writes the limits, so lowering ``max_total_results`` still prevents further instances.
         """
         for page in split_into_pages(workunit_ids):
             self._database.change(
-                "update result set server_state=5, outcome=5 "
-                "where server_state<=2 and workunitid in %s",
+                "update result "
+                f"set server_state={ServerState.OVER:d}, outcome={Outcome.DIDNT_NEED:d} "
+                f"where server_state<={_UNSENT} and workunitid in %s",
                 list(page),
             )
             self._database.change(
@@ -414,7 +426,7 @@ class Batch:
             )
 
     def wake_daemons(self) -> None:
-        """Let the daemons handle aborted workunits, which the project's web pages don't do."""
+        """Schedule aborted workunits for the daemons, which the project's web pages fail to do."""
         condition = "batch=%s and assimilate_state=0 and error_mask<>0"
         count = self._database.count(f"workunit where {condition}", self.number)
         self._database.change(
@@ -429,36 +441,36 @@ class Batch:
     def ids_tried_by_all_hosts(
         self, distinct_column: str, active_since: float, min_wait: float
     ) -> list[int]:
-        """Return the undecided workunits with a result that no host can get.
+        """Return the IDs of undecided workunits with an unsent result that no host is eligible for.
 
-        No host can get it if every host has had a result of the workunit, because these must differ
-        in the column *distinct_column*: ``hostid`` or ``userid``.  Only hosts that have asked the
-        project for work after *active_since* count, and only if they have had a job of this app:
-        there may be no app version for others.  The result must have waited for *min_wait* seconds,
-        because another host may join the project.
+        The results of a workunit must differ in *distinct_column* (``hostid`` or ``userid``), so a
+        workunit is stuck once every host has tried it.  A host counts only if it has contacted the
+        project after *active_since* and has run this app before, since other hosts may have no app
+        version.  The result must be *min_wait* seconds old, to give new hosts time to join.
         """
         rows = self._database.select(
             "select w.id from workunit w "
             "where w.batch=%s and w.canonical_resultid=0 and w.error_mask=0 "
-            f"and not exists ({_RESULTS_OF_WORKUNIT} r.server_state=4) "
-            f"and exists ({_RESULTS_OF_WORKUNIT} r.server_state=2 and r.create_time<%s) "
+            f"and not exists ({_RESULTS_OF_WORKUNIT} r.server_state={_RUNNING}) "
+            f"and exists ({_RESULTS_OF_WORKUNIT} r.server_state={_UNSENT} and r.create_time<%s) "
             f"and {_tried_by_all_hosts(distinct_column)}",
             *(self.number, int(time.time() - min_wait), int(active_since), int(active_since)),
         )
         return [int(number) for (number,) in rows]
 
     def offer_tried_results_last(self, app: str, distinct_column: str, active_since: float) -> None:
-        """Let the feeder offer those results of *app* last that no host can get.
+        """Move results of *app* that no host is eligible for to the back of the feeder's queue.
 
-        This includes results of other batches.  The feeder looks at twice as many results as it
-        offers, those with the lowest values of ``random``.  If no host can get any of these, no job
-        is sent.  See :meth:`ids_tried_by_all_hosts` for the arguments.
+        This covers all batches.  The feeder reads twice as many results as it has slots, in
+        ascending order of ``random``; if all of them are stuck, no job is sent at all.  See
+        :meth:`ids_tried_by_all_hosts` for the arguments.
         """
-        if self._database.count("result where server_state=2") <= FEEDER_SLOTS:
+        if self._database.count(f"result where server_state={_UNSENT}") <= FEEDER_SLOTS:
             return
         rows = self._database.select(
             "select u.id from result u join workunit w on w.id=u.workunitid "
-            "where u.server_state=2 and u.random<%s and w.appid=(select id from app where name=%s) "
+            f"where u.server_state={_UNSENT} and u.random<%s "
+            "and w.appid=(select id from app where name=%s) "
             f"and {_tried_by_all_hosts(distinct_column)}",
             *(_MAX_RANDOM, app, int(active_since), int(active_since)),
         )
@@ -479,16 +491,16 @@ class Batch:
             "r.exit_status, r.stderr_out, r.hostid, r.sent_time, r.received_time, r.elapsed_time, "
             "h.domain_name, h.os_name, r.xml_doc_out<>'' "
             "from result r left join host h on h.id=r.hostid "
-            f"where r.server_state>=4 and r.hostid<>0 and {condition} order by r.id",
+            f"where r.server_state>={_RUNNING} and r.hostid<>0 and {condition} order by r.id",
             list(ids),
         )
         return [InstanceRow(*row) for row in rows]
 
     def latest_failed_instances(self, limit: int) -> list[InstanceRow]:
-        """Return up to *limit* instances that failed last, without those that were withdrawn."""
+        """Return the *limit* newest failed instances, excluding withdrawn ones."""
         rows = self._database.select(
-            "select id from result where batch=%s "
-            "and (outcome=3 or outcome=6 and xml_doc_out='') "  # xml_doc_out names uploaded files
+            f"select id from result where batch=%s and (outcome={Outcome.CLIENT_ERROR:d} "
+            f"or outcome={Outcome.VALIDATE_ERROR:d} and xml_doc_out='') "  # nothing was uploaded
             f"and exit_status<>{EXIT_ABORTED_BY_PROJECT} order by id desc limit %s",
             self.number,
             limit,
@@ -496,7 +508,7 @@ class Batch:
         return self._select_instances("r.id in %s", [result_id for (result_id,) in rows])
 
     def last_trickle(self) -> tuple[str, float, str] | None:
-        """Return result, time and text of the last ``trickle_up`` from a slave of the batch.
+        """Return the batch's latest trickle-up message as (result name, time, text), or None.
 
         Only the latest rows of the table are searched, because it has no index for the batch.
         """
@@ -519,8 +531,9 @@ class Batch:
         rows = self._database.select(
             "select distinct w.name from workunit w join result r on r.workunitid=w.id "
             "where w.batch=%s and w.error_mask=0 "
-            f"and (r.outcome in (3, 4, 6, 7) or r.validate_state={ValidateState.INCONCLUSIVE:d})",
+            f"and (r.outcome in %s or r.validate_state={ValidateState.INCONCLUSIVE:d})",
             self.number,
+            [int(outcome) for outcome in _FAILED_OUTCOMES],
         )
         jobs = [parse_workunit(str(name)) for (name,) in rows]
         return sorted({job.sequence for job in jobs if job is not None})

@@ -1,4 +1,8 @@
-"""Checks that a project would compare the outputs of a job, before jobs get a quorum above 1."""
+"""Checks that a project really compares outputs, before any job gets a quorum above 1.
+
+The quorum is the number of results that must agree.  The project's validator compares them by the
+*rules* that the user defines in ``app_types.py``.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +24,16 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.log import say
 
 FILES_READ_BY_VALIDATOR = ("app_types.py", ".pyboinc/run.json")
-"""The files in a job directory that the validator reads: the rules, and the list of modules."""
+"""The files that the validator reads from a job directory: the rules and the list of modules."""
 
 _CHECK_TIMEOUT_SECONDS = 60.0
 """How long the validator's interpreter may take to load the rules."""
 
 
 class RefusedForNewBatches(ConfigurationError):
-    """A fault that the first version of PyBOINC did not check for.
+    """A configuration problem that is fatal only for new batches.
 
-    A batch that was begun in spite of it may go on.
+    The first PyBOINC release did not check for it, so batches already under way may continue.
     """
 
 
@@ -46,15 +50,15 @@ class QuorumCheck:
         """Raise if the project would not compare outputs for this *quorum*."""
         if quorum < 2 or self._is_checked:
             return
-        with self._tolerate_if_begun():
+        with self._tolerate_if_started():
             check_quorum(self._project, quorum)
-        with self._tolerate_if_begun():
+        with self._tolerate_if_started():
             check_validator_loads_rules(self._project, self._directory)
         self._is_checked = True
 
     @contextmanager
-    def _tolerate_if_begun(self) -> Iterator[None]:
-        """Turn :class:`RefusedForNewBatches` into a warning if the batch has a quorum already."""
+    def _tolerate_if_started(self) -> Iterator[None]:
+        """Turn :class:`RefusedForNewBatches` into a warning if the batch already uses a quorum."""
         try:
             yield
         except RefusedForNewBatches as error:
@@ -64,19 +68,19 @@ class QuorumCheck:
 
 
 def check_quorum(project: Project, quorum: int) -> None:
-    """Raise if a *quorum* above 1 would compare nothing at *project*.
+    """Raise if a *quorum* above 1 would be meaningless at *project*.
 
-    The error is :class:`RefusedForNewBatches` if the only fault is that one host may get all
-    results of a job.
+    The error is :class:`RefusedForNewBatches` if the only problem is that a single host could get
+    all results of a job.
     """
     if quorum < 2:
         return
     config = project.read_config()
     command = project.setup_command
-    faults, remedies = [], []
+    problems, remedies = [], []
     if distinct_result_column(config) is None:
-        faults.append("a host may get all results of a job, and agree with itself")
-        # `pyboinc setup` doesn't change an option that somebody has set.
+        problems.append("a host may get all results of a job, and agree with itself")
+        # `pyboinc setup` never overrides an explicit option, so the user must edit this one.
         if config.find_text(ONE_RESULT_PER_HOST) is not None:
             remedies.append(
                 f"write <{ONE_RESULT_PER_HOST}>1</{ONE_RESULT_PER_HOST}> into "
@@ -85,15 +89,15 @@ def check_quorum(project: Project, quorum: int) -> None:
     error_class: type[ConfigurationError] = RefusedForNewBatches
     if project.validator_name == "trivial":
         error_class = ConfigurationError
-        faults.append(f"the validator of {project.app} takes all outputs for the same")
+        problems.append(f"the validator of {project.app} takes all outputs for the same")
         command += " --validator script"
-    if not faults:
+    if not problems:
         return
-    if len(faults) > len(remedies):
+    if len(problems) > len(remedies):  # `pyboinc setup` fixes the rest
         remedies.append(f"its owner types: {command}")
     raise error_class(
         f"a quorum of {quorum} would compare nothing at the project {project.root}: "
-        f"{'; '.join([*faults, *remedies])}; or use quorum 1"
+        f"{'; '.join([*problems, *remedies])}; or use quorum 1"
     )
 
 
@@ -127,7 +131,7 @@ def command_to_grant_read(user: User, file: Path) -> str | None:
         return barrier.command
     command_for_file = user.command_to_grant(file, "r")
     if command_for_file and file.name == "run.json":
-        # A chmod would not last, because the master writes this file again and again.
+        # A chmod would not last, because the running program keeps replacing this file.
         return "umask 022, and start the master again"
     return command_for_file
 
@@ -135,9 +139,9 @@ def command_to_grant_read(user: User, file: Path) -> str | None:
 def why_rules_do_not_load(project: Project, directory: Path) -> str | None:
     """Return why the validator can't load the rules and classes in *directory*, or None.
 
-    This runs the interpreter that the validator's script calls, because the script itself would
-    wait, or end its caller, after some errors.  Raises :class:`RefusedForNewBatches` if the
-    interpreter has an older PyBOINC, which can't read the files of today's masters.
+    The check calls the validator's interpreter directly, because after some errors the validator's
+    script would block or terminate its caller.  Raises :class:`RefusedForNewBatches` if that
+    interpreter has a PyBOINC too old to read current job directories.
     """
     try:
         script = Path(project.program_path(scripts.VALIDATE)).read_text("utf-8", "replace")
@@ -150,7 +154,7 @@ def why_rules_do_not_load(project: Project, directory: Path) -> str | None:
             timeout=_CHECK_TIMEOUT_SECONDS,
         )
     except (OSError, subprocess.TimeoutExpired):
-        return None  # nothing is known against the rules
+        return None  # the check is inconclusive, so assume that the rules load
     if not check.returncode:
         return None
     remedy = f"its owner installs this one, and types: {project.setup_command}"

@@ -1,4 +1,4 @@
-"""The scripts that `pyboinc setup` puts into a project's bin/, where the daemons call them."""
+"""The scripts that `pyboinc setup` installs in a project's bin/ for the daemons to call."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ ASSIMILATE, VALIDATE, COMPARE = "pyboinc_assimilate", "pyboinc_validate", "pyboi
 PRESENT, SAME = "pyboinc_present", "pyboinc_same"
 
 NAMES = (ASSIMILATE, VALIDATE, COMPARE, PRESENT, SAME)
-"""The names of all scripts in the project's bin/."""
 
 _SHARED_SOURCES = {COMPARE: VALIDATE, SAME: PRESENT}
-"""Scripts that have the same text as another one, and look at the name they are called by."""
+"""Scripts that share another script's source, and choose their behaviour by their file name."""
 
 
 def read_script(name: str, python: str = sys.executable) -> str:
@@ -24,6 +23,6 @@ def read_script(name: str, python: str = sys.executable) -> str:
 
 
 def find_interpreter(script: str) -> str:
-    """Return the path of the interpreter in the text of a *script*, or "" if it needs none."""
+    """Return the Python interpreter named in the text of a *script*, or "" if there is none."""
     match = re.search(r"^python=(.*)$", script, re.MULTILINE)
     return "".join(shlex.split(match[1])) if match else ""

@@ -1,12 +1,11 @@
 """Puts files into the project's download hierarchy, from which clients download them.
 
-A file appears complete and never changes, because clients keep it and download no other file with
-its name.  File modes don't depend on the umask: the web server must read the files, and the
-project's file deleter must remove them, and both run as other users.  The checksum of a file is
-written after it into ``NAME.md5``.  If that is newer than the file, create_work does not read the
-file again.
+Files appear atomically and never change, because clients cache them by name.  File modes ignore the
+umask, because the web server (which reads the files) and BOINC's file deleter run as other users.
+Each file's checksum is then written to ``NAME.md5``; if that file is the newer of the two,
+create_work skips hashing.
 
-To sync each file would take milliseconds, so the caller syncs the file system once for many.
+Syncing each file would take milliseconds, so the caller syncs the file system once for many files.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ def stage_file(project: Project, name: str, data: bytes) -> None:
 
 
 def is_staged(project: Project, name: str, size: int) -> bool:
-    """Return whether the file *name* has *size* bytes, and a checksum beside it."""
+    """Return whether the file *name* exists with the given *size* and has a checksum file."""
     path = project.download_path(name)
     try:
         return path.stat().st_size == size and os.stat(f"{path}.md5").st_size > 0
@@ -54,14 +53,14 @@ def is_staged(project: Project, name: str, size: int) -> bool:
 
 
 def unstage_file(project: Project, name: str) -> None:
-    """Remove the file *name* and its checksum, if they are there."""
+    """Remove the file *name* and its checksum file, if they exist."""
     path = project.download_path(name)
     disk.remove(path)
     disk.remove(Path(f"{path}.md5"))
 
 
 def _make_shared_directory(path: Path) -> None:
-    """Make a directory into which the project's group can write, unless it exists."""
+    """Create a group-writable directory with its parent's group, unless it exists."""
     try:
         path.mkdir()
     except FileExistsError:
@@ -73,7 +72,7 @@ def _make_shared_directory(path: Path) -> None:
 
 
 def write_shared_file(path: str | Path, data: bytes) -> None:
-    """Replace the file *path* in one step, and let the project's group change it."""
+    """Atomically replace *path* with a group-writable file that contains *data*."""
     directory, name = os.path.split(path)
     temporary = f"{directory}/.{name}.tmp"
     _write_in_place(temporary, data)

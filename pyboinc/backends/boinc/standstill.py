@@ -1,4 +1,4 @@
-"""Finds out why no computer gets any of the jobs that wait at a project."""
+"""Diagnoses why a project's waiting jobs are not being sent to any host."""
 
 from __future__ import annotations
 
@@ -9,27 +9,29 @@ from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project_config import Project
 from pyboinc.log import say
 from pyboinc.printed import pluralize, shell_quote
+from pyboinc.project.states import Outcome, ServerState
 
 REPORT_AFTER_SECONDS = 60.0
 """How long jobs may wait before the user is told why."""
 
 _OFFERED_AFTER_SECONDS = 15
-"""How long it may take until hosts are offered a new result."""
+"""How long it can take before a new result is offered to hosts."""
 
 _POLL_SECONDS = 10.0
+_MAX_HOST_SILENCE_SECONDS = 3600
 
 
 class Diagnosis(NamedTuple):
-    """Why no job is sent, and what helps."""
+    """The reason why no job is sent, and the suggested remedy."""
 
     text: str
     remedy: str
-    #: whether somebody has to do something; otherwise the jobs are sent after a while
+    #: whether somebody must intervene; if not, the jobs will be sent eventually
     is_fault: bool = True
 
 
 class StandstillReporter:
-    """Tells the user once why nothing happens to a batch's jobs."""
+    """Tells the user why a batch has stalled, once for each distinct remedy."""
 
     def __init__(self, database: Database, project: Project) -> None:
         self._database = database
@@ -39,7 +41,7 @@ class StandstillReporter:
         self._reported_remedy: str | None = None
 
     def check(self, batch: int, is_moving: bool) -> None:
-        """If a check is due, report why all jobs of *batch* wait, unless it *is_moving*."""
+        """Report the cause if *batch* has stalled for too long; *is_moving* resets the timer."""
         now = time.monotonic()
         if is_moving:
             self._waiting_since = self._reported_remedy = None
@@ -51,7 +53,7 @@ class StandstillReporter:
             return
         created = oldest_unsent_time(self._database, batch)
         diagnosis: Diagnosis | None
-        if created is None:  # the results are not made yet, or are done: the daemons are late
+        if created is None:  # nothing is waiting to be sent, so the daemons must be behind
             diagnosis = _refer_to_doctor(
                 self._project, "the project's daemons do nothing with them"
             )
@@ -63,33 +65,33 @@ class StandstillReporter:
 
 
 def oldest_unsent_time(database: Database, batch: int) -> int | None:
-    """Return when the oldest unsent instance of *batch* was made, or None if there is none.
+    """Return the creation time of the oldest unsent result of *batch*, or None if there is none.
 
-    Instances of jobs that have failed before don't count, because they may have to wait for another
-    host.
+    Retries of failed jobs are ignored, because they may have to wait for a different host.
     """
     rows = database.select_if_available(
         "select min(r.create_time) from workunit w join result r on r.workunitid=w.id "
-        "where w.batch=%s and w.canonical_resultid=0 and w.error_mask=0 and r.server_state=2 "
-        "and not exists (select 1 from result f where f.workunitid=w.id and f.outcome in (3, 6))",
+        "where w.batch=%s and w.canonical_resultid=0 and w.error_mask=0 "
+        f"and r.server_state={ServerState.UNSENT:d} "
+        "and not exists (select 1 from result f where f.workunitid=w.id "
+        f"and f.outcome in ({Outcome.CLIENT_ERROR:d}, {Outcome.VALIDATE_ERROR:d}))",
         batch,
     )
     return int(rows[0][0]) if rows and rows[0][0] is not None else None
 
 
 def diagnose_unsent_jobs(database: Database, project: Project, created: int) -> Diagnosis | None:
-    """Return why no host got an instance that was *created* at this time.
-
-    Return None if the database does not answer.
-    """
-    rows = database.select_if_available(
+    """Explain why a result *created* at this time is still unsent; None if the database is down."""
+    host_rows = database.select_if_available(
         "select count(*), coalesce(max(rpc_time), 0), coalesce(sum(rpc_time>%s), 0) from host",
         created + _OFFERED_AFTER_SECONDS,
     )
-    sent = database.select_if_available("select count(*) from result where server_state=4")
-    if not rows or not sent:
+    running_rows = database.select_if_available(
+        f"select count(*) from result where server_state={ServerState.IN_PROGRESS:d}"
+    )
+    if not host_rows or not running_rows:
         return None
-    hosts, last_request, hosts_that_asked = map(int, rows[0])
+    hosts, last_request, hosts_that_asked = map(int, host_rows[0])
     address = project.read_config().value("master_url") or "URL"
     if not hosts:
         command = shell_quote("boinccmd", "--project_attach", address)
@@ -106,9 +108,9 @@ def diagnose_unsent_jobs(database: Database, project: Project, created: int) -> 
             "each asks every few minutes, or after hours if jobs crashed there; to have one ask "
             "now, type there: "
             f"{shell_quote('boinccmd', '--project', address, 'update')}",
-            is_fault=time.time() - last_request > 3600,
+            is_fault=time.time() - last_request > _MAX_HOST_SILENCE_SECONDS,
         )
-    if running := int(sent[0][0]):
+    if running := int(running_rows[0][0]):
         return Diagnosis(
             f"its {pluralize(hosts, 'computer')} {'is' if hosts == 1 else 'are'} at work on "
             f"{pluralize(running, 'other job')}",
@@ -119,7 +121,7 @@ def diagnose_unsent_jobs(database: Database, project: Project, created: int) -> 
 
 
 def _diagnose_empty_replies(project: Project, hosts_that_asked: int) -> Diagnosis:
-    """Return why hosts ask for jobs and get none, if config.xml tells."""
+    """Explain why hosts ask for jobs but get none, as far as config.xml reveals it."""
     text = f"{pluralize(hosts_that_asked, 'computer')} asked, and got nothing"
     if any(daemon.missing_feeder_flags for daemon in project.read_daemons()):
         return Diagnosis(

@@ -1,8 +1,7 @@
-"""Writes input templates, which tell create_work the limits of jobs and how clients keep files.
+"""Writes input templates, which tell BOINC's create_work about a job's files and limits.
 
-create_work has had different defaults over the years.  A template sets every limit, so the defaults
-don't matter.  It is named after its content and never changes, so jobs with the same limits share
-it.
+The defaults of create_work have changed over the years, so a template sets every limit.  Templates
+are immutable and named by a hash of their content, so jobs with the same limits share one.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.config.limits import Limits
 
 _ARCHIVE_LIFETIME_SECONDS = 2 * 86400
-"""How long a host keeps a slave's archive after the last job that needed it."""
+"""How long a host caches the archive of the user's code after the last job that needed it."""
 
 _TEMPLATE = """\
 <input_template>
@@ -48,7 +47,7 @@ _TEMPLATE = """\
 def workunit_columns(limits: Limits) -> dict[str, float]:
     """Return the columns of a workunit's row for these *limits*, rounded as in a template."""
     columns = limits.workunit()
-    # Rounded up, because with a deadline of 0 seconds an instance would always be late.
+    # Round up, because with a delay bound of 0 seconds every result would be late.
     columns["delay_bound"] = math.ceil(limits.delay_bound)
     return {
         name: float(_format_number(number)) if isinstance(number, float) else number
@@ -82,7 +81,7 @@ def ensure_template(project: Project, limits: Limits) -> str:
     path = project.root / name
     if not path.exists():
         disk.crash_point("template", name)
-        # Another master may write the same template at the same moment.
+        # Another process may be writing the same template, so the temporary name includes the PID.
         temporary = path.with_name(f".{path.name}.{os.getpid()}")
         with disk.wrap_os_errors("write", path):
             write_shared_file(temporary, text.encode())

@@ -1,19 +1,19 @@
-"""Delivers the failures of a batch to its master, finds lost outputs, and counts its jobs.
+"""Polls a project for one batch: delivers failures, detects lost outputs, and counts jobs.
 
-The project's assimilator puts good outputs into new/.  For a failure it writes a line into
-``<project>/pyboinc/failed/<batch>``, unless the server is older than 2024 and does not tell it the
-batch.  The error messages are in the database.  So that waiting costs little, a master checks
+The *master* (the user's program) reads each job's *outcome*, an output or a failure report, from
+new/ in its job directory.  The project's assimilator puts outputs there.  For a failure it only
+appends a line to ``<project>/pyboinc/failed/<batch>`` (not on servers older than 2024, which don't
+tell it the batch); the error messages are in the database.  To keep waiting cheap, the master
+checks
 
-* several times a second when new/ was changed, and how long the file of failures is;
-* once a second a single row of the database.  It tells whether the batch was aborted.  Further
-  queries follow only if the database answers this one, so the master never waits for it here;
-* now and then all rows of the batch, to count them.  Counting a large batch takes long, so it
-  happens less often: it takes at most a fiftieth of the time, but is done every half minute.  If
-  fewer outcomes have arrived than the project has delivered, some were lost on the way.
+* several times a second: the modification time of new/ and the size of the failure file;
+* once a second: the batch's row, to see whether it was aborted.  Further queries run only if this
+  one succeeds, so that polling does not block while the database is down;
+* occasionally: all rows of the batch, to count them.  This is slow for a large batch, so it is
+  limited to 2% of the time, but runs at least every 30 seconds.
 
-The order matters, because a master takes an outcome for lost if its job is counted and the outcome
-is not in new/.  So rows are counted first, then their outcomes are put into new/, and only then are
-the new counts shown to the master.
+The master assumes that an outcome is lost if it was counted but is not in new/.  So the order
+matters: count the rows, deliver their outcomes to new/, and only then publish the new counts.
 """
 
 from __future__ import annotations
@@ -49,25 +49,25 @@ POLL_SECONDS = 1.0
 """Seconds between two checks of the batch's state in the database."""
 
 MAX_COUNTING_SHARE = 0.02
-"""The share of the time for counting workunits.  Counting instances may take as much again."""
+"""The fraction of time spent counting workunits.  Checking their results has an equal budget."""
 
 MAX_PAUSE_SECONDS = 30.0
 """The longest time between two counts, even if the last one was slow."""
 
 ACTIVE_HOST_SECONDS = 7 * 86400.0
-"""A host that has not asked for work for so long is taken to have left the project."""
+"""A host that has not asked for work for this long is assumed to have left the project."""
 
 NEW_HOST_WAIT_SECONDS = 600.0
 """How long a job that all hosts have tried waits for a new host."""
 
 _FAILURES_PER_QUERY = 50
-"""Not more, because each failure may have a dozen instances with 64 KB of stderr."""
+"""Kept small, because each failed job may have a dozen results with 64 KB of stderr each."""
 
 _BYTES_PER_WRITE = 1 << 24
-"""Failures are collected up to this size, because the disk is synced after each write."""
+"""Failure reports are buffered up to this size, because each write syncs the disk."""
 
 _MAX_ERRORS_CHECKED = 20
-"""How many of the last errors are searched for new kinds."""
+"""How many recent errors are searched for causes that have not been reported yet."""
 
 _MAX_READ_BYTES = 1 << 20
 
@@ -87,9 +87,9 @@ class BatchWatcher:
         self._next_poll = 0.0
         self._next_count = 0.0
         self._next_instance_check = 0.0
-        self._is_over = False
+        self._batch_has_ended = False  # aborted or retired
         self.lost_outputs: list[Workunit] = []
-        """Jobs that have succeeded, but have no output any more; the backend empties the list."""
+        """Workunits that succeeded but whose output is gone.  The backend drains this list."""
         self.outcome_counts = OutcomeCounts()
         """The result of the last count."""
         self.has_counted = False
@@ -97,7 +97,7 @@ class BatchWatcher:
         """How many jobs have a running instance, and how many instances were retries."""
 
     def poll(self) -> bool:
-        """Make those checks that are due; return whether all workunits were counted."""
+        """Run the checks that are due; return whether ``outcome_counts`` was refreshed."""
         self._deliver_reported_failures()
         now = time.monotonic()
         if now < self._next_poll:
@@ -107,7 +107,7 @@ class BatchWatcher:
         state = self._batch.state_if_available()
         if state is None:
             return False
-        self._cancel_if_over(state)
+        self._cancel_if_ended(state)
         if now >= self._next_instance_check:
             self._check_instances()
         if now < self._next_count:
@@ -115,20 +115,20 @@ class BatchWatcher:
         self.count_and_deliver()
         return True
 
-    def _cancel_if_over(self, state: int) -> None:
+    def _cancel_if_ended(self, state: int) -> None:
         """Cancel all jobs if somebody has aborted or retired the batch on the web pages."""
-        is_over = state in (ABORTED, RETIRED)
-        if is_over == self._is_over:
+        has_ended = state in (ABORTED, RETIRED)
+        if has_ended == self._batch_has_ended:
             return
-        self._is_over = is_over
+        self._batch_has_ended = has_ended
         self._next_count = 0.0
-        if is_over:
+        if has_ended:
             # "Retire" on the web pages cancels only unsent jobs, and does not tell the daemons.
             self._batch.cancel(self._batch.unfinished_ids())
             self._batch.wake_daemons()
 
     def _fetch_kept_outputs(self) -> None:
-        """Fetch the outputs that the assimilator has kept because it could not write into new/."""
+        """Collect the outputs that the assimilator set aside when it could not write to new/."""
         names = sorted(filter(OUTCOME_NAME.fullmatch, disk.listing_if_any(self._kept_folder)))
         for name in names:
             paths = (self._directory.new / name, self._directory.old / name)
@@ -145,13 +145,13 @@ class BatchWatcher:
     def _deliver_reported_failures(self) -> None:
         """Deliver the failures that the assimilator has reported since the last call.
 
-        It also reports workunits that have succeeded, but have no output.  These are added to
+        The assimilator also reports workunits that succeeded without an output.  Those are added to
         ``lost_outputs``.
         """
         while lines := self._failure_lines.read_new_lines():
             reported = list(filter(None, map(self._parse_failure_line, lines)))
             without_output = {workunit.id for workunit in reported if not workunit.error_mask}
-            # A row in the database is newer than its line, but the project may have purged it.
+            # Prefer the database row, which is newer; fall back on the line if the row was purged.
             rows = self._batch.find_by_id([workunit.id for workunit in reported])
             latest = {workunit.id: workunit for workunit in [*reported, *rows]}
             missing = [
@@ -176,10 +176,10 @@ class BatchWatcher:
         return Workunit(workunit_id, job.sequence, job.reissue_number, not error_mask, error_mask)
 
     def deliver_failures(self, workunits: Sequence[Workunit]) -> None:
-        """Put failures into new/ for the jobs of these workunits, which were given up.
+        """Write a failure report to new/ for each of the *workunits*, which were given up.
 
-        A job may have succeeded after it was given up.  But the project's file deleter removes the
-        outputs of such jobs at once, so it still counts as failed.
+        A job that succeeded after it was given up still counts as failed, because BOINC's file
+        deleter removes its output immediately.
         """
         failures: dict[int, bytes] = {}
         for start in range(0, len(workunits), _FAILURES_PER_QUERY):
@@ -218,7 +218,7 @@ class BatchWatcher:
         return failure_to_bytes(failure)
 
     def make_attempts(self, sequence: int, instances: Sequence[InstanceRow]) -> tuple[Attempt, ...]:
-        """Return the attempts at a job, made from its *instances* in the database."""
+        """Convert the result rows of job number *sequence* into :class:`Attempt` objects."""
         if not instances:
             return ()
         limits, own_limits = self._job_limits(sequence)
@@ -233,16 +233,16 @@ class BatchWatcher:
 
     def _needs_outcome(self, workunit: Workunit) -> bool:
         """Return whether the master still needs an outcome of this workunit."""
-        # The master itself takes care of the jobs of `pyboinc rerun`.
+        # The master handles jobs from `pyboinc rerun` itself.  They are (first, count) ranges.
         reruns = self._directory.run_record.again.values()
-        if any(first <= workunit.sequence < first + n for pairs in reruns for first, n in pairs):
+        if any(first <= workunit.sequence < first + n for spans in reruns for first, n in spans):
             return False
         is_latest = self._batch.is_latest(workunit)
-        is_called = workunit.sequence < len(self._directory.spool)
-        return is_latest and is_called and not has_outcome(self._directory, workunit.sequence)
+        is_in_spool = workunit.sequence < len(self._directory.spool)
+        return is_latest and is_in_spool and not has_outcome(self._directory, workunit.sequence)
 
     def _record_latest_errors(self) -> None:
-        """Record why the last instances have failed, although their jobs may be tried again."""
+        """Record why the most recent results failed, even if their jobs will be retried."""
         if self._first_errors.is_full:
             return
         for instance in self._batch.latest_failed_instances(_MAX_ERRORS_CHECKED):
@@ -259,10 +259,10 @@ class BatchWatcher:
             self._first_errors.note(instance, cause)
 
     def _give_up_jobs_tried_everywhere(self) -> None:
-        """Give up jobs that every host has tried, because their next results would wait for ever.
+        """Give up jobs that every host has tried, because their retries would wait forever.
 
-        Until then, the feeder offers such results last.  This includes results of other batches,
-        whose masters may have ended.
+        Until a job is given up, its results are moved to the back of the feeder's queue.  That also
+        applies to other batches, whose masters may no longer be running.
         """
         try:
             distinct_column = distinct_result_column(self._project.read_config())
@@ -295,13 +295,13 @@ class BatchWatcher:
 
     def _count_outcomes(self, only_delivered: bool) -> OutcomeCounts:
         start_time = time.monotonic()
-        counts = self._batch.count_outcomes(self._is_over, only_delivered)
+        counts = self._batch.count_outcomes(self._batch_has_ended, only_delivered)
         self.has_counted = True
         self._next_count = _next_check_time(start_time)
         return counts
 
     def _check_instances(self) -> None:
-        """Count instances, record why they failed, and give up jobs that no host can try."""
+        """Count running results, record their errors, and give up jobs that no host can take."""
         start_time = time.monotonic()
         self.running, self.retries = self._batch.count_running_and_retries()
         self._give_up_jobs_tried_everywhere()
@@ -311,16 +311,13 @@ class BatchWatcher:
 
 
 def _next_check_time(start_time: float) -> float:
-    """Return when to repeat a check that began at *start_time* and has just ended.
-
-    The next one is later if this one was slow: see :data:`MAX_COUNTING_SHARE`.
-    """
+    """Return when to repeat a check that began at *start_time*; slower checks run less often."""
     now = time.monotonic()
     return now + min((now - start_time) / MAX_COUNTING_SHARE, MAX_PAUSE_SECONDS)
 
 
 def has_outcome(directory: JobDirectory, sequence: int) -> bool:
-    """Return whether new/ or old/ has an outcome of the job."""
+    """Return whether the job has an outcome, either pending in new/ or handled in old/."""
     return any(
         os.path.lexists(folder / directory.outcome(sequence, kind).file)
         for folder in (directory.new, directory.old)

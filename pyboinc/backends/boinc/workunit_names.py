@@ -1,8 +1,8 @@
-"""Makes and parses the names that jobs and their files have at the project.
+"""Builds and parses the names of a project's workunits and files.
 
-A job is the workunit ``pyb_<batch>_<sequence>``.  If it is done again for the n-th time, it is the
-new workunit ``pyb_<batch>_<sequence>_<n>``, because a BOINC project uses each name only once.  The
-outcomes in new/ have the same name each time.
+A job's workunit is called ``pyb_<batch>_<sequence>``, where *sequence* is the job's number within
+the batch.  BOINC never reuses a name, so the n-th reissue of the job is called
+``pyb_<batch>_<sequence>_<n>``.  The job's file in the job directory keeps the same name throughout.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class JobName(NamedTuple):
 
     batch: int
     sequence: int
-    #: how many workunits were made for the same job before
+    #: how many earlier workunits the same job had
     reissue_number: int
 
 
@@ -41,14 +41,14 @@ def parse_workunit(name: str) -> JobName | None:
 
 
 def archive_name(signed: bytes) -> str:
-    """Return the file name for a *signed* slave archive, which depends on its content alone."""
+    """Return the file name for a *signed* archive of the user's code, based on its hash."""
     return f"pyb_slave_{sha256(signed).hexdigest()[:32]}.zip"
 
 
 def registered_imports(registration: str) -> list[str]:
-    """Return the modules of packages that a batch's slaves import.
+    """Return the third-party modules that a batch's jobs import.
 
-    They are in the third line of its *registration*, the text of ``pyboinc/batches/<batch>``.
+    They are on the third line of *registration*, the text of the file ``pyboinc/batches/<batch>``.
     """
     return [name for line in registration.splitlines()[2:] for name in line.split()]
 
@@ -56,8 +56,8 @@ def registered_imports(registration: str) -> list[str]:
 def registered_directory(registration: str) -> Path:
     """Return the job directory of a batch from its *registration*.
 
-    The first line of the registration is the directory new/ for outputs, the second one the job
-    directory.  Without a second line, the job directory is the parent of new/.
+    The first line is the path of new/, which receives the outputs, and the second line is the job
+    directory.  If the second line is missing, the job directory is the parent of new/.
     """
     new, *directory = registration.splitlines() or [""]
     return Path(directory[0]) if directory else Path(new).parent

@@ -1,4 +1,4 @@
-"""Reads a project's XML files like BOINC's own programs, and finds where each element is."""
+"""Parses a project's XML files as BOINC does, recording the byte offsets of each element."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ _REST_OF_TAG = re.compile(rb"""[^"'>]*(?:(?:"[^"]*"|'[^']*')[^"'>]*)*>""")
 
 @dataclass
 class Element:
-    """An XML element, and its place in the file: each number is an offset in bytes."""
+    """An XML element and its position in the file, as byte offsets."""
 
     name: str
-    #: where the start tag begins
+    #: offset of the start tag's ``<``
     start: int
     content_start: int = 0
     content_end: int = 0
-    #: where the end tag ends
+    #: offset just after the end tag's ``>``
     end: int = 0
     characters: str = ""
     children: list[Element] = field(default_factory=list)
 
     @property
     def text(self) -> str:
-        """The element's own text, without that of its children, and stripped."""
+        """The element's stripped text, excluding the text of its children."""
         return decode_letters(self.characters.strip())
 
     def find_all(self, name: str) -> list[Element]:
@@ -38,7 +38,7 @@ class Element:
     def find_text(self, name: str) -> str | None:
         """Return the text of the last child called *name*, or None.
 
-        BOINC's programs, too, use the last one if there are several.
+        If there are several, BOINC's programs also use the last one.
         """
         return next((child.text for child in reversed(self.find_all(name))), None)
 
@@ -59,7 +59,7 @@ def parse(data: bytes, name: str) -> Element:
 
 
 class _ElementReader:
-    """Reads elements with expat, which tells at which byte each tag begins."""
+    """Builds the element tree with expat, which reports the byte offset of each tag."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -99,6 +99,6 @@ class _ElementReader:
 
 
 def _find_end_of_tag(data: bytes, start: int) -> int:
-    """Return where the tag ends that begins at *start*.  A `>` in quotes doesn't end it."""
+    """Return the offset just after the tag that begins at *start*, ignoring any quoted `>`."""
     tag = _REST_OF_TAG.match(data, start)
     return tag.end() if tag else len(data)

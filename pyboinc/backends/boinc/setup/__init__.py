@@ -1,1 +1,1 @@
-"""What a project's administrator does once: PyBOINC in the directory of a BOINC project."""
+"""Implements `pyboinc setup`, which an administrator runs once to prepare a BOINC project."""

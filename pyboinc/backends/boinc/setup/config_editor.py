@@ -1,7 +1,7 @@
 """Edits config.xml: adds the app's daemons, and the options that PyBOINC needs.
 
-An option is changed only if it still has the value from `make_project`.  Any other value was chosen
-by somebody, and stays.
+An option is changed only if it is absent or still has the value that BOINC's `make_project` wrote.
+Any other value is the administrator's choice and is left alone.
 """
 
 from __future__ import annotations
@@ -24,28 +24,28 @@ from pyboinc.errors import ConfigurationError
 
 
 class Option(NamedTuple):
-    """An element of `<config>`."""
+    """An option in the `<config>` element of config.xml."""
 
     name: str
     #: the value that `make_project` writes, or None if it writes no such element
     default: str | None
-    #: the value that jobs of PyBOINC need
+    #: the value that PyBOINC needs
     wanted: str
 
 
 OPTIONS = (
     Option(ONE_RESULT_PER_HOST, None, "1"),
-    # Results for each core and day: enough to keep a host busy even with short jobs.
+    # Results per core per day: enough to keep a host busy even with short jobs.
     Option("daily_result_quota", "500", "10000"),
-    # Seconds.  Without a limit, a host that got no work may wait for a day before it asks again.
+    # In seconds.  Without it, a host that got no work may wait a day before asking again.
     Option("next_rpc_delay", None, "60"),
-    # Without it, 64-bit clients that can run 32-bit programs get these half of the time.
+    # Without it, 64-bit hosts that also support 32 bits get the 32-bit version half the time.
     Option("prefer_primary_platform", None, "1"),
 )
 
 
 class ConfigEditor:
-    """Changes the text of config.xml in memory, and appends each change to *edits*."""
+    """Edits the text of config.xml in memory, and appends each change to *edits*."""
 
     def __init__(self, data: bytes, edits: list[Edit]) -> None:
         self.data = data
@@ -53,17 +53,17 @@ class ConfigEditor:
 
     @property
     def daemons(self) -> list[Daemon]:
-        """The daemons in the present text."""
+        """The daemons in the edited text."""
         return daemon_config.parse_daemons(parse(self.data, CONFIG_XML))
 
     def set_option(self, option: Option) -> None:
-        """Give *option* the wanted value, unless somebody has chosen another one."""
+        """Set *option* to its wanted value, unless the administrator chose a different one."""
         config = parse(self.data, CONFIG_XML).find_all("config")[-1]
         current = config.find_text(option.name)
         if current == option.wanted or current not in (None, option.default):
             return
         if option.name == ONE_RESULT_PER_HOST and distinct_result_column(config):
-            return
+            return  # the stricter per-user option is enabled
         text = f"<{option.name}>{option.wanted}</{option.name}>"
         if current is None:
             self._insert(config, text)
@@ -71,29 +71,29 @@ class ConfigEditor:
             self._replace(config.find_all(option.name)[-1], text)
 
     def add_feeder_flags(self) -> None:
-        """Give the project's feeders the flags that they need."""
-        for daemon in reversed(self.daemons):  # because an edit moves the elements after it
+        """Add any missing required flags to the project's feeders."""
+        for daemon in reversed(self.daemons):  # an edit shifts the offsets of later elements
             if flags := daemon.missing_feeder_flags:
                 self._set_command(daemon, " ".join([daemon.command, *flags]))
 
     def ensure_daemon(self, kind: str, app: str, validator: str, any_validator: bool) -> None:
         """Add or update the app's daemon of this *kind*.
 
-        Raises if somebody else has added one that does something else.  With *any_validator*,
-        somebody else's validator is accepted whatever it does.
+        Raises if the administrator has configured a daemon of this kind that behaves differently.
+        With *any_validator*, any validator of the administrator's is accepted.
         """
         command = daemon_config.daemon_command(kind, app, validator)
-        written = "".join(edit.after for edit in self._edits)
-        present = daemon_config.find_daemons(self.daemons, app, kind)
-        ours = [daemon for daemon in present if f"<cmd>{daemon.command}</cmd>" in written]
-        others = [daemon for daemon in present if daemon not in ours]
+        added_text = "".join(edit.after for edit in self._edits)
+        existing = daemon_config.find_daemons(self.daemons, app, kind)
+        ours = [daemon for daemon in existing if f"<cmd>{daemon.command}</cmd>" in added_text]
+        others = [daemon for daemon in existing if daemon not in ours]
         if kind == daemon_config.ASSIMILATOR:
             has_equivalent = any(daemon.delivers_to_pyboinc for daemon in others)
         else:
             has_equivalent = any(any_validator or d.validator_name == validator for d in others)
         if has_equivalent or any(daemon.command == command for daemon in ours):
             return
-        if ours:  # an earlier PyBOINC has written it, or the validator is another one now
+        if ours:  # written by an older PyBOINC, or for a different validator
             self._set_command(ours[0], command)
         elif others:
             raise ConfigurationError(
@@ -123,10 +123,10 @@ class ConfigEditor:
 
 
 def with_host_name(data: bytes, root: Path) -> bytes:
-    """Return config.xml with the name of this computer in place of `localhost`.
+    """Return config.xml with `localhost` replaced by this computer's name.
 
-    `make_project` writes `localhost` if the computer's address has that name, and then `bin/start`
-    starts nothing.  The edits are not recorded, so `--remove` leaves them: all apps need them.
+    `make_project` writes `localhost` if the computer's address resolves to that name, and then
+    `bin/start` starts nothing.  Every app needs this fix, so it is not recorded for `--remove`.
     """
     editor = ConfigEditor(data, [])
     editor.set_option(Option("host", "localhost", host_name()))

@@ -1,8 +1,8 @@
 """Restarts a project's daemons if their commands in config.xml have changed.
 
-`bin/start` only starts daemons that do not run.  `bin/stop` does not wait until they have ended
-(under Python 3), so `bin/start` would find a busy one still running.  Therefore `pyboinc setup`
-ends the daemons itself, and waits for them.
+`bin/start` only starts daemons that are not running, and `bin/stop` (under Python 3) does not wait
+for them to exit, so a busy daemon would never be restarted.  `pyboinc setup` therefore stops the
+daemons itself and waits for them.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from pyboinc.backends.boinc.setup.steps import RunProgram, Step
 from pyboinc.errors import BackendError
 
 _END_TIMEOUT_SECONDS = 300.0
-"""How long a daemon may take to end, because it first finishes what it is doing."""
+"""How long a daemon may take to exit; it finishes its current work first."""
 
 _STOP_FILES = ("stop_daemons", "stop_sched")
 """If one of these files exists, the project is stopped."""
 
 
 def find_process(root: Path, daemon: Daemon) -> int | None:
-    """Return the process ID of *daemon*, if it runs here."""
+    """Return the process ID of *daemon*, or None if it is not running on this computer."""
     try:
         process_id = int((root / f"pid_{host_name()}" / daemon.pid_file).read_text().split()[0])
     except (OSError, ValueError, IndexError):
@@ -37,10 +37,10 @@ def find_process(root: Path, daemon: Daemon) -> int | None:
 
 
 def _is_running(process_id: int, daemon: Daemon) -> bool:
-    """Return whether the process with this ID is the daemon, and runs.
+    """Return whether the process with this ID is alive and is running *daemon*.
 
-    The ID in an old pid file may belong to another process by now.  A process that has ended has no
-    command line, even if its parent has not waited for it.
+    The ID in a stale pid file may have been reused.  A zombie has an empty command line, so it does
+    not count as running.
     """
     try:
         return daemon.program.encode() in Path(f"/proc/{process_id}/cmdline").read_bytes()
@@ -49,7 +49,7 @@ def _is_running(process_id: int, daemon: Daemon) -> bool:
 
 
 def is_any_running(root: Path, daemons: Iterable[Daemon]) -> bool:
-    """Return whether any of *daemons* runs here, and the project is not stopped."""
+    """Return whether the project is started and any of *daemons* is running on this computer."""
     if any((root / name).exists() for name in _STOP_FILES):
         return False
     return any(find_process(root, daemon) for daemon in daemons)
@@ -62,7 +62,7 @@ def host_name() -> str:
 
 @dataclass
 class EndDaemon:
-    """Ends a daemon whose command has changed, and waits for it."""
+    """A setup step that stops a daemon whose command has changed, and waits for it to exit."""
 
     daemon: Daemon
     process: int
@@ -88,9 +88,9 @@ def restart_steps(
 ) -> list[Step]:
     """Return the steps that restart daemons after a change of config.xml.
 
-    *before* and *after* are the daemons in the old and the new file.  Daemons whose command has
-    changed are restarted.  Those of *app* are also started if they don't run.  If the project is
-    stopped, there are no steps.
+    *before* and *after* are the daemons in the old and the new file.  Daemons whose command changed
+    are restarted, and those of *app* are started if they are not running.  A stopped project needs
+    no steps.
     """
     if not is_any_running(root, before):
         return []

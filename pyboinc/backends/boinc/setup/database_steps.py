@@ -1,4 +1,4 @@
-"""The steps in which `pyboinc setup` changes the app versions in the project's database."""
+"""The steps of `pyboinc setup` that change app versions in the project's database."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _VERSION_CONDITION = (
 
 @dataclass
 class RetireVersions:
-    """Stops sending jobs to hosts that have these versions.
+    """Marks app versions as deprecated, so that they are no longer sent to hosts.
 
-    The rows stay in the database, because they tell which file names were used already.
+    The rows stay in the database as a record of which file names have been used.
     """
 
     login: DatabaseLogin
     app: str
-    #: number and platform of each version
+    #: (number, platform) pairs
     versions: Collection[tuple[int, str]]
     reason: str
 
@@ -65,6 +65,7 @@ def _version_names(versions: Collection[tuple[int, str]]) -> str:
 
 
 def _change_versions(step: RetireVersions | DeleteRetiredVersions, query: str) -> None:
+    """Run *query*, which ends with ``_VERSION_CONDITION``, for each version of *step*."""
     with closing(Database(step.login, _TIMEOUT_SECONDS)) as database:
         for number, full_platform in sorted(step.versions):
             platform, _, plan_class = full_platform.partition("__")

@@ -1,4 +1,8 @@
-"""Checks that app versions which were built can replace those that a project has."""
+"""Checks that newly built app versions can safely replace a project's current ones.
+
+An app version is the runtime for one platform.  It bundles third-party packages, and the public key
+with which it verifies slaves (the user's code for a job).
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from pyboinc.slave.archive import key_id
 class NewVersions:
     """The app versions that `pyboinc setup` adds to a project.
 
-    With *force*, they are added in spite of some faults.
+    *force* permits a version that trusts a different key or lacks some packages.
     """
 
     def __init__(self, project: OwnedProject, force: bool) -> None:
@@ -28,7 +32,7 @@ class NewVersions:
         self._registration = registration.read_registration_if_possible(project.login, project.app)
         self._built_folders: dict[Version, Path] = {}
         self.revived: list[Version] = []
-        """Versions that were retired by `--remove`, and are added again."""
+        """Versions that `--remove` retired and that are now being added again."""
 
     def add(self, version: Version, folder: Path, is_installed: bool, key: str | None) -> None:
         """Add a version that was built into *folder*; raise if hosts could not use it.
@@ -43,7 +47,7 @@ class NewVersions:
             self._check_packages(version)
 
     def _check_key(self, version: Version, project_key: str) -> None:
-        """Raise if *version* refuses slaves that the project's key has signed."""
+        """Raise if *version* would reject slaves signed with the project's key."""
         folder = self._built_folders[version]
         trusted_key = app_versions.read_version(version, folder).key
         if trusted_key not in (None, key_id(project_key)) and not self._force:
@@ -54,13 +58,13 @@ class NewVersions:
             )
 
     def _check_files_unchanged(self, version: Version) -> None:
-        """Raise if volunteers may have other files with the names that this *version* uses.
+        """Raise if *version* was registered earlier with different files, which hosts may cache.
 
-        If its files are the same, and `--remove` has retired it, add it to ``revived``.
+        If the files are identical and the version is retired, add it to ``revived``.
         """
         registered = self._registration
-        key = (version.number, version.platform)
-        if registered is None or key not in registered.versions:
+        version_id = (version.number, version.platform)
+        if registered is None or version_id not in registered.versions:
             return
         if registered.has_other_files(
             version, self._built_folders[version], self._project.read_code_sign_key()
@@ -72,11 +76,11 @@ class NewVersions:
                 f"{shell_quote('pyboinc', 'build', '--version', number)} and the flags of the last "
                 "time"
             )
-        if key in registered.retired:
+        if version_id in registered.retired:
             self.revived.append(version)
 
     def _check_packages(self, version: Version) -> None:
-        """Raise if *version* lacks packages that hosts of its platform have had until now."""
+        """Raise if *version* drops packages that the current version for its platform provides."""
         new = app_versions.read_version(version, self._built_folders[version])
         current_versions = {current.platform: current for current in self._current_versions()}
         current = current_versions.get(version.platform)
@@ -93,7 +97,7 @@ class NewVersions:
             )
 
     def _current_versions(self) -> list[CurrentVersion]:
-        """Return the version that each platform gets now."""
+        """Return each platform's current version, from the database or else from the files."""
         folder = self._project.path(f"apps/{self._project.app}")
         registered = {(version.number, version.platform) for version in versions_in(folder)}
         if self._registration is not None:
@@ -101,7 +105,7 @@ class NewVersions:
         return app_versions.current_versions(registered, folder)
 
     def plan_retirements(self) -> Iterator[RetireVersions]:
-        """Yield steps that retire versions which lack packages of newer ones."""
+        """Yield a step to retire each version that lacks packages found in newer versions."""
         if self._registration is None:
             return
         newest = {version.platform: version for version in self._current_versions()}

@@ -1,4 +1,4 @@
-"""The project that `pyboinc setup` changes, and its files."""
+"""Gives `pyboinc setup` access to a project's files, after checking that the user owns them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _APP_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,49}")
 
 
 class OwnedProject(Project):
-    """A project that this user owns, and the record of earlier runs of `pyboinc setup`."""
+    """A project owned by the current user, with the record of earlier `pyboinc setup` runs."""
 
     def __init__(self, root: Path, app: str) -> None:
         if not _APP_NAME.fullmatch(app):
@@ -56,7 +56,7 @@ class OwnedProject(Project):
         return self.root / name
 
     def relative_name(self, path: Path) -> str:
-        """Return *path* relative to the project, or all of it if it is outside the project."""
+        """Return *path* relative to the project, or unchanged if it lies outside the project."""
         return str(path.relative_to(self.root) if path.is_relative_to(self.root) else path)
 
     def has_mode(self, name: str, bits: int) -> bool:
@@ -72,7 +72,7 @@ class OwnedProject(Project):
             return None
 
     def check_programs(self, names: list[str]) -> None:
-        """Raise if one of these programs of BOINC is missing in the project's bin/."""
+        """Raise if any of these BOINC programs is missing from the project's bin/."""
         for name in names:
             path = self.path(f"bin/{name}")
             if not os.access(path, os.X_OK):

@@ -19,38 +19,38 @@ FORMAT = 1
 
 @dataclass
 class SetupRecord:
-    """What `pyboinc setup` has changed; file names are relative to the project.
+    """The changes made by `pyboinc setup`, as stored in ``setup.json``.
 
-    The fields are those of the file ``setup.json``.
+    File names are relative to the project.
     """
 
     app: str
-    #: for each XML file the edits made in it
+    #: XML file -> the edits made to it
     edits: dict[str, list[Edit]] = field(default_factory=dict)
-    #: for each file of PyBOINC's the SHA-256 of every content that it has had
+    #: file that PyBOINC installed -> SHA-256 of every version written
     files: dict[str, list[str]] = field(default_factory=dict)
-    #: the directories that were made
+    #: the directories that were created
     directories: list[str] = field(default_factory=list)
-    #: for each file and directory whose mode was changed the old mode
+    #: path whose mode was changed -> original mode
     modes: dict[str, int] = field(default_factory=dict)
-    #: for each backup the name of the original file
+    #: backup file -> the file that it is a copy of
     backups: dict[str, str] = field(default_factory=dict)
-    #: for each edited file of the project the SHA-256 of every content that was written into it
+    #: project file that PyBOINC edited -> SHA-256 of every version written
     texts: dict[str, list[str]] = field(default_factory=dict)
     #: the app, the platforms and the versions that were added to the project's database
     registered: list[str] = field(default_factory=list)
 
     def has_written(self, name: str, data: bytes) -> bool:
-        """Return whether `pyboinc setup` has ever written *data* into its file *name*."""
+        """Return whether `pyboinc setup` ever installed *data* as the file *name*."""
         return sha256(data).hexdigest() in self.files.get(name, [])
 
     def to_json(self) -> bytes:
-        """Return the content of the record's file."""
+        """Serialise the record for ``setup.json``."""
         return (json.dumps({"format": FORMAT, **asdict(self)}, indent=1) + "\n").encode()
 
 
 def load_record(folder: Path) -> SetupRecord | None:
-    """Return the record in *folder*, PyBOINC's directory in a project, or None."""
+    """Load the record from *folder*, the project's ``pyboinc/``; return None if there is none."""
     path = folder / RECORD_FILE
     try:
         fields = json.loads(path.read_text("utf-8"))
@@ -64,7 +64,7 @@ def load_record(folder: Path) -> SetupRecord | None:
     except FileNotFoundError:
         return None
     except ConfigurationError:
-        raise  # otherwise the next clause would catch it, because it is a ValueError, too
+        raise  # it is also a ValueError, which the next clause would catch
     except (ValueError, KeyError, TypeError, AttributeError):
         raise ConfigurationError(
             f"{path} is damaged; remove it, and `pyboinc setup` finds anew what is there (what it "

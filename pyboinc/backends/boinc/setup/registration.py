@@ -1,4 +1,4 @@
-"""Reads what a project's database knows about an app."""
+"""Reads an app's registration (its platforms and versions) from a project's database."""
 
 from __future__ import annotations
 
@@ -14,16 +14,19 @@ from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project_config import DatabaseLogin
 from pyboinc.backends.served.keys import has_signed
 from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.project.states import AssimilateState
+
+_NOT_ASSIMILATED = (int(AssimilateState.INIT), int(AssimilateState.READY))
 
 
 class AppRegistration(NamedTuple):
-    """What the database knows about an app.  A version is a pair of number and platform."""
+    """An app's entries in the database.  Versions are (number, platform) pairs."""
 
     has_app: bool
     platforms: frozenset[str]
     versions: frozenset[tuple[int, str]]
     unfinished_jobs: int
-    #: the versions that no host gets any more
+    #: deprecated versions, which are no longer sent to hosts
     retired: frozenset[tuple[int, str]] = frozenset()
     #: BOINC's description of each version, with its files
     xml_documents: Mapping[tuple[int, str], str] = {}
@@ -34,7 +37,7 @@ class AppRegistration(NamedTuple):
         return self.versions - self.retired
 
     def find_missing(self, versions: Iterable[Version]) -> list[Version]:
-        """Return those of *versions* that are not in the database."""
+        """Return the *versions* that are not in the database."""
         return [
             version
             for version in versions
@@ -42,16 +45,15 @@ class AppRegistration(NamedTuple):
         ]
 
     def has_other_files(self, version: Version, folder: Path, key: str) -> bool:
-        """Return whether *version* was registered with other files than those in *folder*.
+        """Return whether the files registered for *version* differ from those in *folder*.
 
-        Hosts that have the registered files would never download the others, which have the same
-        names.  The files are compared with the signatures in the database; *key* is the text of the
-        project's public key for that.
+        Hosts cache files by name, so they would never download the new ones.  The files are checked
+        against the signatures in the database, using *key*, the project's public code signing key.
         """
         text = self.xml_documents.get((version.number, version.platform), "")
-        for document in re.findall("<file_info>(.*?)</file_info>", text, re.DOTALL):
-            name = re.search("<name>(.*?)</name>", document)
-            signature = re.search("<file_signature>(.*?)</file_signature>", document, re.DOTALL)
+        for file_info in re.findall("<file_info>(.*?)</file_info>", text, re.DOTALL):
+            name = re.search("<name>(.*?)</name>", file_info)
+            signature = re.search("<file_signature>(.*?)</file_signature>", file_info, re.DOTALL)
             path = folder / (name[1].strip() if name else "")
             if signature and not (
                 path.is_file() and has_signed(key, path.read_bytes(), signature[1])
@@ -61,14 +63,14 @@ class AppRegistration(NamedTuple):
 
 
 def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:
-    """Return what the database knows about *app*.  Raise if it does not answer at once."""
+    """Read the registration of *app*.  Raise without retrying if the database is unavailable."""
     with closing(Database(login, timeout=0)) as database:
         apps = database.select("select id from app where name=%s", app)
         platforms = database.select("select name from platform")
         app_id = apps[0][0] if apps else 0
         rows = database.select(VERSIONS_QUERY, app)
         unfinished = database.count(
-            "workunit where appid=%s and assimilate_state in (0, 1)", app_id
+            "workunit where appid=%s and assimilate_state in %s", app_id, _NOT_ASSIMILATED
         )
     xml_documents: dict[tuple[int, str], str] = {}
     retired = set()
@@ -88,7 +90,7 @@ def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:
 
 
 def read_registration_if_possible(login: DatabaseLogin, app: str) -> AppRegistration | None:
-    """Return what the database knows about *app*, or None if it does not answer."""
+    """Like :func:`read_registration`, but return None if the database can't be read."""
     try:
         return read_registration(login, app)
     except (BackendError, ConfigurationError):

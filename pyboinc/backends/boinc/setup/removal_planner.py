@@ -1,4 +1,7 @@
-"""Plans what `pyboinc setup --remove` does: it removes what was added, unless others changed it."""
+"""Plans `pyboinc setup --remove`, which undoes the setup but keeps other people's changes.
+
+The *record* lists what setup changed.  A *master* is a user's program that submits jobs.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +24,7 @@ from pyboinc.printed import shell_quote, shorten_list
 
 
 class RemovalPlanner:
-    """Plans how to undo what `pyboinc setup` did to one project.
-
-    The methods change nothing themselves; they add steps to the plan.
-    """
+    """Builds the plan that undoes `pyboinc setup`, without changing the project yet."""
 
     def __init__(self, project: OwnedProject, force: bool = False) -> None:
         self.project = project
@@ -58,7 +58,7 @@ class RemovalPlanner:
         return self.plan
 
     def _refuse_while_in_use(self) -> None:
-        """Raise if a master still waits for jobs or outputs, or if that can't be found out."""
+        """Raise if any batch, output or job is outstanding, or if that can't be determined."""
         app = self.project.app
         batches, kept = (self.project.pyboinc_folder / name for name in ("batches", "kept"))
         waiting = [f"{name} in {_job_directory(batches / name)}" for name in _list_names(batches)]
@@ -89,15 +89,18 @@ class RemovalPlanner:
         """Remove the elements that were added to an XML file."""
         before, _ = self.project.read_xml(name)
         data, _ = undo_edits(before, self.record.edits.get(name, []))
-        for element in self._find_changed_elements(name, data):
+        for element in self._find_leftover_elements(name, data):
             data = remove_element(data, element)
             self.plan.notes.append(f"{name} was changed since, and what others wrote in it stays")
         self._restored_xml[name] = data
         if data != before:
             self.plan.steps.append(WriteFile(name, data, FILE_MODE, before))
 
-    def _find_changed_elements(self, name: str, data: bytes) -> list[Element]:
-        """Return the elements that were added here and changed by others, the last one first."""
+    def _find_leftover_elements(self, name: str, data: bytes) -> list[Element]:
+        """Return the elements that setup added and somebody then edited, in reverse order.
+
+        Removing them in that order keeps the offsets of the remaining ones valid.
+        """
         if not self.record.edits.get(name):
             return []
         root, app = parse(data, name), self.project.app
@@ -113,9 +116,9 @@ class RemovalPlanner:
         return elements[::-1]
 
     def _delete_backups(self) -> None:
-        """Delete each backup whose original will be the same again, and keep the others.
+        """Delete each backup that is identical to the restored file, and keep the others.
 
-        The options in config.xml that name this computer stay there, and are not compared.
+        The host name fix in config.xml is never undone, so the comparison ignores it.
         """
         for backup, name in self.record.backups.items():
             data = self.project.read_file(backup)
@@ -156,20 +159,20 @@ class RemovalPlanner:
         self.plan.steps.append(Delete(name))
 
     def _delete_templates_and_archives(self) -> None:
-        """Delete the templates and the slaves' archives that masters have left."""
+        """Delete the input templates and code archives that masters left behind."""
         project, usage_folder = self.project, self.project.pyboinc_folder / "archives"
         template_name = re.compile(rf"{project.app}_[0-9a-f]{{16}}_in")
         for name in filter(template_name.fullmatch, _list_names(project.root / "templates")):
             self._delete(f"templates/{name}")
-        lists = [(usage_folder / batch).read_text() for batch in _list_names(usage_folder)]
-        names = {name for text in lists for name in text.split()}
+        usages = [(usage_folder / batch).read_text() for batch in _list_names(usage_folder)]
+        names = {name for text in usages for name in text.split()}
         for name in sorted(filter(ARCHIVE_NAME.fullmatch, names)):
             path = project.download_path(name)
             self._delete(project.relative_name(path))
             self._delete(f"{project.relative_name(path)}.md5")
 
     def _delete_directories(self) -> None:
-        """Delete what daemons and masters have written, then the directories, and the record."""
+        """Delete run-time files, then the directories that setup created, then the record."""
         for folder in ("batches", "failed", "archives"):
             for name in _list_names(self.project.pyboinc_folder / folder):
                 self._delete(f"{PYBOINC_FOLDER}/{folder}/{name}")
@@ -188,7 +191,7 @@ class RemovalPlanner:
 
 
 def _job_directory(registration: Path) -> str:
-    """Return the job directory of a batch, quoted if necessary."""
+    """Return the shell-quoted job directory named in a batch's *registration* file."""
     text = registration.read_text("utf-8", "surrogateescape")
     return shell_quote(registered_directory(text))
 

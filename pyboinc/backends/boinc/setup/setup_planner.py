@@ -1,7 +1,8 @@
-"""Plans what `pyboinc setup` does: it compares what a project must have with what it has.
+"""Plans `pyboinc setup` by comparing what a BOINC project needs with what it already has.
 
-The plan depends on the present state of the project, not on what was done before.  So the same
-command completes an interrupted run, and after a complete run it finds nothing to do.
+The plan depends only on the project's current state, so running the command again completes an
+interrupted run, and does nothing after a complete one.  Each change is also added to the *record*,
+which `pyboinc setup --remove` uses to undo it.
 """
 
 from __future__ import annotations
@@ -50,14 +51,15 @@ from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.errors import ConfigurationError
 
 DEFAULT_MAX_OUTPUT_BYTES = 64_000_000
-"""The largest output in bytes, if the administrator sets no other limit."""
+"""The size limit for a job's output, unless the administrator sets another."""
 
+_SHARED_DIRECTORY_BITS = stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG
 _MAX_NBYTES = re.compile(rb"<max_nbytes>([0-9]+)</max_nbytes>")
 
 
 @dataclass(frozen=True)
 class SetupRequest:
-    """What the administrator asked for.  None means that nothing is changed."""
+    """The administrator's options.  None leaves the corresponding setting unchanged."""
 
     apps: Path | None = None
     public_key: Path | None = None
@@ -67,10 +69,9 @@ class SetupRequest:
 
 
 class SetupPlanner:
-    """Plans the changes of one project.
+    """Builds the plan for one project, without changing the project yet.
 
-    The methods change nothing themselves.  Each adds steps to the plan if they are necessary, and
-    notes in the record what these steps change.
+    Each method appends the steps that are still needed, and adds their effects to the record.
     """
 
     def __init__(self, project: OwnedProject, request: SetupRequest) -> None:
@@ -93,47 +94,47 @@ class SetupPlanner:
         self._register_versions(versions)
         self.plan.steps += self._new_versions.plan_retirements()
         new_config = self._edit_config_xml()
-        # Only now, because an earlier validator would accept results without an output.
+        # This comes after config.xml, because the old validator may accept a missing output.
         self._ensure_output_template(new_config)
         self._save_record_first()
         return self.plan
 
     def _discard_unapplied_edits(self) -> None:
-        """Remove edits from the record that an interrupted run did not make."""
+        """Drop edits that an interrupted run recorded but never applied."""
         for name, edits in self.record.edits.items():
             _, self.record.edits[name] = undo_edits(self.project.read_file(name) or b"", edits)
 
     # PyBOINC's own files.
 
     def _ensure_directories(self) -> None:
-        """Make PyBOINC's directories, and correct the modes of some others."""
-        self._ensure_group_directory(PYBOINC_FOLDER, 0o2770)
+        """Create PyBOINC's directories, and fix the permissions of some of BOINC's."""
+        self._ensure_group_directory(PYBOINC_FOLDER, _SHARED_DIRECTORY_BITS)
         for folder in PYBOINC_SUBFOLDERS:
-            self._ensure_group_directory(f"{PYBOINC_FOLDER}/{folder}", 0o2770)
-        # Other members of the group write into these: masters, and the web server.  Their modes
-        # depend on the umask of the user who called make_project.
+            self._ensure_group_directory(f"{PYBOINC_FOLDER}/{folder}", _SHARED_DIRECTORY_BITS)
+        # The web server and users' programs write to these as members of the project's group, but
+        # make_project created them with the umask of whoever ran it.
         project = self.project
         for path in (project.root / "templates", project.download_folder, project.upload_folder):
             if path.is_dir():
                 self._ensure_group_directory(project.relative_name(path), stat.S_IRWXG)
-        # The next two are not recorded, so --remove leaves them, because all apps need them.
-        # The scheduler runs as the web server's user, and sends no jobs if it can't write its log.
-        # If the computer was renamed, `bin/start` makes the directory for its owner alone.
+        # Every app needs the next two fixes, so they are not recorded for --remove.  The scheduler
+        # runs as the web server's user and sends no jobs if it can't write its log; after the
+        # computer is renamed, `bin/start` creates a log directory that only the owner can write to.
         logs = f"log_{daemon_processes.host_name()}"
         if not self.project.has_mode(logs, stat.S_IRWXG):
             self.plan.steps.append(MakeDirectory(logs))
-        # With this key anybody can let volunteers run any program.
+        # Anybody who can read this key can make volunteers run arbitrary programs.
         key = self.project.path("keys/code_sign_private")
-        if key.is_file() and key.stat().st_mode & 0o077:
+        if key.is_file() and key.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
             self.plan.steps.append(SetMode("keys/code_sign_private", 0o600))
 
     def _ensure_group_directory(self, name: str, bits: int) -> None:
-        """Make the directory *name*, or set its mode if that lacks one of these *bits*."""
+        """Create the directory *name*, or reset its mode if any of the *bits* is missing."""
         path = self.project.path(name)
         if not path.is_dir():
             self._ensure_directory(name)
         elif not self.project.has_mode(name, bits):
-            self.record.modes.setdefault(name, path.stat().st_mode & 0o7777)
+            self.record.modes.setdefault(name, stat.S_IMODE(path.stat().st_mode))
             self.plan.steps.append(SetMode(name, DIRECTORY_MODE))
 
     def _ensure_directory(self, name: str) -> None:
@@ -148,7 +149,7 @@ class SetupPlanner:
     def _ensure_file(
         self, name: str, data: bytes, mode: int = FILE_MODE, verb: str = "write"
     ) -> None:
-        """Write *data* into the file *name* if it has other content."""
+        """Write *data* to the file *name*, unless the file is already up to date."""
         before = self.project.read_file(name)
         if before != data:
             self.record.files.setdefault(name, []).append(sha256(data).hexdigest())
@@ -168,18 +169,22 @@ class SetupPlanner:
         name = self.project.output_template
         before = self.project.read_file(name)
         is_ours = self.record.has_written(name, before or b"")
-        present_limit = _MAX_NBYTES.search(before or b"") if is_ours else None
+        current_limit = _MAX_NBYTES.search(before or b"") if is_ours else None
         limit = self.request.output_limit or (
-            int(present_limit[1]) if present_limit else DEFAULT_MAX_OUTPUT_BYTES
+            int(current_limit[1]) if current_limit else DEFAULT_MAX_OUTPUT_BYTES
         )
         daemons = daemon_config.parse_daemons(config)
         drops_stderr = is_enabled(
             config.find_all("config")[-1].find_text("dont_store_success_stderr")
         )
-        may_fail = (
+        # A failed job uploads no output.  It can be reported as a success only if the validator
+        # notices that, and if the project keeps the stderr, which holds the error message.
+        output_is_optional = (
             daemon_config.detects_missing_outputs(daemons, self.project.app) and not drops_stderr
         )
-        text = OUTPUT_TEMPLATE.format(limit=limit, optional=OPTIONAL_ELEMENT if may_fail else "")
+        text = OUTPUT_TEMPLATE.format(
+            limit=limit, optional=OPTIONAL_ELEMENT if output_is_optional else ""
+        )
         data = text.encode()
         if before not in (None, data) and not is_ours and not self.request.force:
             raise ConfigurationError(
@@ -189,7 +194,7 @@ class SetupPlanner:
         self._ensure_file(name, data)
 
     def _ensure_public_key(self) -> str | None:
-        """Write the public key that was given; return the project's key, if it has one."""
+        """Install the requested public key, if any; return the project's key, or None."""
         before = self.project.read_file(f"{PYBOINC_FOLDER}/public_key")
         if self.request.public_key is None:
             if before is None:
@@ -240,7 +245,7 @@ class SetupPlanner:
         return sorted(installed | {*new})
 
     def _copy_directory(self, source: Path, name: str) -> None:
-        """Copy *source*, the directory of an app version, to *name*.  Its files never change."""
+        """Copy the app version in *source* to *name*; raise if an existing file would change."""
         self._ensure_directory(name)
         for path in sorted(source.iterdir()):
             target = f"{name}/{path.name}"
@@ -255,7 +260,7 @@ class SetupPlanner:
                     f"{self.project.path(target)} is there with other contents, and files of BOINC "
                     "never change: build a new version (pyboinc build --version ...)"
                 )
-            mode = PROGRAM_MODE if path.stat().st_mode & 0o100 else FILE_MODE
+            mode = PROGRAM_MODE if path.stat().st_mode & stat.S_IXUSR else FILE_MODE
             self._ensure_file(target, data, mode, "copy")
 
     def _edit_project_xml(self, versions: list[Version]) -> None:
@@ -272,7 +277,7 @@ class SetupPlanner:
         self._write_edited_xml(PROJECT_XML, before, data)
 
     def _write_edited_xml(self, name: str, before: bytes, data: bytes) -> None:
-        """Write *data* into the file *name* of the project, and keep a backup of other changes."""
+        """Write *data* to the XML file *name*, with a backup unless setup wrote the old text."""
         if data == before:
             return
         our_digests = self.record.texts.setdefault(name, [])
@@ -286,7 +291,7 @@ class SetupPlanner:
         self.plan.steps.append(WriteFile(name, data, FILE_MODE, before, backup=backup))
 
     def _register_versions(self, versions: list[Version]) -> None:
-        """Add the app, its platforms and *versions* to the database, by BOINC's own programs."""
+        """Add the app, its platforms and *versions* to the database, using BOINC's own tools."""
         login, app = self.project.login, self.project.app
         registered = self._find_registered(versions)
         if registered is None:
@@ -304,9 +309,10 @@ class SetupPlanner:
             self._run_and_check(command, f"adds {', '.join(missing)}", {*missing}, versions)
 
     def _find_registered(self, versions: list[Version]) -> set[str] | None:
-        """Return the names of the app, the platforms and the *versions* in the database.
+        """Return labels for the app, platforms and *versions* that the database already has.
 
-        Return None if the database does not answer.
+        The labels look like ``APP``, ``platform NAME`` and ``VERSION/PLATFORM``.  Return None if
+        the database is unavailable.
         """
         login, app = self.project.login, self.project.app
         registered = registration.read_registration_if_possible(login, app)
@@ -322,13 +328,13 @@ class SetupPlanner:
     def _run_and_check(
         self, command: list[str], purpose: str, names: set[str], versions: list[Version]
     ) -> None:
-        """Run a program that adds *names* to the database, and check that they are there."""
+        """Plan to run a program that adds *names* to the database, and to verify that it did."""
 
         def check(output: str) -> None:
             registered = self._find_registered(versions)
             if registered is not None and not names <= registered:
                 raise step.make_error(output)
-            # The next run needs this if the database does not answer then.
+            # A later run falls back on this list if the database is unavailable.
             self.record.registered = sorted({*self.record.registered, *names})
             self._record_step().do(self.project.root)
 
@@ -338,7 +344,7 @@ class SetupPlanner:
     # The daemons.
 
     def _edit_config_xml(self) -> Element:
-        """Edit config.xml, and restart the daemons that this concerns; return its new root."""
+        """Edit config.xml and restart the affected daemons; return the new root element."""
         root, app = self.project.root, self.project.app
         before, _ = self.project.read_xml(CONFIG_XML)
         editor = ConfigEditor(before, self.record.edits.setdefault(CONFIG_XML, []))
@@ -375,7 +381,7 @@ class SetupPlanner:
 
 
 def _find_built_folder(folder: Path, app: str) -> Path:
-    """Return the folder apps/APP in *folder*, which may also be apps/ itself."""
+    """Locate apps/APP, given either apps/ or its parent as *folder*."""
     for candidate in (folder / "apps" / app, folder / app):
         if candidate.is_dir():
             return candidate

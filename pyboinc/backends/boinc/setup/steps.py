@@ -1,10 +1,11 @@
-"""The steps in which `pyboinc setup` changes a project.  They are shown before they are done."""
+"""The individual changes that `pyboinc setup` can make to a project, each with a preview."""
 
 from __future__ import annotations
 
 import difflib
 import os
 import re
+import stat
 import subprocess
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,16 +18,13 @@ from pyboinc.errors import BackendError
 from pyboinc.printed import shell_quote
 
 DIRECTORY_MODE, FILE_MODE, PROGRAM_MODE = 0o2775, 0o664, 0o775
-"""Modes of PyBOINC's files in the project.
-
-The project's group may change them, because it includes the web server's user.
-"""
+"""Group-writable modes for PyBOINC's files; the project's group includes the web server's user."""
 
 _SECRET_ELEMENT = re.compile(
     r"(<([\w.-]*(?:passw|secret|key)[\w.-]*)(?:\s[^<>]*)?>)(.*?)(</\2\s*>)",
     re.IGNORECASE | re.DOTALL,
 )
-"""An element that may contain a password, which must not appear when a diff is shown."""
+"""Matches XML elements that may contain a password, so that diffs can mask them."""
 
 _PROGRAM_TIMEOUT_SECONDS = 1800
 
@@ -35,14 +33,14 @@ _MAX_OUTPUT_LINES = 12
 
 
 class Step(Protocol):
-    """One change of a project.  All names are relative to the project's directory."""
+    """One change to a project.  File names are relative to the project's directory."""
 
     def describe(self) -> str:
         """Return a line, or a diff, that tells the user what the step does."""
         ...
 
     def do(self, root: Path) -> None:
-        """Change the project in *root* completely or not at all.  Repeating this does no harm."""
+        """Apply the change to the project in *root*.  This is atomic and idempotent."""
         ...
 
 
@@ -58,7 +56,7 @@ class Plan:
 
 @dataclass
 class MakeDirectory:
-    """Makes a directory that the project's group may write into."""
+    """Creates a directory that the project's group can write to."""
 
     name: str
 
@@ -72,7 +70,7 @@ class MakeDirectory:
 
 @dataclass
 class SetMode:
-    """Sets the mode of a file or a directory, and gives it to the project's group."""
+    """Sets the mode of a file or directory, and assigns it to the project's group."""
 
     name: str
     mode: int
@@ -100,9 +98,9 @@ class WriteFile:
     mode: int = FILE_MODE
     #: the old content
     before: bytes | None = None
-    #: "write", or "copy" for a file whose diff would mean nothing to the user
+    #: "write", or "copy" to describe the step without a diff
     verb: str = "write"
-    #: the name of a file in which the old content is kept
+    #: the file in which to save the old content
     backup: str | None = None
 
     def describe(self) -> str:
@@ -117,7 +115,7 @@ class WriteFile:
         path = Path(os.path.realpath(root / self.name))
         group_source, mode = root, self.mode
         if path.exists() and mode != PROGRAM_MODE:
-            group_source, mode = path, path.stat().st_mode & 0o7777
+            group_source, mode = path, stat.S_IMODE(path.stat().st_mode)
         if self.backup and self.before is not None:
             _write(root / self.backup, self.before, group_source, mode)
         _write(path, self.data, group_source, mode)
@@ -146,7 +144,7 @@ class RunProgram:
 
     command: list[str]
     purpose: str
-    #: raises if the program has failed in spite of an exit code of 0
+    #: raises if the output shows that the program failed despite exiting with 0
     check_output: Callable[[str], None] = field(default=lambda output: None)
 
     def describe(self) -> str:
@@ -158,7 +156,7 @@ class RunProgram:
             process = subprocess.run(
                 self.command,
                 cwd=root,
-                input="y\n" * 1000,  # before November 2022 update_versions knew no --noconfirm
+                input="y\n" * 1000,  # update_versions had no --noconfirm before November 2022
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 text=True,
@@ -191,12 +189,12 @@ def _lines_without_secrets(data: bytes) -> list[str]:
 
 
 def _write(path: Path, data: bytes, group_source: Path, mode: int) -> None:
-    """Replace the file *path* in one step; give it *mode* and the group of *group_source*."""
+    """Atomically replace the file *path*, giving it *mode* and the group of *group_source*."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     with disk.wrap_os_errors("write", path):
         disk.crash_point("write", path)
         flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW
-        # The file may contain a password, so the copy must never be readable for more users.
+        # The file may contain a password, so keep the temporary file private until it is complete.
         descriptor = os.open(temporary, flags, 0o600)
         try:
             with os.fdopen(descriptor, "wb") as file:
@@ -213,7 +211,7 @@ def _write(path: Path, data: bytes, group_source: Path, mode: int) -> None:
 
 
 def _set_mode_and_group(path: Path, group_source: Path, mode: int) -> None:
-    """Set the mode of *path*, and give it the group of *group_source* if this user may."""
+    """Set the mode of *path* and, if permitted, give it the group of *group_source*."""
     if path.stat().st_gid != group_source.stat().st_gid:
         with suppress(PermissionError):
             os.chown(path, -1, group_source.stat().st_gid)

@@ -1,4 +1,4 @@
-"""The texts that `pyboinc setup` puts into a project: a template, elements of XML, a README."""
+"""The texts that `pyboinc setup` installs in a project: a template, XML elements and a README."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PLATFORM_TITLES = {
 """
 
 OPTIONAL_ELEMENT = "\n            <optional/>"
-"""Lets a client report a failed task without an output as usual, not as an error of its own."""
+"""Marks the output as optional, so that BOINC's client does not treat its absence as an error."""
 
 OUTPUT_TEMPLATE = """\
 <output_template>
@@ -39,7 +39,7 @@ OUTPUT_TEMPLATE = """\
     </result>
 </output_template>
 """
-"""Without ``<report_immediately/>`` a batch ends late: hosts report when they want more work."""
+"""Without ``<report_immediately/>``, hosts would report only when they next ask for work."""
 
 README = """\
 PyBOINC's part of this project, made by `pyboinc setup`; `pyboinc setup --remove` undoes it.
@@ -58,7 +58,7 @@ setup.json   what `pyboinc setup` did here.
 
 
 def app_xml(app: str) -> str:
-    """Return the element of project.xml that names the app."""
+    """Return the ``<app>`` element for project.xml."""
     title = "Python jobs (PyBOINC)" if app == "pyboinc" else f"Python jobs ({app})"
     return (
         "<app>\n"
@@ -69,7 +69,7 @@ def app_xml(app: str) -> str:
 
 
 def platform_xml(name: str) -> str:
-    """Return the element of project.xml that names a platform."""
+    """Return a ``<platform>`` element for project.xml."""
     return (
         "<platform>\n"
         f"    <name>{name}</name>\n"

@@ -1,23 +1,23 @@
-"""Judges outputs for a project's validator: is an output valid, and do two outputs agree?
+"""Validates and compares job outputs on behalf of a BOINC project's validator.
 
     python -m pyboinc.backends.boinc.setup.validate PATH...
     python -m pyboinc.backends.boinc.setup.validate --compare PATH... PATH...
     python -m pyboinc.backends.boinc.setup.validate --check JOB_DIRECTORY
 
-``bin/pyboinc_validate`` and ``bin/pyboinc_compare`` call it for each result.  They only know the
-paths of outputs.  The name of an output contains the number of its batch, and
-``pyboinc/batches/<batch>`` names the job directory.  The rules are in
-:mod:`pyboinc.app.output_rules`.  Nothing is unpickled, but the author's own functions ``validate``
-and ``compare`` run here, as the user who runs the project's daemons.
+``bin/pyboinc_validate`` and ``bin/pyboinc_compare`` run this module for each result, passing only
+the paths of the outputs.  An output's name contains its batch number, and the project's file
+``pyboinc/batches/<batch>`` points to the job directory of the *master* (the user's program).  That
+directory holds the *rules*: the user's ``validate`` and ``compare`` functions in ``app_types.py``.
+They run as the user who runs the project's daemons.  Outputs are never unpickled.
 
-The exit status is 0 for yes and 20 for no.  A host is not blamed if its output can not be judged:
+The exit status is 0 to accept and 20 to reject.  A host is not blamed if validation is impossible:
 
-* If the job was given up, or its batch is over, the answer is yes, even if BOINC's file deleter has
+* If the job was given up or its batch has ended, the result is accepted even if BOINC has already
   removed the output.  The output came too late to be delivered, but the host did its work.
 * If the rules can not be loaded, because the job directory is missing or its ``app_types.py`` is
-  broken, a single output is valid, because the master checks it again.  Two outputs that differ are
-  compared later (3), and meanwhile BOINC sends the job to another host.
-* If the project itself is broken (4, or Python's exit status after an error), the script waits.
+  broken, a single output is accepted, because the master checks it again.  Comparing two different
+  outputs is postponed (status 3), and meanwhile BOINC sends the job to another host.
+* If the project itself is broken (status 4, or a Python error), the calling script waits.
 """
 
 from __future__ import annotations
@@ -39,19 +39,19 @@ from pyboinc.printed import shell_quote
 from pyboinc.worker.isolated_validator import NoAnswer, call_in_fork
 
 YES, LATER, BROKEN, NO = 0, 3, 4, 20
-"""The exit statuses."""
+"""The exit statuses: accept, retry later, the project is broken, reject."""
 
 TIMEOUT_SECONDS = 60.0
-"""How long the author's functions may take.  After that, the output is not valid."""
+"""How long the user's functions may run before the output is rejected."""
 
 MAX_OUTPUT_BYTES = 64_000_000
-"""The usual limit for outputs.  If the project has accepted a larger output, that is read, too."""
+"""The default size limit.  A larger output is still read if the project accepted the upload."""
 
 _LOADED_LINE = "loaded"
 """The first line that the child process writes after it has loaded the rules."""
 
 _UNKNOWN_PREFIX = "unknown: "
-"""Stands in the verdict's place if a module is missing on this computer."""
+"""Marks the child's verdict as unreliable because a module is missing on this computer."""
 
 _OUTPUT_NAME = re.compile(r"pyb_([0-9]{1,18})_[0-9_]+_r[0-9]+_[0-9]+")
 
@@ -61,7 +61,7 @@ class RulesUnavailable(Exception):
 
 
 class MissingOutput(RejectedResult):
-    """No output was uploaded, or BOINC's file deleter has removed it."""
+    """The output was never uploaded, or BOINC's file deleter removed it."""
 
 
 class BrokenProject(Exception):
@@ -69,19 +69,19 @@ class BrokenProject(Exception):
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Judge outputs, and return the exit status.  A line on stderr tells why it is not 0."""
+    """Validate or compare outputs and return the exit status, explaining any problem on stderr."""
     if arguments and arguments[0] == "--check":
         return _check_rules(Path(*arguments[1:]))
     compare = list(arguments[:1]) == ["--compare"]
     paths = [Path(path) for path in (arguments[1:] if compare else arguments)]
-    half = len(paths) // 2 if compare else len(paths)
+    first_count = len(paths) // 2 if compare else len(paths)
     if not paths or (compare and len(paths) % 2):
         say("usage: python -m pyboinc.backends.boinc.setup.validate [--compare] PATH...")
         return BROKEN
     sys.dont_write_bytecode = True  # the job directory belongs to another user
     name = paths[0].name
     try:
-        refusal = _find_refusal(paths[:half], paths[half:])
+        refusal = _find_refusal(paths[:first_count], paths[first_count:])
     except RulesUnavailable as error:
         say(f"pyboinc: {name} is {'compared later' if compare else 'not looked at'}: {error}")
         return LATER if compare else YES
@@ -99,7 +99,7 @@ def _check_rules(directory: Path) -> int:
     try:
         modules = _read_record(directory).modules
     except (OSError, PyboincError):
-        modules = ["app_types"]  # no master has begun there yet
+        modules = ["app_types"]  # no master has run in this directory yet
     try:
         _judge_in_child(
             lambda: Rules.load(directory, modules, MAX_OUTPUT_BYTES),
@@ -112,7 +112,7 @@ def _check_rules(directory: Path) -> int:
 
 
 def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str | None:
-    """Return why the outputs at *paths* are not valid, or differ from those at *compared_paths*."""
+    """Return why *paths* are invalid or disagree with *compared_paths*; None to accept them."""
     outputs = []
     for path in (*paths, *compared_paths):
         try:
@@ -123,7 +123,7 @@ def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str 
             return f"is not valid: {path.name}: {refusal}"
     first, second = outputs[: len(paths)], outputs[len(paths) :]
     match = _OUTPUT_NAME.fullmatch(paths[0].name)
-    if match is None or first == second:
+    if match is None or first == second:  # not PyBOINC's output, or identical bytes
         return None
     batch = match[1]
     directory = _job_directory(batch)
@@ -132,6 +132,7 @@ def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str 
         return None  # the batch is over
 
     def judge(rules: Rules) -> str:
+        """Return the reason for rejecting, or "" to accept."""
         if second:
             agree = all(map(rules.same, first, second))
             return "" if agree else f"does not agree with {compared_paths[0].name}"
@@ -143,7 +144,7 @@ def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str 
 
 
 def _is_given_up(name: str) -> bool:
-    """Return whether the job of the output *name* was given up, and its outputs deleted."""
+    """Return whether the job of the output *name* was given up, so that its outputs are deleted."""
     # These modules are rarely needed here, and slow to import.
     from pyboinc.backends.boinc.database import Database
     from pyboinc.backends.boinc.project_config import Project
@@ -184,11 +185,11 @@ def _job_directory(batch: str) -> Path | None:
 
 
 def _read_output(path: Path) -> bytes:
-    """Return the content of an uploaded file; raise :class:`RejectedResult` if it is no file."""
+    """Read an uploaded file; raise :class:`RejectedResult` if it is missing or not a plain file."""
     try:
         return disk.read_bounded(path, max(MAX_OUTPUT_BYTES, os.lstat(path).st_size))
     except FileNotFoundError:
-        if path.parent.parent.is_dir():  # BOINC makes path.parent itself when it needs it
+        if path.parent.parent.is_dir():  # BOINC creates path.parent only on demand
             raise MissingOutput("there is no such file") from None
         raise BrokenProject(f"{path.parent.parent} is not there") from None
     except RejectedResult as refusal:
@@ -200,7 +201,7 @@ def _read_output(path: Path) -> bytes:
 
 
 def _read_modules(directory: Path, batch: str) -> Sequence[str] | None:
-    """Return the modules of a batch, or None if its job directory has begun another batch."""
+    """Return the user's modules for *batch*, or None if *directory* now holds another batch."""
     try:
         record = _read_record(directory)
     except (OSError, PyboincError) as error:
@@ -216,10 +217,9 @@ def _read_record(directory: Path) -> RunRecord:
 
 
 def _judge_in_child(load: Callable[[], Rules], judge: Callable[[Rules], str]) -> str:
-    """Load the rules and judge by them, in a process that the author's code may end.
+    """Return ``judge(load())``, run in a child process because the user's code may crash or hang.
 
-    If that happens after the rules were loaded, the output is not valid.  Otherwise
-    :class:`RulesUnavailable` is raised.
+    A crash or timeout in *judge* rejects the output; in *load* it raises :class:`RulesUnavailable`.
     """
 
     def load_and_judge() -> Iterator[str]:

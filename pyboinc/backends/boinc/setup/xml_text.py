@@ -1,8 +1,8 @@
-"""Changes single elements of XML files, and nothing else in them.
+"""Edits individual elements of an XML file, preserving every other byte.
 
 Administrators edit `config.xml` and `project.xml` by hand, with comments, blank lines and their own
-indentation.  So the text of an element is replaced, and the file is not written anew.  Each edit
-has the old and the new text, so that it can be undone exactly.
+indentation, which re-serialising would destroy.  Each edit stores the old and the new text, so that
+it can be undone exactly.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ class Edit(NamedTuple):
 
 
 def insert_element(data: bytes, parent: Element, item: str) -> tuple[bytes, Edit]:
-    """Add the element *item* at the end of *parent*; return the new data, and the edit.
+    """Append the element *item* to *parent*; return the new data and the edit.
 
-    *item* has four blanks for each level.  They are replaced by the indentation of the file.
+    *item* is indented by four spaces per level, and is re-indented to match the file.
     """
     newline = "\r\n" if b"\r\n" in data else "\n"
     parent_indent = _indentation(data, parent.start)
@@ -56,13 +56,13 @@ def replace_element(data: bytes, element: Element, replacement: str) -> tuple[by
 
 
 def _indentation(data: bytes, position: int) -> str:
-    """Return the blanks at the beginning of the line that contains *position*."""
+    """Return the leading whitespace of the line that contains *position*."""
     line = data[data.rfind(b"\n", 0, position) + 1 : position]
     return line[: len(line) - len(line.lstrip(b" \t"))].decode("ascii")
 
 
 def undo_edit(data: bytes, edit: Edit) -> bytes | None:
-    """Return *data* without *edit*, or None if the edited text has been changed since."""
+    """Return *data* with *edit* reverted, or None unless the edited text occurs exactly once."""
     after = edit.after.encode("utf-8", "surrogateescape")
     if data.count(after) != 1:
         return None
@@ -70,12 +70,12 @@ def undo_edit(data: bytes, edit: Edit) -> bytes | None:
 
 
 def remove_element(data: bytes, element: Element) -> bytes:
-    """Return *data* without *element* and the blanks before it."""
+    """Return *data* without *element* and the whitespace before it."""
     return data[: len(data[: element.start].rstrip())] + data[element.end :]
 
 
 def undo_edits(data: bytes, edits: list[Edit]) -> tuple[bytes, list[Edit]]:
-    """Return *data* without these edits, and a list of those that could be undone."""
+    """Revert *edits* where possible; return the new data and the edits that were reverted."""
     undone: list[Edit] = []
     for edit in reversed(edits):
         if (restored := undo_edit(data, edit)) is not None:
