@@ -1,19 +1,19 @@
-"""The master: makes jobs of a program's calls, and gives their results to the program's handlers.
+"""The master: turns a program's calls into jobs, and passes their results to its handlers.
 
-A program calls the two functions in ``functions.py``.  ``master.py`` tells the story of a run, and
-``batch.py`` does its steps safely.  They use these files:
+A user's program calls the two functions in ``functions.py``.  ``master.py`` drives a run, and
+``batch.py`` makes each step crash-safe.  The other modules support them:
 
-* ``caller.py`` finds out which program runs.  ``batch_opening.py`` begins a batch, or goes on with
-  the earlier one.  If a slave has changed, ``changed_slaves.py`` asks the user which results count.
-* ``phase_calls.py`` lets the program make the calls of a phase, or keeps earlier ones.
-  ``origin_of_calls.py`` records what they depend on, and ``program_variables.py`` what
-  ``make_calls`` has set.  ``earlier_calls.py`` and ``changes_since_run.py`` find what has changed.
-* ``calls.py`` records each call, and ``outcome_loader.py`` loads each outcome.
-* ``uncalled.py`` deals with jobs that the program does not call for any more, and ``first_jobs.py``
-  stops a batch that is hopeless.
+* ``caller.py`` identifies the running program.  ``batch_opening.py`` starts or resumes a batch. If
+  a slave has changed, ``changed_slaves.py`` asks the user which results to keep.
+* ``phase_calls.py`` runs ``make_calls`` or reuses the recorded calls.  ``origin_of_calls.py``
+  records what the calls depend on, and ``program_variables.py`` the variables that ``make_calls``
+  sets.  ``earlier_calls.py`` and ``changes_since_run.py`` detect changes.
+* ``calls.py`` records each call, and ``outcome_loader.py`` loads each output or failure report.
+* ``uncalled.py`` manages jobs that the program no longer needs, and ``first_jobs.py`` stops a batch
+  whose first jobs all fail.
 
-What the user reads is written by ``progress.py``, ``notes.py``, ``doubled_results.py`` and
-``failures_text.py``.  ``next_command.py`` builds the commands that messages name.
+Messages for the user come from ``progress.py``, ``notes.py``, ``doubled_results.py`` and
+``failures_text.py``.  ``next_command.py`` builds the commands that they suggest.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import sys
 
 
 def refuse_windows() -> None:
-    """End this process with a message if it runs on Windows."""
+    """Exit with a message if this process runs on Windows."""
     if sys.platform == "win32":
         sys.stderr.write(
             "pyboinc: master programs and the command pyboinc run on Linux and macOS; only "

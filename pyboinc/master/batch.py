@@ -1,14 +1,16 @@
-"""Makes the jobs of a batch and handles their outcomes, for programs and for pools.
+"""Submits the jobs of a batch and handles their outcomes, for master programs and executors.
 
-The process may be killed at any moment, because :meth:`Batch.commit` keeps this order:
+An *outcome* is a job's output or failure report.  It arrives in new/ and moves to old/ once
+handled.  A *phase* is one call of ``pyboinc_master``.  The process may be killed at any moment,
+because :meth:`Batch.commit` always works in this order:
 
-1. write the calls that handlers have made to the disk;
-2. write the journal, which counts these calls;
-3. make jobs of them;
-4. move the handled results to old/.
+* sync the spool, the log of the calls that the program and its handlers made;
+* sync the journal, which commits those calls and lists the handled outcomes;
+* submit the calls as jobs;
+* move the handled outcomes to old/.
 
-So a crash between any two steps leaves a directory that the next run understands (the table in
-tests/steps.md; tests/test_recovery.py kills masters at every step).
+A crash between any two steps leaves a directory that the next run can resume.  Labels such as M5
+refer to the table of steps in tests/steps.md.
 """
 
 from __future__ import annotations
@@ -39,41 +41,41 @@ from pyboinc.master.uncalled import UncalledJobs, redo_chosen_jobs
 from pyboinc.printed import ending_without_reader
 
 OUTCOMES_PER_COMMIT = 64
-"""Outcomes that are handled between two commits, at most."""
+"""The maximum number of outcomes handled between two commits."""
 
 JOBS_PER_SUBMIT = 5_000
-"""Jobs that the backend is asked for at once.
+"""The number of jobs submitted to the backend at a time.
 
-A million jobs take minutes to make, and so hosts begin with the first ones meanwhile.
+Creating a million jobs takes minutes; submitting in chunks lets hosts start on the first ones.
 """
 
 WAIT_SECONDS = 0.2
-"""How long the master waits for news, at most, before it looks into new/ again."""
+"""The longest time that the master waits for the backend before it checks new/ again."""
 
 _runs_with_fresh: dict[Path, object] = {}
-"""For each directory the run of the program in which ``--fresh`` has begun a new batch there.
+"""Maps a job directory to the program run in which ``--fresh`` started a new batch there.
 
-The later masters of that run go on with the new batch.
+Later masters in the same run resume that batch instead of discarding it again.
 """
 
 OutcomeHandler = Callable[[OutcomeFile, Any], object]
-"""A function that is called with the file of an outcome, and the output or failure in it."""
+"""A callback that receives an outcome's file and the output or failure loaded from it."""
 
 
 class BatchOwner(Protocol):
-    """The master of a program or of a pool, which drives a batch."""
+    """The object that drives a batch: the master of a program or of an executor."""
 
     def handled_and_total(self) -> tuple[int, int]:
-        """Return how many calls are handled, and how many there are."""
+        """Return the number of handled calls and the total number of calls."""
 
     def show(self) -> None:
-        """Show the user how many calls are handled, and what hosts do."""
+        """Update the progress display."""
 
 
 class Batch:
-    """The jobs in the directory *path*, for which *owner* works.
+    """The jobs in the job directory *path*, driven by *owner*.
 
-    *arguments* are settings that the program gives, and *caller* is the program.
+    *caller* identifies the user's program, and *arguments* are the settings that it passed.
     """
 
     def __init__(
@@ -89,24 +91,24 @@ class Batch:
         self.calls = Calls(self.directory, self.settings.include)
         self.display = Display(self.settings)
         self.phase = 0
-        """Which phase of the program it is: 1 for its first pyboinc_master."""
+        """The current phase: 1 during the program's first call of pyboinc_master."""
         self.handled = JobSet()
         """The jobs whose outcomes this process has handled."""
         self.must_stop = False
-        """Whether the work is to end soon, as after ^C.  Another thread may set it."""
+        """Whether to stop soon, as after ^C.  Another thread may set this flag."""
         self.backend: Backend
         self.outcomes: OutcomeLoader
         self.uncalled: UncalledJobs
         self.interrupts: Interrupts
         self._owner = owner
-        self._submitted = 0  # how many calls of the spool the backend was given
+        self._submitted = 0  # the number of spooled calls passed to the backend
         self._notes_shown: set[str] = set()
 
     # Beginning and ending a phase.
 
     @contextmanager
     def next_phase(self) -> Iterator[None]:
-        """Work for the next phase in this context; then release the directory."""
+        """Run the body as the next phase, then release the directory."""
         self.phase += 1
         start_log(self.directory.state, "master", self.settings.verbose)
         log.info("begins phase %d of %s", self.phase, self.caller.program or "a notebook")
@@ -119,17 +121,16 @@ class Batch:
                 error = sys.exc_info()[1]
                 self._release()
                 log.info("ends phase %d%s", self.phase, f" by {error!r}" if error else "")
-        # ^C came after the last result, so the user wants no next phase.
+        # A ^C that arrived after the last result must still prevent the next phase.
         if self.interrupts.is_stop_requested:
             raise self._interruption_error()
         self.directory.write_checkpoint()
         self.directory.unlock()
 
     def open(self, compares_slaves: bool = True) -> None:
-        """Lock the directory, begin or continue its batch, and sort its outcomes (M0 to M2).
+        """Lock the directory, start or resume its batch, and sort its outcomes (M0 to M2).
 
-        Without *compares_slaves* it does not matter if slaves were changed: see
-        :class:`BatchOpening`.
+        If *compares_slaves* is false, changed slaves are ignored: see :class:`BatchOpening`.
         """
         directory, settings, run = self.directory, self.settings, self.caller.run
         fresh = settings.fresh and _runs_with_fresh.get(directory.path) is not run
@@ -146,7 +147,7 @@ class Batch:
         self.outcomes.forget_removed_failures()
 
     def _release(self) -> None:
-        """Close the display and the backend, and leave no trace if no batch was begun."""
+        """Close the display and the backend, and clean up if no batch was started."""
         self.display.close()
         if hasattr(self, "backend"):
             self.backend.close()
@@ -166,27 +167,27 @@ class Batch:
     def make_jobs(self) -> None:
         """Submit every committed call and write the checkpoint (M5 to M7).
 
-        No job is made twice, because its name follows from its number.  If all outcomes are here
-        already, no jobs are needed.
+        Submitting is idempotent, because a job's name is derived from its number.  It is skipped if
+        earlier runs already handled every outcome.
         """
         directory, record = self.directory, self.directory.run_record
         self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
         self._submitted = len(directory.spool)
         if record.batch is not None and not record.again and self._is_all_handled():
-            # Hosts must not begin with a later phase either, because its slave may have changed.
+            # Keep hosts from starting on a later phase too: its slave may have changed.
             self.outcomes.jobs_are_made = False
             self.backend.all_is_handled()
             return
         self._submit_all()
 
     def _is_all_handled(self) -> bool:
-        """Whether the program, which may have changed, only calls for results of earlier runs."""
+        """Whether earlier runs handled every job that the program needs up to this phase."""
         journal = self.directory.journal
         handled = JobSet(chain(journal.earlier, journal.handled.jobs))
         return all(job in handled for job in journal.program.jobs_up_to(self.phase))
 
     def _submit_all(self) -> None:
-        """Submit all calls that were made so far, and let hosts begin."""
+        """Submit all calls made so far, and let hosts start."""
         directory, record = self.directory, self.directory.run_record
         self.outcomes.jobs_are_made = True
         self._begin_batch_at_backend()
@@ -202,7 +203,7 @@ class Batch:
                 )
                 self.stop_if_requested()
         redo_chosen_jobs(directory, self.backend)
-        if record.withdrawn:  # before hosts begin, or they would get jobs with the earlier limits
+        if record.withdrawn:  # do this first, or hosts would get jobs with the old limits
             self.uncalled.redo_withdrawn(self.directory.collect_arrivals())
         directory.write_checkpoint()
         self.backend.start()
@@ -217,14 +218,14 @@ class Batch:
     # Handling outcomes.
 
     def count_outstanding(self) -> int:
-        """Return how many calls of this phase and those before it have no result yet."""
+        """Return the number of unhandled calls in this phase and the earlier ones."""
         return self.directory.program.count_up_to(self.phase) - len(self.handled)
 
     def collect_due_outcomes(self) -> list[OutcomeFile]:
-        """Return the outcomes in new/ that this phase has to handle, in order.
+        """Return the outcomes in new/ that this phase must handle, in order.
 
-        If a job has a second outcome, that goes to quarantine.  Outcomes that the program does not
-        call for go to old/.
+        Duplicate outcomes are quarantined, and outcomes that the program no longer needs are moved
+        to old/.
         """
         self.uncalled.restore_called()
         arrivals = self.directory.collect_arrivals()
@@ -238,13 +239,13 @@ class Batch:
             for outcome in arrivals
             if outcome.sequence not in self.handled and phase_of(outcome.sequence) == self.phase
         ]
-        # A changed program gets them in the order of before, because sums of floats depend on it.
+        # Keep the order of the previous run: floating-point sums depend on it.
         earlier_order = self.directory.journal.earlier
         due.sort(key=lambda outcome: earlier_order.get(outcome.sequence, len(earlier_order)))
         return self.uncalled.redo_withdrawn(due)
 
     def handle_due_outcomes(self, handle: OutcomeHandler) -> bool:
-        """Call *handle* with each outcome that is due; return whether there was any."""
+        """Call *handle* with each outcome that is due; return whether there were any."""
         arrivals = self.collect_due_outcomes()
         for start in range(0, len(arrivals), OUTCOMES_PER_COMMIT):
             self._handle_group(arrivals[start : start + OUTCOMES_PER_COMMIT], handle)
@@ -253,7 +254,7 @@ class Batch:
         return bool(arrivals)
 
     def _handle_group(self, arrivals: Sequence[OutcomeFile], handle: OutcomeHandler) -> None:
-        """Handle some outcomes and commit them together, even if a handler fails in between."""
+        """Handle *arrivals* and commit them together, even if a handler raises partway through."""
         handled: list[OutcomeFile] = []
         try:
             for arrival in arrivals:
@@ -265,7 +266,7 @@ class Batch:
             self.commit(handled)
 
     def _handle_new(self, arrival: OutcomeFile, handle: OutcomeHandler) -> bool:
-        """Handle one outcome and record it (M9 to M11); return False if there is none to handle."""
+        """Handle and record an outcome (M9 to M11); return False if it was skipped."""
         if arrival.sequence in self.handled:
             return False
         try:
@@ -284,16 +285,16 @@ class Batch:
         return True
 
     def call_handler(self, arrival: OutcomeFile, outcome: Any, handle: OutcomeHandler) -> None:
-        """Call *handle* with one outcome (M11).  Nothing else does that."""
+        """Call *handle* with one outcome (M11).  All handler calls go through this method."""
         crash_point("handle", arrival.file)
         handle(arrival, outcome)
         self.handled.add(arrival.sequence)
         crash_point("handled", arrival.file)
 
     def commit(self, handled: Sequence[OutcomeFile] = ()) -> None:
-        """Record which calls were made, make jobs of them, and put *handled* outcomes into old/.
+        """Persist new calls, submit them as jobs, and move the *handled* outcomes to old/.
 
-        The module's docstring says why the order matters.
+        The module docstring explains why the order matters.
         """
         directory = self.directory
         if not set(self.calls.slaves) <= set(directory.run_record.slaves):
@@ -309,20 +310,20 @@ class Batch:
             self._submitted = len(directory.spool)
         directory.move_to_old(handled)
 
-    # Waiting, and what is said meanwhile.
+    # Waiting and reporting.
 
     def wait_for_more(self, seconds: float = WAIT_SECONDS) -> None:
-        """Wait up to *seconds* for an outcome; let jobs be done again whose outcomes are lost."""
-        if not self.outcomes.jobs_are_made:  # somebody has removed an outcome
+        """Reissue jobs whose outcomes were lost, then wait up to *seconds* for an outcome."""
+        if not self.outcomes.jobs_are_made:  # an outcome was deleted, so jobs are needed after all
             self._submit_all()
         self._reissue_missing()
         self.wait(seconds)
 
     def _reissue_missing(self) -> None:
-        """Let jobs be done again if the project has finished them, and their outcomes are missing.
+        """Reissue jobs that the project has finished but whose outcomes are missing.
 
-        The project delivers an outcome before it counts it.  So after the counts new/ has to be
-        looked at once more.
+        The project delivers an outcome before counting it, so new/ must be checked again after the
+        counts are read.
         """
         counts = self.backend.counts()
         if 0 < counts.total == counts.done + counts.failed and not self.collect_due_outcomes():
@@ -330,30 +331,30 @@ class Batch:
             self.outcomes.reissue_missing([job for job in called if job not in self.handled])
 
     def wait(self, seconds: float = WAIT_SECONDS) -> None:
-        """Wait up to *seconds* for news of the project, and show them."""
+        """Wait up to *seconds* for activity in the project, then update the display."""
         self.stop_if_requested()
         self.backend.wait(seconds)
         self._owner.show()
 
     def show_final_counts(self) -> None:
-        """Show the final counts, for which the backend may still have to count the last outcome."""
+        """Show the final counts, waiting briefly if the backend has yet to count an outcome."""
         counts = self.backend.counts()
         if self.outcomes.jobs_are_made and counts.done + counts.failed < counts.total:
             self.backend.wait(WAIT_SECONDS)
             self._owner.show()
 
     def stop_if_requested(self) -> None:
-        """Raise ``KeyboardInterrupt`` if the user or the program has asked for an end."""
+        """Raise ``KeyboardInterrupt`` if the user or the program has asked to stop."""
         if self.interrupts.is_stop_requested or self.must_stop:
             raise KeyboardInterrupt
 
     def tell(self, note: str | None) -> None:
-        """Write a line for the user, if there is a *note*."""
+        """Show *note* to the user, unless it is empty."""
         if note:
             self.display.note(note)
 
     def tell_once(self, note: str) -> None:
-        """Write a line, unless an earlier phase has: most phases have the same slaves."""
+        """Show *note* unless it was shown before; most phases would repeat the same notes."""
         if note not in self._notes_shown:
             self._notes_shown.add(note)
             self.tell(note)

@@ -1,4 +1,7 @@
-"""Begins a batch in a job directory, goes on with the one there, or says why it can't."""
+"""Starts a new batch in a job directory or resumes the existing one; used by ``Batch.open``.
+
+Labels such as M0 refer to the table of steps in tests/steps.md.
+"""
 
 from __future__ import annotations
 
@@ -34,11 +37,10 @@ from pyboinc.printed import pluralize
 
 @dataclass(frozen=True, slots=True)
 class BatchOpening:
-    """One start of a master in *directory*, with the *calls* that its program will make.
+    """The start-up of a master in *directory*; *calls* will record its program's calls.
 
-    *program* is the master's file, None in a notebook.  Without *compares_slaves* it does not
-    matter if slaves were changed or jobs have failed.  That is for executors, which compare each
-    call by itself.
+    *program* is the master's file, or None in a notebook.  Executors set *compares_slaves* to
+    False, which ignores changed slaves and failed jobs, because they check each call individually.
     """
 
     directory: JobDirectory
@@ -49,10 +51,10 @@ class BatchOpening:
     compares_slaves: bool
 
     def open(self, fresh: bool) -> Backend:
-        """Lock the directory, begin or continue its batch (M0 and M1), and return its backend.
+        """Lock the directory, start or resume its batch (M0 and M1), and return the backend.
 
-        With *fresh* the batch that is there is given up.  Raises :class:`CheckpointMismatch` if the
-        results there came from another slave or another project.
+        If *fresh* is true, the existing batch is abandoned.  Raises :class:`CheckpointMismatch` if
+        the existing results came from a different slave or project.
         """
         directory, settings = self.directory, self.settings
         for note in settings.notes:
@@ -62,7 +64,7 @@ class BatchOpening:
         has_no_calls = False
         try:
             directory.load()
-            # Without calls there is nothing to give up: an earlier run failed at its start.
+            # If the previous run failed before making any call, there is nothing to abandon.
             has_no_calls = fresh and not directory.journal.phases
         except (DirectoryDamaged, CheckpointMismatch) as damage:
             if not fresh:
@@ -76,7 +78,7 @@ class BatchOpening:
         if is_abandoned or (fresh and not has_no_calls):
             if not is_abandoned:
                 self._check_settings()
-            self._give_up_batch()
+            self._abandon_batch()
         backend = open_backend(directory, settings)
         if directory.record is None or not directory.spool:
             self._begin_batch()
@@ -89,17 +91,17 @@ class BatchOpening:
         return backend
 
     def _check_settings(self) -> None:
-        """Raise if a new batch could not begin here, before the earlier results are set aside."""
+        """Raise if a new batch could not start, so that the old one is not set aside in vain."""
         path, settings = self.directory.path, self.settings
         IncludedFiles(path.resolve(), settings.include)
         open_backend = find_backend(settings.backend)
         with closing(open_backend(JobDirectory(path, read_only=True), settings)) as backend:
             backend.check_settings()
 
-    def _give_up_batch(self) -> None:
-        """Cancel the batch that is here and set it aside (``--fresh``).
+    def _abandon_batch(self) -> None:
+        """Cancel the existing batch and move it to a backup (``--fresh``).
 
-        First it is marked as abandoned, so that the next master goes on here if this one is killed.
+        The batch is marked as abandoned first, so that the next run can finish this after a crash.
         """
         directory = self.directory
         original = None if self.settings.accept_copy else copies.original_of(directory)
@@ -126,7 +128,7 @@ class BatchOpening:
             say(f"pyboinc: the unfinished jobs of batch {record.batch} are not cancelled: {error}")
 
     def _begin_batch(self) -> None:
-        """Begin a batch; keep the seed of an earlier run that was killed before its first call."""
+        """Start a batch, reusing the seed of any earlier run that died before its first call."""
         directory, settings = self.directory, self.settings
         earlier = directory.record
         seed = settings.seed
@@ -147,7 +149,7 @@ class BatchOpening:
         directory.begin(record)
 
     def _continue_batch(self) -> None:
-        """Check that the results here came from this slave and this project; resume the batch."""
+        """Check that the existing results match this slave and project, and resume the batch."""
         directory, settings, calls = self.directory, self.settings, self.calls
         record = directory.run_record
         command = master_command(directory, self.program)
@@ -179,10 +181,10 @@ class BatchOpening:
         record.preload = calls.preload or record.preload
 
     def _record_settings(self, record: RunRecord) -> None:
-        """Record the limits, files and project that were given now; the others stay as they were.
+        """Record the limits, files and project given for this run; keep all other recorded values.
 
-        ``Backend.submit`` then gives the new limits to jobs that are not done.  The files that an
-        executor includes are not recorded, because other scripts may use this directory, too.
+        ``Backend.submit`` later applies the new limits to unfinished jobs.  The files that an
+        executor includes are not recorded, because other scripts may share this directory.
         """
         settings = self.settings
         record.limits = {**record.limits, **settings.given(settings.limits.asdict())}
@@ -194,7 +196,7 @@ class BatchOpening:
         if "project_dir" in project:
             project["project_dir"] = os.path.abspath(project["project_dir"])
         record.project = {**record.project, **project}
-        # A served project has workers here only if it is told so.
+        # A project served to BOINC clients has local workers only on request.
         serving = settings.given((*SERVING_SETTINGS, "workers")) if settings.is_served else {}
         record.serving = {
             name: os.path.abspath(value) if isinstance(value, Path) else format_value(value)
@@ -205,11 +207,11 @@ class BatchOpening:
             record.include = list(settings.include)
 
     def _describe_start(self) -> str:
-        """Return the line that says what this run begins with."""
+        """Return the banner that is printed at the start of a run."""
         directory, record = self.directory, self.directory.run_record
         total, handled = len(directory.program), directory.journal.handled
         state = f"resume: {len(handled):,} of {total:,} handled" if total else "a new batch"
-        if total and not self.compares_slaves:  # a job of a pool has many calls
+        if total and not self.compares_slaves:  # an executor's job may hold many calls
             state = f"resume: earlier calls, in {pluralize(total, 'job')}"
         if self.compares_slaves and handled.failures:
             rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"

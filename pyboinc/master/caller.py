@@ -1,4 +1,4 @@
-"""Finds the program that calls ``pyboinc_master``: its file, and its arguments."""
+"""Identifies the program that calls ``pyboinc_master``: its file and its arguments."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from pyboinc.users_files import is_users_file
 
 
 class Caller(NamedTuple):
-    """A running program: its file, and an object that stands for this run of it.
+    """A running program: its file, and a token whose identity distinguishes this run.
 
-    In a notebook, or at Python's prompt, there is no file, and each call is a run of its own.  A
-    program that Python reads from standard input, or from its command line, has no file either.
+    *program* is None in a notebook or at the interactive prompt, where every call counts as a
+    separate run.  It is also None for code read from standard input or passed with ``-c``.
     """
 
     program: Path | None
@@ -25,22 +25,22 @@ class Caller(NamedTuple):
 
 
 def absolute_path(path: str | os.PathLike[str]) -> Path:
-    """Return *path* as an absolute one, without ``..`` if that leads to the same place.
+    """Make *path* absolute, and collapse ``..`` unless that changes what it points to.
 
-    So a job directory has the same name however the path to it was typed.
+    This gives a job directory the same name however its path was typed.
     """
     without_dots = os.path.abspath(path)
     try:
         is_same = os.path.samefile(without_dots, path)
     except OSError:
-        is_same = False  # nothing is there yet, or a link in the path leads elsewhere
+        is_same = False  # the path does not exist yet, or a symlink in it leads elsewhere
     return Path(without_dots) if is_same else Path(path).absolute()
 
 
 def pseudo_file_name() -> str:
-    """Return Python's name for a program without a file; empty if this one has a file.
+    """Return Python's placeholder name for a program without a file, or "" if it has a file.
 
-    A program on standard input is ``<stdin>``, and one after ``-c`` is ``<string>``.
+    The name is ``<stdin>`` for standard input and ``<string>`` for ``-c``.
     """
     if getattr(sys.modules["__main__"], "__file__", None) == "<stdin>":
         return "<stdin>"
@@ -48,10 +48,9 @@ def pseudo_file_name() -> str:
 
 
 def find_caller() -> Caller:
-    """Return the program that calls: the file that Python was started with, if it is the user's.
+    """Return the calling program, which is normally the script that Python was started with.
 
-    If that is a profiler, a debugger or a test runner, return the outermost of the user's files on
-    the stack.
+    Under a profiler, debugger or test runner, it is the outermost user file on the stack.
     """
     main = sys.modules["__main__"]
     name = getattr(main, "__file__", None)
@@ -59,7 +58,7 @@ def find_caller() -> Caller:
         return Caller(None, main)
     if name is not None and is_users_file(os.path.abspath(name)):
         return Caller(absolute_path(name), main)
-    if hasattr(sys, "ps1"):  # somebody types, at Python's prompt or in a notebook
+    if hasattr(sys, "ps1"):  # an interactive prompt or a notebook
         return Caller(None, object())
     outermost = None
     for frame, _ in walk_stack(sys._getframe(1)):
@@ -72,18 +71,18 @@ def find_caller() -> Caller:
 def relative_program_name(program: Path | None, path: Path) -> str:
     """Return the master program's file name, relative to *path*; empty in a notebook.
 
-    A relative name still leads to the program if a folder that has both is moved.
+    A relative name stays valid when a directory that contains both is moved.
     """
     return pseudo_file_name() if program is None else os.path.relpath(program, path)
 
 
 def is_running_program(program: str) -> bool:
-    """Whether this process runs the file *program* itself, and not a test runner."""
+    """Whether this process runs *program* directly, rather than through a test runner."""
     return os.path.basename(sys.argv[0]) == os.path.basename(program) != ""
 
 
 def arguments_if_running(program: str) -> list[str]:
-    """Return the arguments of the file *program*; none under a test runner or a profiler."""
+    """Return the arguments of *program*, or an empty list under a test runner or profiler."""
     return program_arguments() if is_running_program(program) else []
 
 

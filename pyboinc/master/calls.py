@@ -1,9 +1,9 @@
 """Records the calls that a program makes, and checks that a restarted program repeats them.
 
-Calls are numbered in the order in which the program makes them.  In an ordinary run each call is
-appended to the spool.  When a restarted master replays its results, ``handle_result`` makes its
-calls again.  Each of them must then be a recorded one: with the same slave, the same limits, and an
-input of the same value.  The calls for one result may come in another order, as from a set.
+A *call* is one ``pyboinc_call``.  Calls are numbered in order, and each is normally appended to the
+*spool*, the on-disk log of job inputs.  When a restarted master replays its results,
+``handle_result`` repeats its calls.  Each must match a recorded call in slave, limits and input,
+but the calls for one result may come in a different order, as when iterating over a set.
 """
 
 from __future__ import annotations
@@ -32,23 +32,23 @@ MODULES_OF_INPUTS = {
     b"numpy": ("numpy",),
     b"pyboinc.codec.tables": ("pandas", "pyboinc.codec.tables"),
 }
-"""What a slave has to import to read an input that has these bytes in it."""
+"""Maps a marker in an encoded input to the modules that a slave needs to decode it."""
 
 _recording: list[Calls] = []
-"""A stack; the last one records the calls that the program makes now."""
+"""The stack of active recorders; the top one receives the program's calls."""
 
 
 def current_calls() -> Calls | None:
-    """Return what records the calls that the program makes now; None if it may make none."""
+    """Return the active recorder, or None if the program may not make calls right now."""
     return _recording[-1] if _recording else None
 
 
 class Calls:
     """The calls that the program has made in this run, numbered from 0.
 
-    ``position`` is the number that the next call gets.  If there is a recorded call with that
-    number, the next call repeats it and must be the same.  ``include`` names files that are sent
-    along with each slave.
+    ``position`` is the number of the next call.  If a call with that number is already recorded,
+    the next call must repeat it.  ``include`` names extra files to send with each slave.  A
+    *bundle* is the archive of a slave and its files.
     """
 
     def __init__(self, directory: JobDirectory, include: tuple[str, ...]) -> None:
@@ -65,7 +65,7 @@ class Calls:
         self._known_jobs: KnownJobs | None = None
         self._end_of_repeated = 0
         self._jobs_to_repeat: dict[bytes, list[int]] = {}
-        """The jobs that the present handler has made before, once their order was another one."""
+        """The current handler's recorded jobs by content hash; built if calls are out of order."""
 
     def record_call(self, slave: str, value: Any, limits: Mapping[str, Any]) -> int:
         """Record a call, or check it if it repeats a recorded one; return its number."""
@@ -78,14 +78,14 @@ class Calls:
         spool, program = self._directory.spool, self._directory.program
         if self.position < len(program):
             return self._repeat_call(bundle.slave, limits, data)
-        has_other_jobs = len(program) < len(spool)
-        job = self._find_earlier_job(bundle, data, limits) if has_other_jobs else None
+        has_unused_jobs = len(program) < len(spool)
+        job = self._find_earlier_job(bundle, data, limits) if has_unused_jobs else None
         if job is None:
             job = spool.append(bundle.slave, bundle.digest, self.phase, limits, data)
         return self.assign_job(job)
 
     def _repeat_call(self, slave: str, limits: Mapping[str, Any], data: bytes) -> int:
-        """Check that a call is one that was recorded here; return its number."""
+        """Check that a replayed call matches a recorded one; return its number."""
         program = self._directory.program
         recorded = self._directory.spool.call(program.job_of(self.position))
         if difference := self._difference(recorded, slave, limits, data):
@@ -101,10 +101,10 @@ class Calls:
         return self.position - 1
 
     def continue_at(self, phase: int, position: int, repeated: int = 0) -> None:
-        """Let the next call be number *position*, made in *phase*.
+        """Make the next call number *position* in *phase*.
 
-        So many calls are *repeated* then, in any order.  In a new phase slaves are packed again,
-        because they may have changed.
+        The next *repeated* calls replay recorded ones, in any order.  A new phase packs the slaves
+        again, because they may have changed.
         """
         if phase != self.phase:
             self._bundles.clear()
@@ -115,7 +115,7 @@ class Calls:
 
     @contextmanager
     def recording(self, show: Callable[[int], object] | None = None) -> Iterator[None]:
-        """Let the program make calls in this context, and record them here.
+        """Record the calls that the program makes inside this context.
 
         *show* is called before each call with the number of calls so far.
         """
@@ -128,13 +128,13 @@ class Calls:
             _recording.pop()
 
     def forget_bundles(self) -> None:
-        """Pack slaves again at their next call, because the program may write files before it."""
+        """Repack each slave at its next call, since the program may write files until then."""
         self._bundles.clear()
 
     def _find_earlier_job(
         self, bundle: Bundle, data: bytes, limits: Mapping[str, Any]
     ) -> int | None:
-        """Return an earlier job that fits this call and no call before; None if there is none."""
+        """Return an earlier job that matches this call and is not yet taken, or None."""
         if self._known_jobs is None:
             directory = self._directory
             versions = Versions(directory)
@@ -148,16 +148,16 @@ class Calls:
         return self._known_jobs.take(bundle.slave, bundle.digest, data, limits)
 
     def _is_renamed(self, slave: str) -> bool:
-        """Whether a slave that was called before has no file of that name any more."""
+        """Whether the file of a previously called slave no longer exists under that name."""
         return not (slave.endswith(FUNCTION_SUFFIX) or (self._directory.path / slave).exists())
 
     def pack_slave(self, slave: str) -> Bundle:
-        """Return the archive of the program *slave*, packed and stored once in a run."""
-        # If *slave* is no name at all, and perhaps not even hashable, pack() says what is wrong.
+        """Return the bundle of *slave*, packing and storing it on first use."""
+        # *slave* may have the wrong type, even an unhashable one; pack() reports that.
         bundle = self._bundles.get(slave) if isinstance(slave, str | os.PathLike) else None
         if bundle is None:
             bundle = pack(self._directory.path, slave, self.include)
-            if not self._bundles:  # raises now if the rules are faulty, before any job is made
+            if not self._bundles:  # report faulty validation rules before any job is created
                 load_app_rules(self._directory.path)
             self._directory.keep_bundle(bundle.digest, bundle.data, bundle.external)
             self._bundles[slave] = self._bundles[bundle.slave] = bundle
@@ -166,38 +166,38 @@ class Calls:
         return bundle
 
     def store_function_bundle(self, bundle: Bundle) -> None:
-        """Store an archive that was packed for a function, and let its classes travel."""
+        """Store the bundle of a function, and allow its classes in inputs and outputs."""
         self._directory.keep_bundle(bundle.digest, bundle.data, bundle.external)
         self._functions[bundle.slave] = bundle
         self.classes.add([*bundle.modules, "__main__"])
 
     def record_function_call(self, bundle: Bundle, data: bytes, limits: Mapping[str, float]) -> int:
-        """Record a call of a function's archive with the input *data*; return its number."""
+        """Record a call of a function's bundle with the input *data*; return its number."""
         self._record_modules_of_input(data)
         spool = self._directory.spool
         return self.assign_job(spool.append(bundle.slave, bundle.digest, self.phase, limits, data))
 
     def assign_job(self, job: int) -> int:
-        """Let the next call of the program be this *job*; return the call's number."""
+        """Map the program's next call to *job*; return the call's number."""
         self._directory.program.add(job, self.phase)
         self.position += 1
         return self.position - 1
 
     def take_notes(self) -> list[str]:
-        """Return the notes that the user is to read before jobs are made, each only once."""
+        """Return and clear the notes to show the user before jobs are submitted."""
         notes, self._notes = list(dict.fromkeys(self._notes)), []
         return notes if self.position else ["make_calls made no calls: there is nothing to do"]
 
     def bundles(self) -> list[Bundle]:
-        """Return the archives of all slaves and functions called so far."""
+        """Return the bundles of all slaves and functions called so far."""
         return [*self._bundles.values(), *self._functions.values()]
 
     def slave_bundles(self) -> list[Bundle]:
-        """Return the archives of the slaves that are files of the user's."""
+        """Return the bundles of slave programs only, without those of functions."""
         return list({bundle.slave: bundle for bundle in self._bundles.values()}.values())
 
     def record_slaves(self) -> None:
-        """Record which slaves the program calls, and which modules have its classes."""
+        """Save in the run record which slaves were called and which modules they use."""
         record = self._directory.run_record
         record.slaves = sorted({*record.slaves, *self.slaves})
         record.modules = sorted({*record.modules, *self.modules})
@@ -216,29 +216,29 @@ class Calls:
 
     @property
     def preload(self) -> list[str]:
-        """The modules of packages and of Python that the slaves and their inputs need."""
+        """The third-party and standard modules that the slaves and their inputs need."""
         imported = dict.fromkeys(name for bundle in self.bundles() for name in bundle.preload)
         return list(imported | self._modules_of_inputs)
 
     def keep_modules_of_inputs(self, modules: Iterable[str]) -> None:
-        """Remember those of an earlier run's *modules* that inputs may need.
+        """Carry over those of an earlier run's *modules* that decoding inputs may require.
 
-        This run does not read the inputs, and so does not find out by itself.
+        This run does not read the recorded inputs, so it cannot detect these modules itself.
         """
         of_inputs = {name for names in MODULES_OF_INPUTS.values() for name in names}
         self._modules_of_inputs |= dict.fromkeys(name for name in modules if name in of_inputs)
 
     def _record_modules_of_input(self, data: bytes) -> None:
         """Record the packages that a slave needs to read an input."""
-        for name, modules in MODULES_OF_INPUTS.items():
+        for marker, modules in MODULES_OF_INPUTS.items():
             package = modules[0]
-            if package in sys.modules and package not in self._modules_of_inputs and name in data:
+            if package in sys.modules and package not in self._modules_of_inputs and marker in data:
                 self._modules_of_inputs |= dict.fromkeys(modules)
 
     def commit(self, anew: bool = False) -> None:
-        """Commit all calls that were made so far (M4); if *anew*, they replace the earlier ones.
+        """Commit all calls made so far (step M4 in tests/steps.md).
 
-        The earlier ones hold until the last line is written.
+        If *anew* is true, they replace the earlier calls once the last journal line is written.
         """
         directory, journal = self._directory, self._directory.journal
         directory.spool.sync()
@@ -247,15 +247,15 @@ class Calls:
         journal.commit_calls(self.phase, self.position)
 
     def drop_from(self, position: int) -> None:
-        """Drop the calls from number *position* on, because their function did not finish."""
+        """Drop the calls from *position* on, because the function making them did not finish."""
         journal = self._directory.journal
         self.position = position
-        self._known_jobs = None  # the jobs that these calls took are free again
+        self._known_jobs = None  # release the jobs that these calls took
         self._directory.program.truncate(max(position, journal.calls))
         self._directory.spool.truncate(journal.jobs)
 
     def input_of(self, call: int) -> Any:
-        """Return the input of call number *call* of the program."""
+        """Return the decoded input of the call numbered *call*."""
         spool = self._directory.spool
         return self.decode(spool.data(spool.call(self._directory.program.job_of(call))))
 
@@ -266,7 +266,7 @@ class Calls:
     def _difference(
         self, recorded: SpooledCall, slave: str, limits: Mapping[str, Any], data: bytes
     ) -> str | None:
-        """Return in what a call differs from the *recorded* one; None if it is the same."""
+        """Describe how a call differs from the *recorded* one; return None if they match."""
         if recorded.slave != slave and not self._is_renamed(recorded.slave):
             return f"it called {recorded.slave} then, and {slave} now"
         if recorded.limits != limits:
@@ -277,7 +277,7 @@ class Calls:
         return None
 
     def _find_repeated(self, slave: str, limits: Mapping[str, Any], data: bytes) -> int | None:
-        """Return which of the calls that the present handler still has to repeat is this one."""
+        """Return the number of a matching call that the handler has yet to repeat, or None."""
         spool, program = self._directory.spool, self._directory.program
         if not self._jobs_to_repeat:
             for job in program.jobs(self.position, self._end_of_repeated):
@@ -288,28 +288,28 @@ class Calls:
         while jobs:
             call_number = program.call_of(jobs.pop(0))
             if call_number is not None and call_number >= self.position:
-                return call_number  # else it was in its place
+                return call_number  # a lower number was already repeated
         return None
 
     def describe_first_difference(self, before: ProgramCalls) -> str:
-        """Say in what the first call differs from that of *before*, if people can't see it."""
+        """Describe how the first call differs from that in *before*, if they compare equal."""
         spool, program = self._directory.spool, self._directory.program
         old, new = spool.call(before.job_of(0)), spool.call(program.job_of(0))
         inputs = spool.data(old), spool.data(new)
         try:
             is_equal = old.slave == new.slave and bool(operator.eq(*map(self.decode, inputs)))
-        except Exception:  # noqa: BLE001  # the user's __eq__ may raise anything, and arrays do
+        except Exception:  # noqa: BLE001  # a user's __eq__ may raise anything; arrays do
             return ""
         difference = self._input_difference(*inputs).partition(": ")[2] if is_equal else ""
         return f" (the first call's {difference})" if difference else ""
 
     def _input_difference(self, old: bytes, new: bytes) -> str:
-        """Return a text that says which part of an input has another value now."""
+        """Describe which part of an input has changed."""
         from pyboinc.app.differences import describe_difference
 
         try:
             difference = describe_difference(self.decode(old), self.decode(new), "input")
-        except RejectedResult:  # the classes are others now
+        except RejectedResult:  # the classes have changed
             difference = None
         return f"its input has another value now{f': {difference}' if difference else ''}"
 

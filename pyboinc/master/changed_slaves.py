@@ -1,6 +1,8 @@
-"""Finds out whether a slave was changed since its results came, and does what follows from it.
+"""Decides what to do when a slave was edited after some of its results arrived.
 
-``changes_since_run.py`` finds the changes, and :mod:`pyboinc.reuse.decisions` has the cases.
+``changes_since_run.py`` detects the changes, and :mod:`pyboinc.reuse.decisions` lists the possible
+decisions.  A *phase* is one call of ``pyboinc_master``; an *archive* is a packed version of a
+slave.
 """
 
 from __future__ import annotations
@@ -39,11 +41,11 @@ from pyboinc.reuse.slave_versions import Versions
 def check_slaves(
     directory: JobDirectory, calls: Calls, settings: Settings, program: Path | None, phase: int
 ) -> str:
-    """Let the jobs that are left run the slaves of now, or raise; return a note for the user.
+    """Switch the remaining jobs to the current slaves, or raise; return a note for the user.
 
-    The slaves of *phase* are compared with those of the same phase before, because the program may
-    write a file that the slaves of the next phase need.  Files that the program itself writes are
-    no change of a slave: ``earlier_calls.py`` compares these.
+    Slaves are compared phase by phase, because the program may write a file that the next phase's
+    slaves need.  Files that the program itself writes do not count as changes to a slave;
+    ``earlier_calls.py`` compares those.
     """
     record = directory.run_record
     origin = record.origins.get(str(directory.journal.edition), {})
@@ -61,7 +63,7 @@ def check_slaves(
     changes_text = shorten_list(changes, MAX_CHANGES_SHOWN, "; ")
     command = master_command(directory, program)
     if case.decision is Decision.ASK:
-        directory.save(record)  # the command that is advised need not repeat limits
+        directory.save(record)  # so that the suggested command need not repeat the limits
         other_changes = find_program_changes(directory, program) if phase == 1 else []
         if other_changes:
             others_text = shorten_list(other_changes, MAX_CHANGES_SHOWN)
@@ -82,32 +84,32 @@ def check_slaves(
 def _use_current_slaves(
     directory: JobDirectory, calls: Calls, accept: bool, phase: int, own_changes: set[str]
 ) -> None:
-    """Let the jobs of *phase* that are not done run the slaves that are here now.
+    """Make the unfinished jobs of *phase* run the current version of their slaves.
 
-    If the user wants to *accept* the change, earlier results stay.  Then these slaves also do the
-    jobs of later phases that are to be done again.  The program's *own_changes* don't count: those
-    of files that it has written itself.
+    If *accept* is true, earlier results are kept, and the current slaves also take over the jobs of
+    later phases that are marked for rerun.  *own_changes* are ignored: they describe files that the
+    program wrote itself.
     """
     go_on_with_changed_reads(directory, accept)
     versions = Versions(directory)
-    chosen_again = chain.from_iterable(map(jobs_in, directory.run_record.again.values()))
-    due_phases = {phase, *(map(directory.program.phase_of, chosen_again) if accept else ())}
+    jobs_to_rerun = chain.from_iterable(map(jobs_in, directory.run_record.again.values()))
+    due_phases = {phase, *(map(directory.program.phase_of, jobs_to_rerun) if accept else ())}
     for slave, phases in archives_in_use(directory).items():
         if not (directory.path / slave).exists():
-            continue  # its jobs run what is in the archive
+            continue  # its jobs keep running the archived version
         archives = {archive for number in due_phases for archive in phases.get(number or 0, ())}
         current = calls.pack_slave(slave).digest if archives else ""
         for archive in sorted(archives):
             changes = set(versions.changes(archive, current))
             if accept and changes:
                 versions.accept(archive, current)
-            # If the user was not asked, there is no result yet that could be lost.
+            # Without *accept*, a real change gets this far only if no result can be lost.
             if accept or not changes or changes - own_changes:
                 versions.replace(archive, current)
 
 
 def _has_only_failures(directory: JobDirectory) -> bool:
-    """Whether no job has an output, and neither a handler nor a later phase has made calls."""
+    """Whether every outcome is a failure, and no handler or later phase has made calls."""
     journal = directory.journal
     return (
         len(journal.phases) <= 1
@@ -117,17 +119,17 @@ def _has_only_failures(directory: JobDirectory) -> bool:
 
 
 def _retry_failed_jobs(directory: JobDirectory) -> None:
-    """Let all jobs that have ended be done again."""
+    """Mark every finished job for a retry; all of them have failed."""
     record = directory.run_record
     failed = {outcome.sequence for outcome in directory.outcomes()}
-    # The journal comes first, so that the next run comes here again after a crash in between.
+    # Update the journal first, so that the next run repeats this step after a crash.
     directory.journal.forget(failed)
     record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
     directory.save(record)
 
 
 def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: bool) -> str:
-    """Return what the user may type if a slave was changed since its results came."""
+    """Return the commands that the user can choose from after changing a slave."""
     settings = {"accept_changes": True}
     effect = "keep the results that are here; the changed slave does what is not done yet"
     if inputs_may_differ:
@@ -144,7 +146,7 @@ def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: 
 
 
 def _advice_on_failed(directory: JobDirectory) -> str:
-    """Return advice to let the changed slave do only failed jobs; empty if there are none."""
+    """Return advice on rerunning only the failed jobs, or "" if none failed."""
     count = sum(outcome.kind == ERROR for outcome in outcomes_in_use(directory))
     if not count:
         return ""
@@ -157,9 +159,9 @@ def _advice_on_failed(directory: JobDirectory) -> str:
 
 
 def apply_replacements(directory: JobDirectory, backend: Backend) -> None:
-    """Record which archives replace those that the jobs were called with, and tell the backend.
+    """Save which archives replace the jobs' original ones, and inform the backend.
 
-    Each run tells the backend, because the run that decided it may have been killed before.
+    Every run informs the backend, because the run that chose them may have been killed first.
     """
     record = directory.run_record
     directory.save(record)

@@ -1,4 +1,8 @@
-"""Finds what has changed since the calls of a program were made: its slaves, its text, its data."""
+"""Detects changes to a program's slaves, source and data since its calls were recorded.
+
+Each change is described by a phrase for the user, such as "app_slave.py changed".  A *phase* is one
+call of ``pyboinc_master``; an *edition* is the set of calls made by one version of the program.
+"""
 
 from __future__ import annotations
 
@@ -18,24 +22,21 @@ from pyboinc.reuse.read_by_slaves import find_changed_reads
 from pyboinc.reuse.slave_versions import Versions
 
 MAX_CHANGES_SHOWN = 3
-"""Files that a message names; it counts the others."""
+"""The number of files that a message lists by name; the rest are only counted."""
 
 
 def find_relevant_slave_changes(directory: JobDirectory, phase: int | None = None) -> list[str]:
-    """Return a phrase for each file of a slave that differs from what made the results of *phase*.
-
-    This is as :func:`find_slave_changes`, but empty if there is no result that could be lost.
-    """
+    """Like :func:`find_slave_changes`, but return no changes if no result is at stake."""
     changes = find_slave_changes(directory, phase)
     return changes if changes and outcomes_in_use(directory) else []
 
 
 def find_slave_changes(directory: JobDirectory, phase: int | None = None) -> list[str]:
-    """Return a phrase for each file of a slave that differs from its archive of *phase*.
+    """Return a phrase for each file of a slave that differs from its archive for *phase*.
 
-    Without a *phase* a file may be as in any phase.  Files that handlers have written don't count.
-    Files that slaves have read outside their slots count in each phase.
-    Nothing on disk is changed.
+    If *phase* is None, matching any phase is enough.  Files written by handlers are ignored. Files
+    that slaves read from outside their working directories count in every phase. Nothing is written
+    to disk.
     """
     record = directory.run_record
     changes = find_changed_reads(directory)
@@ -67,7 +68,7 @@ def find_slave_changes(directory: JobDirectory, phase: int | None = None) -> lis
 
 
 def outcomes_in_use(directory: JobDirectory) -> list[OutcomeFile]:
-    """Return the outcomes that the program calls for and that will not be replaced."""
+    """Return the outcomes that the program still needs, except those of withdrawn jobs."""
     withdrawn = set(jobs_in(directory.run_record.withdrawn))
     return [
         outcome
@@ -78,14 +79,14 @@ def outcomes_in_use(directory: JobDirectory) -> list[OutcomeFile]:
 
 
 def archives_in_use(directory: JobDirectory) -> dict[str, dict[int, dict[str, None]]]:
-    """Return the archives of each slave that the program calls now, by the phase of the calls."""
+    """Map each slave still in use to its phases, and each phase to its archives' digests."""
     spool, program = directory.spool, directory.program
     archives_of_slaves = {
         slave: archives
         for slave, archives in spool.archives.items()
         if not slave.endswith(FUNCTION_SUFFIX)
     }
-    # If each slave has a single archive, there is no need to read all calls.
+    # In the common case of one archive per slave, avoid reading every call.
     all_are_called = len(archives_of_slaves) == 1 or len(program) == len(spool)
     has_one_phase = len(directory.journal.phases) <= 1
     if all_are_called and has_one_phase and all(len(a) == 1 for a in archives_of_slaves.values()):
@@ -98,9 +99,9 @@ def archives_in_use(directory: JobDirectory) -> dict[str, dict[int, dict[str, No
 
 
 def find_changes_since_format_1(path: Path, record: RunRecord) -> list[str] | None:
-    """Return a phrase for each file of the program that is not as a run of format 1 recorded it.
+    """Return a phrase for each program file that changed since a run in storage format 1.
 
-    Return None if there is no such record; later formats have none.
+    Return None for later formats, which do not fill ``record.files``.
     """
     if not record.files:
         return None
@@ -112,14 +113,14 @@ def find_changes_since_format_1(path: Path, record: RunRecord) -> list[str] | No
 def origin_of_program(
     directory: JobDirectory, program: Path | None, previous: Origin | None, edition: int
 ) -> Origin:
-    """Return what the calls of *program* depend on now; *previous* is that of *edition*."""
+    """Return what the calls of *program* depend on now; *previous* is the origin of *edition*."""
     arguments = () if program is None else program_arguments()
     existed_before = open_handler_log(directory, edition).changes_kept_by_user()
     return find_origin(directory.path, program, arguments, previous, existed_before)
 
 
 def find_program_changes(directory: JobDirectory, program: Path | None) -> list[str]:
-    """Return what has changed that the recorded calls depend on, except for slaves."""
+    """Return the changes, other than to slaves, that affect the recorded calls."""
     edition = directory.journal.edition
     previous = Origin.from_data(directory.run_record.origins.get(str(edition)))
     if previous is None or program is None:
@@ -128,19 +129,16 @@ def find_program_changes(directory: JobDirectory, program: Path | None) -> list[
 
 
 def change_phrases(names: Iterable[str]) -> set[str]:
-    """Return the phrases that say that these files were changed."""
+    """Return every phrase that could report these files as changed or new."""
     return {f"{name} {change}" for name in names for change in ("changed", "is new")}
 
 
 def open_handler_log(directory: JobDirectory, edition: int | None = None) -> HandlerLog:
-    """Return the log of files that handlers have changed since the calls of this *edition*.
-
-    The default is the current edition.
-    """
+    """Return the log of files changed by handlers in *edition* (default: the current one)."""
     edition = directory.journal.edition if edition is None else edition
     return HandlerLog(directory.path, edition)
 
 
 def handler_change_phrases(directory: JobDirectory) -> set[str]:
-    """Return the phrases for files that handlers have written, which slaves may get later."""
+    """Return the change phrases for files that handlers wrote, which slaves may receive later."""
     return change_phrases(open_handler_log(directory).existed_before)

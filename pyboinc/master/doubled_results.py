@@ -1,8 +1,8 @@
-"""Warns of files and databases of the program that may have results twice.
+"""Warns when replaying results may have duplicated them in the program's files or databases.
 
-A master that is run again gives the earlier results to its handlers again.  Some handlers append
-them to a file, insert them into a table, or add them to a sum in one of these.  Such a program
-should begin with an empty file or table.
+A restarted master passes all earlier results to its handlers again.  A handler that appends them to
+a file, inserts them into a table or adds them to a stored sum then counts them twice.  Such a
+program should start with an empty file or table.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.users_files import LOG_FILE_NAME
 
 _MAX_FILES_SHOWN = 3
-"""How many files are named, because a handler may have a file for each result."""
+"""The number of files to list by name; a handler may write one file per result."""
 
 
 class DoubledResults:
-    """Finds files and databases that have results twice, and calls *warn* for them.
+    """Detects files and databases with duplicated results, and reports them to *warn*.
 
-    With *checks_at_exit* databases are checked once more then, because a program may commit last.
+    If *checks_at_exit* is true, databases are checked again at exit, to catch a late commit.
     """
 
     def __init__(self, warn: Callable[[str], None], checks_at_exit: bool) -> None:
@@ -36,18 +36,19 @@ class DoubledResults:
         self._appended_count = 0
 
     def before_earlier_result(self) -> None:
-        """Record that a handler gets a result which an earlier run has handled."""
+        """Record that a handler is about to get a result that an earlier run handled."""
         self._has_replayed = True
 
     def before_new_result(self) -> None:
-        """Check for the last time what earlier results did: a new one may well add rows."""
+        """Check the replay one last time, since new results may legitimately add rows."""
         self.check_replay()
         PROGRAM_READS.earlier.rows = None
 
     def check_replay(self) -> None:
-        """Warn of files and tables that were changed just by handling earlier results again.
+        """Warn about files and tables that changed merely because results were replayed.
 
-        If handlers only replace results, these are the same as before.  If they add, they are not.
+        A handler that overwrites results leaves them unchanged; a handler that accumulates does
+        not.
         """
         if not self._has_replayed:
             return
@@ -59,7 +60,7 @@ class DoubledResults:
             atexit.register(self._check_databases)
 
     def check_appended_files(self) -> None:
-        """Warn of the first few files of earlier runs that handlers have opened to append."""
+        """Warn about the first few files from earlier runs that handlers opened for appending."""
         appended = PROGRAM_READS.earlier.appended_files
         while appended:
             name = path_from_here(Path(appended.pop()))
@@ -93,7 +94,7 @@ class DoubledResults:
     def _check_databases(self) -> None:
         earlier = PROGRAM_READS.earlier.rows or {}
         with LISTENER.paused():
-            changed = [name for name, rows in earlier.items() if _has_other_rows(name, rows)]
+            changed = [name for name, rows in earlier.items() if _has_new_rows(name, rows)]
             for name in changed:
                 earlier[name] = {}  # warn once
             self._warn_of(
@@ -110,7 +111,7 @@ class DoubledResults:
             )
 
 
-def _has_other_rows(database: str, earlier: Rows) -> bool:
+def _has_new_rows(database: str, earlier: Rows) -> bool:
     return bool(earlier) and any(
         rows - earlier[table]
         for table, rows in committed_rows(database).items()

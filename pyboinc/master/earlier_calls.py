@@ -1,6 +1,8 @@
-"""Compares a run of a program with the one that has recorded its calls.
+"""Compares the current run of a program with the run that recorded its calls.
 
-Here the facts are found.  What follows from them is in :mod:`pyboinc.reuse.decisions`.
+This module gathers the facts; :mod:`pyboinc.reuse.decisions` decides what follows from them. An
+*origin* is everything that the calls depend on: code, arguments, files and environment.  A *phase*
+is one call of ``pyboinc_master``.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from pyboinc.reuse.origin import Origin
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.random_states import random_states
 
-# The reasons that are given if no file has changed.
+# The reasons shown to the user when no file has changed.
 _OTHER_CALLS = "the program makes other calls now"
 _OTHER_PHASE = "the last calls here were others of this program"
 
@@ -40,7 +42,7 @@ class Comparison:
     directory: JobDirectory
     origin: OriginOfCalls
     previous: Origin | None
-    """What the recorded calls depended on; None if the first release or a pool has made them."""
+    """The origin of the recorded calls; None if an executor or the first release made them."""
     current: Origin
     program_changes: list[str]
     """A phrase for each difference in the program, its arguments and what it reads."""
@@ -49,9 +51,9 @@ class Comparison:
 
     @classmethod
     def make(cls, directory: JobDirectory, origin: OriginOfCalls) -> Comparison:
-        """Compare the program, as it is now, with what is recorded in *directory*."""
-        # In a notebook the user was not asked about changed slaves, and jobs without a result have
-        # not been given the slave of now.  So there each change counts.
+        """Compare the current program with what is recorded in *directory*."""
+        # A notebook user was not asked about changed slaves, and unfinished jobs were not switched
+        # to the current slave, so in a notebook every change counts.
         find_changes = find_relevant_slave_changes if origin.program else find_slave_changes
         slave_changes = find_changes(directory, phase=1)
         edition = directory.journal.edition
@@ -66,7 +68,7 @@ class Comparison:
         return cls(directory, origin, previous, current, changes, slave_changes, random_states())
 
     def program_facts(self, settings: Settings) -> ProgramFacts:
-        """Return what decides whether ``make_calls`` is called again."""
+        """Return the facts that decide whether ``make_calls`` is called again."""
         return ProgramFacts(
             wants_new_calls=settings.keep_results,
             wants_recorded_calls=settings.accept_changes and not self._other_program_exists(),
@@ -81,7 +83,7 @@ class Comparison:
         )
 
     def call_facts(self, program_facts: ProgramFacts, recorded: ProgramCalls) -> CallFacts:
-        """Return what decides whether the calls that were just made replace the *recorded* ones."""
+        """Return the facts that decide whether the new calls replace the *recorded* ones."""
         directory, calls = self.directory, self.directory.program
         jobs, recorded_jobs = calls.jobs(), recorded.jobs(0, directory.journal.phases[1])
         done = [outcome.sequence for outcome in directory.outcomes() if outcome.kind == OUTPUT]
@@ -97,7 +99,7 @@ class Comparison:
                 PROGRAM_READS.patterns
             ),
             some_result_fits=any(calls.call_of(job) is not None for job in done),
-            # Later phases and executors find their results again, and so does a notebook's cell.
+            # Later phases, executors and notebook cells can all find their results again.
             needs_no_question=(
                 not (done and jobs)
                 or self.origin.program is None
@@ -107,13 +109,13 @@ class Comparison:
         )
 
     def results_may_differ(self) -> bool:
-        """Whether jobs are done again whose results the program had when it made later calls."""
-        # The last phase began when all results of the phases before it were handled.
+        """Whether jobs are being redone whose results may have led to later calls."""
+        # The last phase began only after all earlier phases were fully handled.
         last = max(self.directory.journal.phases)
         return bool(self.directory.run_record.again) or not self.directory.is_handled(last - 1)
 
     def handlers_may_differ(self) -> bool:
-        """Whether handlers and later phases may make other calls of the same results."""
+        """Whether handlers or later phases may make different calls, given the same results."""
         if self.program_changes or self.previous is None:
             return bool(self.program_changes)
         return (
@@ -122,13 +124,13 @@ class Comparison:
         )
 
     def _has_other_first_function(self) -> bool:
-        """Whether another function of this program has made the recorded calls."""
+        """Whether a different function of the same program made the recorded calls."""
         if self.previous is None or self.previous.program != self.current.program:
             return False
         return self.previous.function not in ("", self.current.function)
 
     def _may_skip_phases(self) -> bool:
-        """Whether the program has saved something after a phase, and looks for it now."""
+        """Whether the program saved a file after a phase and is now looking for that file."""
         directory, handler_log = self.directory, open_handler_log(self.directory)
         has_ended_phase = directory.is_handled(1) or bool(directory.run_record.again)
         may_have_more_phases = len(directory.journal.phases) > 1 or not handler_log.has_ended()
@@ -140,7 +142,7 @@ class Comparison:
         )
 
     def _begins_with_other_phase(self) -> bool:
-        """Whether the new calls come from another function, or were not drawn at random."""
+        """Whether the new calls come from a different function, or were not drawn at random."""
         if self._has_other_first_function():
             return True
         return self.origin.program is not None and (
@@ -152,30 +154,30 @@ class Comparison:
         return self.previous is not None and LATER_PHASE in self.previous.others
 
     def _is_of_executor(self, calls: ProgramCalls) -> bool:
-        """Whether an ``Executor`` has made *calls*, in this program or another one."""
+        """Whether an ``Executor`` made *calls*, in this program or another."""
         spool = self.directory.spool
         return any(spool.call(job).slave.endswith(FUNCTION_SUFFIX) for job in calls.jobs(0, 1))
 
     def _count_earlier_jobs(self) -> int:
-        """Return how many of the calls that were just made are jobs of an earlier run."""
+        """Return how many of the new calls reuse jobs from an earlier run."""
         committed = self.directory.journal.jobs
         return sum(job < committed for job in self.directory.program.jobs())
 
     def _other_program(self) -> str | None:
-        """Return the name of the program that has made the recorded calls, if it is another one."""
+        """Return the name of the program that made the recorded calls, unless it is this one."""
         if self.previous is None or self.previous.program == self.current.program:
             return None
         return self.previous.program or None
 
     def _other_program_exists(self) -> bool:
-        """Whether another program has made the recorded calls, and is not just this one renamed."""
+        """Whether a different program made the recorded calls, as opposed to this one renamed."""
         name = self._other_program()
         return name is not None and (self.directory.path / name).is_file()
 
     # Messages.
 
     def fill_in(self, message: str, **extra_fields: str) -> str:
-        """Return the *message* of a case with the numbers, reasons and commands of this run."""
+        """Format a decision's *message* with the numbers, reasons and commands for this run."""
         if not message:
             return message
         total, earlier = len(self.directory.program), self._count_earlier_jobs()
@@ -192,14 +194,14 @@ class Comparison:
         )
 
     def _describe_changes(self) -> str:
-        """Return why the program has made its calls again, as the first half of a sentence."""
+        """Return why the program made its calls again, as the first half of a sentence."""
         if changes := list(dict.fromkeys(self.program_changes + self.slave_changes)):
             return shorten_list(changes, MAX_CHANGES_SHOWN, "; ")
         is_other_phase = self.origin.follows_executors or self._is_of_later_phase()
         return _OTHER_PHASE if is_other_phase else _OTHER_CALLS
 
     def describe_choices(self, program: Path) -> str:
-        """Return what the user may do if no earlier result fits."""
+        """Return the user's options when no earlier result matches the new calls."""
         command, other = master_command(self.directory, program), self._other_program()
         choices = (
             f"  {with_settings(command, {'keep_results': True})}\n"

@@ -1,9 +1,8 @@
-"""How a master ends: by ^C, or by an error that is shown as a message and an exit code.
+"""Handles the ways a master ends early: ^C, and errors shown as a message and an exit code.
 
-If the program does not catch an error of PyBOINC, the user sees its message and the line of the
-program that it came from, but no traceback through this package.  The program ends with the exit
-code of the error's class (:mod:`pyboinc.errors`).  At Python's prompt and in a notebook the program
-does not end, so that all variables are kept.
+For an uncaught PyBOINC error, the user sees the message and the offending line of their program
+instead of a traceback through this package.  The exit code comes from the error's class
+(:mod:`pyboinc.errors`).  An interactive prompt or notebook does not exit, so its variables survive.
 """
 
 from __future__ import annotations
@@ -30,11 +29,10 @@ _FUTURES_MODULE = str(Path("concurrent", "futures", "_base.py"))
 
 
 class Interrupts:
-    """In this context the first ^C asks the master to stop, and the second one stops it at once.
+    """A context in which the first ^C requests a clean stop and the second stops immediately.
 
-    ``is_stop_requested`` tells whether ^C was pressed.  Inside :meth:`stopping_at_once` one ^C is
-    enough, because there is nothing to finish first.  Only the main thread gets ^C, so in others
-    this does nothing.
+    ``is_stop_requested`` tells whether ^C was pressed.  Only the main thread receives signals, so
+    in any other thread this context does nothing.
     """
 
     def __init__(self) -> None:
@@ -59,7 +57,7 @@ class Interrupts:
 
     @contextmanager
     def stopping_at_once(self) -> Iterator[None]:
-        """Within this context one ^C is enough."""
+        """Let a single ^C stop immediately, for code that has nothing to finish first."""
         self._stops_at_once = True
         try:
             yield
@@ -68,14 +66,14 @@ class Interrupts:
 
 
 _earlier_hook: list[Any] = []
-"""The excepthook that was there before ours; empty until ours is installed."""
+"""Holds the excepthook that ours replaced; empty until ours is installed."""
 
 _IPYTHON_METHOD = "_render_traceback_"
-"""The method of an exception that IPython calls to show it, instead of the excepthook."""
+"""The method that IPython calls on an exception to display it, bypassing the excepthook."""
 
 
 def show_errors_briefly() -> None:
-    """Install an excepthook that shows errors of PyBOINC without a traceback (see above)."""
+    """Install an excepthook that shows PyBOINC errors without a traceback."""
     if not _earlier_hook:
         setattr(PyboincError, _IPYTHON_METHOD, _render_for_ipython)
         _earlier_hook.append(sys.excepthook)
@@ -89,7 +87,7 @@ def _show_error(
         _hide_own_frames(trace)
         _earlier_hook[0](kind, error, trace)
         return
-    with suppress(AttributeError, OSError, ValueError):  # closed, or its reader is gone
+    with suppress(AttributeError, OSError, ValueError):  # stdout is closed or a broken pipe
         sys.stdout.flush()
     say(f"pyboinc: {error}")
     if frame := _frame_at_fault(error, trace):
@@ -100,16 +98,16 @@ def _show_error(
 
 
 def _hide_own_frames(trace: TracebackType | None) -> None:
-    """Take this package out of the traceback of an error in a function of the program.
+    """Remove this package's frames from the traceback of an error in the user's code.
 
-    An error in this package's own code keeps its traceback.  But what a future raises comes from a
-    call of the user's function, which has failed elsewhere.
+    An error raised in this package keeps its full traceback, unless a future raised it: then it
+    comes from the user's function, which failed in another process.
     """
     files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(trace)]
-    files_outside_python = [file for file in files if not is_of_python(file)]
-    if not files_outside_python:
+    non_stdlib_files = [file for file in files if not is_of_python(file)]
+    if not non_stdlib_files:
         return
-    if _is_in_this_package(files_outside_python[-1]) and not files[-1].endswith(_FUTURES_MODULE):
+    if _is_in_this_package(non_stdlib_files[-1]) and not files[-1].endswith(_FUTURES_MODULE):
         return
     while trace is not None:
         while trace.tb_next is not None and _is_in_this_package(
@@ -124,11 +122,10 @@ def _is_in_this_package(file: str) -> bool:
 
 
 def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
-    """Replace an ``OSError`` in PyBOINC's own code by an error with advice.
+    """Re-raise an ``OSError`` from PyBOINC's own code as an error with advice.
 
-    If *directory* was moved, that is the cause, whatever failed.  An error in a function of the
-    user's keeps its traceback.  Then the innermost frame outside the standard library is not in
-    this package.
+    If *directory* was moved, that is reported as the cause, whatever failed.  An error whose
+    innermost frame outside the standard library belongs to the user is left alone.
     """
     if not isinstance(error, OSError):
         return
@@ -144,7 +141,7 @@ def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
 
 
 def _render_for_ipython(error: PyboincError) -> list[str]:
-    """Return what a notebook shows of *error*: its message, and the line of the cell with it."""
+    """Return the lines that a notebook shows for *error*: its message and the offending line."""
     frame = _frame_at_fault(error, error.__traceback__)
     place = [f"  at line {frame.lineno}: {frame.line}"] if frame is not None else []
     return [f"{type(error).__name__}: {error}", *place]
@@ -153,7 +150,7 @@ def _render_for_ipython(error: PyboincError) -> list[str]:
 def _frame_at_fault(
     error: PyboincError, trace: TracebackType | None
 ) -> traceback.FrameSummary | None:
-    """Return the program's innermost frame, if *error* is of a kind that programs cause."""
+    """Return the user's innermost frame, if *error* is of a kind that user code causes."""
     if isinstance(error, ConfigurationError | EncodeError | ReplayMismatch):
         for frame in reversed(traceback.extract_tb(trace)):
             if not _is_in_this_package(frame.filename) and not is_of_python(frame.filename):

@@ -1,13 +1,14 @@
 """Describes failed jobs, once for each distinct cause, as text and as data.
 
-Used by :class:`~pyboinc.errors.JobsFailed`, by ``pyboinc errors`` and by the progress display.
+Used by :class:`~pyboinc.errors.JobsFailed`, ``pyboinc errors`` and the progress display.  An
+*attempt* is one execution of a job on a host.
 
 Two failures have the same cause if the slave's own code stopped at the same line with the same kind
-of message (:class:`~pyboinc.backends.causes.ErrorKinds`).  Numbers and names in the message don't
-count, because "no convergence after 173 steps" and "no convergence after 174 steps" are one cause.
+of message (:class:`~pyboinc.backends.causes.ErrorKinds`).  Numbers and names are ignored, so "no
+convergence after 173 steps" and "no convergence after 174 steps" are one cause.
 
-Text from a volunteer could contain commands for the terminal.  So control characters are shown as
-escapes, and long lines are cut.
+Text from a volunteer could contain terminal escape sequences, so control characters are escaped and
+long lines are truncated.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ from pyboinc.printed import excerpt, excerpt_line, pluralize, shorten_list
 _MAX_LINES_SHOWN = 30
 _MAX_NAMES_SHOWN = 12
 _MAX_EXAMPLES_SHOWN = 3
+_MAX_HOSTS_SHOWN = 4
+_MAX_SYSTEMS_SHOWN = 3
 _OUTCOMES_WITHOUT_ERROR = ("success", "in progress", "not needed", WITHDRAWN, INCONCLUSIVE)
 
 _FRAME_LINE = re.compile(r' *(?:\| )?  File "([^"]*)", line ([0-9]{1,9})(?:, in (.*))?')
@@ -33,7 +36,7 @@ _FRAME_LINE_OUTSIDE_SLAVE = re.compile(r'^ *(?:\| )?  File "[/<]', re.MULTILINE)
 
 
 class Frame(NamedTuple):
-    """A line of the slave's own code in a traceback: where it is, and what stands there."""
+    """A traceback frame in the slave's own code: its location and its source line."""
 
     file: str
     line: int
@@ -58,10 +61,10 @@ class Cause(NamedTuple):
 
     @property
     def examples(self) -> list[str]:
-        """The different messages of these failures, safe to print.
+        """The distinct messages of these failures, safe to print.
 
-        If jobs have exceeded a limit, only the first message is there: by how much each of them did
-        does not matter.
+        For jobs that exceeded a limit, only the first message is listed, because the rest differ
+        only in the amount.
         """
         if LIMIT_REACHED.match(self.text):
             return [self.text]
@@ -71,9 +74,8 @@ class Cause(NamedTuple):
 def own_frames(stderr: str) -> list[Frame]:
     """Return the frames of the last traceback in *stderr* that are in the slave's own files.
 
-    The slave's runner writes the names of these files relative to the job directory.  All other
-    names (of the standard library and installed packages) are absolute.  The innermost frame is the
-    last one.
+    The slave's runner prints those file names relative to the job directory, whereas library paths
+    are absolute.  The innermost frame comes last.
     """
     lines = stderr.splitlines()
     starts = [n for n, line in enumerate(lines) if line.startswith("Traceback (most recent")]
@@ -88,14 +90,14 @@ def own_frames(stderr: str) -> list[Frame]:
 
 
 def _explaining_stderr(failure: Failure) -> str:
-    """Return the slave's stderr; empty if the job was cancelled, which it does not explain."""
+    """Return the slave's stderr, or "" for a cancelled job, where it explains nothing."""
     return "" if failure.cancelled else failure.stderr
 
 
 def _summary(failure: Failure) -> str:
     """Return one line that says why a job failed.
 
-    That is the slave's last line or, if it wrote nothing, how the last instance ended.
+    This is the slave's last line of stderr or, if it wrote none, how the last attempt ended.
     """
     last = _last_ending(failure)
     if _explaining_stderr(failure).strip() or failure.cancelled or last in failure.reason:
@@ -104,14 +106,14 @@ def _summary(failure: Failure) -> str:
 
 
 def _last_ending(failure: Failure) -> str:
-    """Return how the last instance ended; empty if it ended without an error."""
+    """Describe how the last attempt ended; return "" if it ended without an error."""
     if not failure.attempts or failure.attempts[-1].outcome in _OUTCOMES_WITHOUT_ERROR:
         return ""
     return describe_ending(failure.attempts[-1])
 
 
 def describe_ending(attempt: Attempt) -> str:
-    """Return how an instance ended, in words."""
+    """Describe how *attempt* ended."""
     if attempt.signal:
         return f"{attempt.outcome}, killed by {signal_name(attempt.exit_status)}"
     return attempt.outcome + (f", exit status {attempt.exit_status}" if attempt.exit_status else "")
@@ -126,7 +128,7 @@ def signal_name(number: int) -> str:
 
 
 def _cause_key(failure: Failure, kinds: ErrorKinds) -> tuple[object, ...]:
-    """Return what failures with the same cause have in common."""
+    """Return a key that is equal for failures with the same cause."""
     stderr, summary = _explaining_stderr(failure), _summary(failure)
     if not stderr.strip():
         return (summary,)
@@ -146,7 +148,7 @@ def group_by_cause(failures: Iterable[Failure]) -> list[Cause]:
 
 
 _ADVICE_TO_INCLUDE = re.compile(r" \(a slave has the files that are sent with it: .*\)$")
-"""What a slave adds to its error if a file was not sent.  It is enough to print that once."""
+"""The advice that a slave appends to its error when a file was not sent; shown only once."""
 
 
 def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
@@ -154,7 +156,7 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
     first = cause.failures[0]
     lines = [f"{len(cause.failures)} x {cause.text}"]
     stderr = _explaining_stderr(first)
-    # The slave's own frames are shown by themselves only if the traceback has others, too.
+    # List the slave's own frames separately only if the traceback also has library frames.
     if _FRAME_LINE_OUTSIDE_SLAVE.search(stderr):
         for frame in reversed(own_frames(stderr)):
             lines += [f"  at {frame}", f"       {frame.code}"]
@@ -173,7 +175,7 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
 
 
 def _last_lines(stderr: str) -> list[str]:
-    """Return the last lines of *stderr*, safe to print; none if there is only the cause."""
+    """Return the last lines of *stderr*, safe to print, or none if it is just a single line."""
     lines = excerpt(stderr.rstrip()).split("\n")
     if len(lines) < 2:
         return []
@@ -183,19 +185,20 @@ def _last_lines(stderr: str) -> list[str]:
 
 
 def _hosts_text(failures: Sequence[Failure]) -> str:
-    """Return the hosts that the jobs failed on, their systems, and how many attempts there were."""
+    """Describe the hosts on which the jobs failed, their systems, and the number of attempts."""
     attempts = [failure.attempts[-1] for failure in failures if failure.attempts]
     if not attempts:
         return "no host ever ran it"
     hosts = list(dict.fromkeys(excerpt_line(attempt.host) for attempt in attempts if attempt.host))
     if not hosts:
         return ""
-    versions = list(dict.fromkeys(filter(None, map(_system_text, attempts))))
+    systems = list(dict.fromkeys(filter(None, map(_system_text, attempts))))
     attempts_by_job: Counter[str] = Counter()  # one job may have several failures
     for failure in failures:
         attempts_by_job[failure.name] += len(failure.attempts)
     attempts_text = f"at most {pluralize(max(attempts_by_job.values()), 'attempt')} at a job"
-    return "; ".join([shorten_list(hosts, 4), *versions[:3], attempts_text])
+    hosts_text = shorten_list(hosts, _MAX_HOSTS_SHOWN)
+    return "; ".join([hosts_text, *systems[:_MAX_SYSTEMS_SHOWN], attempts_text])
 
 
 def _system_text(attempt: Attempt) -> str:
@@ -239,8 +242,8 @@ def failures_before_success(
 ) -> Iterator[Failure]:
     """Yield a failure for each failed attempt of a job that succeeded later.
 
-    An attempt has not failed if the project has withdrawn it, because the job was cancelled or done
-    elsewhere.
+    An attempt that the project withdrew, because the job was cancelled or finished elsewhere, does
+    not count as failed.
     """
     from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 

@@ -1,4 +1,4 @@
-"""Finds which files slaves have missed, so that the next command sends them along."""
+"""Finds the files that failed slaves could not open, so that the next command can send them."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from pyboinc.jobdir import JobDirectory
 _MISSED_FILE = re.compile(
     r'\(a slave has the files that are sent with it: include = \["([^"\n]+)"\]'
 )
-"""What a slave says of a file that it has not found."""
+"""Matches the advice that a slave prints for a missing file, and captures the file's name."""
 
 
 def patterns_to_include(failures: Iterable[Failure], directory: JobDirectory) -> list[str]:
-    """Return the file names and patterns for ``include`` that give the slaves what they missed.
+    """Return a value for the ``include`` setting that supplies the files that slaves lacked.
 
-    The earlier value of ``include`` is part of them, because the new value replaces it.  The list
-    is empty if no file was missed.
+    The result contains the previous value too, because it will replace that value.  It is empty if
+    no file was missing.
     """
     names = {name for failure in failures for name in _MISSED_FILE.findall(failure.cause)}
     missed = [name for name in sorted(names) if _may_be_sent(directory.path, name)]
@@ -32,9 +32,9 @@ def patterns_to_include(failures: Iterable[Failure], directory: JobDirectory) ->
 
 
 def _join_into_patterns(directory: Path, names: Iterable[str]) -> list[str]:
-    """Return *names*, but one pattern instead of several files with the same folder and suffix.
+    """Return *names*, with files of the same directory and suffix merged into a glob pattern.
 
-    If each job reads a file of its own, jobs that were not tried yet need other files like these.
+    If each job reads its own file, the jobs not yet tried will need similar files.
     """
     names_by_pattern: dict[str, list[str]] = {}
     for name in dict.fromkeys(names):
@@ -46,7 +46,7 @@ def _join_into_patterns(directory: Path, names: Iterable[str]) -> list[str]:
 
 
 def _pattern_for(directory: Path, name: str) -> str:
-    """Return a pattern for the files with the folder and suffix of *name*.
+    """Return a glob pattern for the files with the same directory and suffix as *name*.
 
     Return *name* itself if it is a pattern already, or has no suffix.
     """
@@ -57,7 +57,7 @@ def _pattern_for(directory: Path, name: str) -> str:
 
 
 def _may_be_sent(directory: Path, name: str) -> bool:
-    """Whether *name*, which came from a volunteer, is that of a file that may be sent to him."""
+    """Whether *name*, which came from an untrusted host, is a file that may be sent to hosts."""
     path = directory / name
     return (
         is_safe_relative_path(name)
@@ -67,6 +67,6 @@ def _may_be_sent(directory: Path, name: str) -> bool:
 
 
 def is_safe_relative_path(name: str) -> bool:
-    """Whether *name* can be shown, and leads to nothing outside the job directory."""
+    """Whether *name* is printable, relative and free of ``..``."""
     path = Path(name)
     return name.isprintable() and not path.is_absolute() and ".." not in path.parts

@@ -1,10 +1,10 @@
 """Stops a batch whose first jobs all fail in the same way.
 
-A slave with a typing error fails on every host, and each of ten thousand jobs would be tried nine
-times.  So the master stops if no job is done, and at least :data:`MIN_FAILED_JOBS` have failed at
-the same line with the same kind of message.  The jobs are withdrawn from the project.  The next
-master lets them be done again, with the slave and the limits that it finds.  It does not stop a
-second time if the slave is still the same.
+A slave with a typo fails on every host, and each of ten thousand jobs would be tried nine times.
+The master therefore stops if no job has succeeded and at least :data:`MIN_FAILED_JOBS` have failed
+at the same line with the same kind of message.  The jobs are withdrawn from the project, and the
+next run reissues them with its own slave and limits.  That run does not stop again if the slave is
+unchanged.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from pyboinc.master.uncalled import withdraw_jobs
 from pyboinc.reuse.slave_versions import Versions
 
 MIN_FAILED_JOBS = 5
-"""How many jobs must have failed alike, because a few may just have bad inputs."""
+"""The number of jobs that must fail alike; fewer may simply have had bad inputs."""
 
 POSTPONED_REASON = "not tried again until the master is run: the first jobs all failed alike"
-"""The reason in the reports of jobs that had failed when the master stopped."""
+"""The reason given in the failure reports that are written when the master stops."""
 
 _MAX_JOBS_COMPARED = 100
-"""How many of the first jobs are compared, at most."""
+"""The maximum number of jobs whose failures are compared."""
 
 
 class FirstJobs:
-    """Watches the first jobs until one is done, or two have failed in different ways."""
+    """Watches the first jobs until one succeeds or two fail in different ways."""
 
     def __init__(
         self, directory: JobDirectory, backend: Backend, failures: Sequence[Failure]
@@ -56,8 +56,8 @@ class FirstJobs:
         self._retries_before = counts.retries
         was_stopped_before = directory.run_record.hopeless == self._archives
         self._is_watching = counts.done == 0 and not was_stopped_before
-        self._next_check = MIN_FAILED_JOBS  # after so many failed instances
-        # Instances of earlier runs don't count: they may have had another slave or other limits.
+        self._next_check = MIN_FAILED_JOBS  # a number of failed instances (executions of a job)
+        # Ignore instances from earlier runs: they may have used a different slave or limits.
         self._instances_before: dict[str, int] = {}
         if self._is_watching and directory.run_record.starts:
             names = map(self._job_name, range(min(len(directory.program), _MAX_JOBS_COMPARED)))
@@ -67,7 +67,7 @@ class FirstJobs:
         return f"{self._directory.run_record.batch}_{self._directory.program.job_of(call)}"
 
     def check(self) -> None:
-        """Raise :class:`FirstJobsFailed` if all have failed alike."""
+        """Raise :class:`FirstJobsFailed` if the first jobs have all failed in the same way."""
         if not self._is_watching:
             return
         counts = self._backend.counts().as_known()
@@ -76,7 +76,7 @@ class FirstJobs:
         if counts.done or failed_instances < self._next_check:
             self._is_watching = not counts.done
             return
-        self._next_check = failed_instances * 5 // 4 + 1
+        self._next_check = failed_instances * 5 // 4 + 1  # after a quarter more failures
         failures = [*given_up, *self._retried_failures()]
         causes = group_by_cause(self._failures_of_this_run(failures))
         self._is_watching = len(causes) < 2
@@ -85,7 +85,7 @@ class FirstJobs:
             raise self._hopeless_error(causes[0])
 
     def _hopeless_error(self, cause: Cause) -> FirstJobsFailed:
-        """Return the error that names the *cause*, and says what to do."""
+        """Return the error that describes *cause* and tells the user what to do."""
         settings = suggested_settings(cause.failures, self._directory)
         advice = advice_prefix(cause.failures)
         command = with_settings(master_command(self._directory), settings)
@@ -102,29 +102,29 @@ class FirstJobs:
         )
 
     def _retried_failures(self) -> Iterator[Failure]:
-        """Yield a failure for each of the first jobs that is tried again after an error."""
+        """Yield a failure for each of the first jobs that is being retried after an error."""
         for name, attempts in islice(self._backend.retried(), _MAX_JOBS_COMPARED):
             index = self._directory.program.call_of(int(name.rpartition("_")[2]))
             if index is not None:
                 yield Failure(index, name, "", attempts=attempts)
 
     def _failures_of_this_run(self, failures: Iterable[Failure]) -> Iterator[Failure]:
-        """Yield the failures in which the slave's own code failed since this master began."""
+        """Yield the failures that the slave's own code caused during this run."""
         for failure in failures:
             attempts = failure.attempts[self._instances_before.get(failure.name, 0) :]
             if is_program_at_fault(attempts):
                 yield replace(failure, attempts=attempts)
 
     def _postpone(self, failures: Iterable[Failure], given_up: Collection[int]) -> None:
-        """Withdraw all jobs, and leave them to the next master.
+        """Withdraw all jobs and leave them for the next run.
 
-        Write reports of the *failures* for ``pyboinc errors``, except for jobs that the project has
-        *given_up*: these have reports already.
+        Write reports of the *failures* for ``pyboinc errors``, except for the jobs in *given_up*,
+        which the project has already reported.
         """
         program = self._directory.program
-        # The journal comes first.  After a crash in between these jobs have simply failed.  In the
-        # other order the next master would let them be done again, and would miss the reports that
-        # the journal still lists.
+        # Update the journal first: a crash right after it leaves ordinary failed jobs.  In the
+        # reverse order, the next run would reissue the jobs while the journal still listed their
+        # reports.
         self._directory.journal.forget(map(program.job_of, given_up))
         self._directory.run_record.hopeless = self._archives
         withdraw_jobs(self._directory, self._backend, sorted(program.jobs()))

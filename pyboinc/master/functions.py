@@ -1,4 +1,4 @@
-"""What a program calls: pyboinc_call and pyboinc_master."""
+"""The two functions that a master program calls: pyboinc_call and pyboinc_master."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 
 _masters: dict[Path, Master] = {}
-"""The master of each job directory, which is kept for the next phase of the program."""
+"""The master of each job directory, kept between calls of pyboinc_master."""
 
 
 def pyboinc_call(slave: str, input: Any, **limits: Any) -> int:
-    """Call the program *slave* with *input* on some volunteer's computer; return the job's index.
+    """Run the program *slave* with *input* on a volunteer's computer; return the job's index.
 
-    *slave* is a file name in the job directory.  *input* is an object of a class that the slave can
-    import, such as a dataclass; numpy arrays may be in it.  Keywords set limits of this job:
+    *slave* is a file name in the job directory.  *input* is an instance of a class that the slave
+    can import, such as a dataclass, and may contain numpy arrays.  Keywords set this job's limits:
     ``delay_bound`` (s), ``max_errors``, ``quorum``, ``priority``, ``memory`` (bytes), ``disk``
     (bytes), ``fpops`` (floating-point operations, estimated).
 
     Only make_calls, handle_result and handle_error may call this function.  It raises
-    :class:`~pyboinc.errors.EncodeError` if the input can not travel, and names the attribute.  It
-    raises :class:`~pyboinc.errors.ConfigurationError` for an unknown slave or limit.
+    :class:`~pyboinc.errors.EncodeError`, naming the attribute, if the input cannot be serialised,
+    and :class:`~pyboinc.errors.ConfigurationError` for an unknown slave or limit.
     """
     calls = current_calls()
     if calls is None:
@@ -56,23 +56,23 @@ def pyboinc_master(
     directory: str | os.PathLike[str] | None = None,
     **settings: Any,
 ) -> None:
-    """Let volunteers' computers do the jobs of *make_calls*; give each output to *handle_result*.
+    """Run the jobs of *make_calls* on volunteers' computers; pass each output to *handle_result*.
 
-    *make_calls()* makes the calls.  It is called once, and again if the program has changed, or has
-    other arguments, or reads other files.  Then a call with the input of an earlier job keeps its
-    result.  If it changes variables, these have the same values in later runs.
+    *make_calls()* creates the jobs.  It is called once, and again only if the program, its
+    arguments or the files that it reads have changed; a call with the same input as an earlier job
+    then reuses that job's result.  Variables that it sets are restored in later runs.
 
-    *handle_result(output)*, or *handle_result(output, job)*, is called once for each job in every
-    run of the master.  After a restart earlier results come first, in the recorded order.
+    *handle_result(output)*, or *handle_result(output, job)*, is called once per job in every run of
+    the master.  After a restart, earlier results come first, in the recorded order.
 
-    *handle_error(failure)* is called for a job that can not be done.  Without it all other jobs are
-    finished first, and then :class:`~pyboinc.errors.JobsFailed` is raised.
+    *handle_error(failure)* is called for a job that has failed for good.  If it is omitted, all
+    other jobs are finished first, and then :class:`~pyboinc.errors.JobsFailed` is raised.
 
-    *directory* is the job directory; the default is the folder of the master program.  Other
-    keywords are settings, which win over flags, environment and ``pyboinc.toml``.
+    *directory* is the job directory, by default the one that contains the master program.  Other
+    keywords are settings, which override flags, the environment and ``pyboinc.toml``.
 
-    A program may call this function again, also if it has caught a JobsFailed.  Each call is a
-    phase, and a restart replays all phases in order.  In a notebook each call is a run of its own.
+    A program may call this function again, even after catching JobsFailed.  Each call is a *phase*,
+    and a restart replays all phases in order.  In a notebook, each call is a separate run.
     """
     check_master_may_start()
     with LISTENER.paused():
@@ -87,7 +87,7 @@ def pyboinc_master(
         try:
             master.run(make_calls, handle_result, handle_error)
         except JobsFailed:
-            raise  # all other results are handled, so a program that catches this may go on
+            raise  # all other results were handled, so the program may catch this and continue
         except BaseException as error:
             with closing(_masters.pop(path).directory) as job_directory:
                 explain_disk_error(error, job_directory)
@@ -109,11 +109,10 @@ def _job_directory(directory: str | os.PathLike[str] | None, caller: Caller) -> 
 
 
 def _open_master(path: Path, settings: Mapping[str, Any], caller: Caller) -> Master:
-    """Return the program's master in the job directory *path*, which is the same for all phases.
+    """Return the master for the job directory *path*, normally the same one in every phase.
 
-    There are two exceptions.  If executors have used the directory since the last phase, they have
-    changed the batch there, and a new master opens it again.  And each run of a notebook's cell has
-    a master of its own.
+    A new master is created for each run of a notebook cell, and when executors have changed the
+    batch since the previous phase.
     """
     had_executors = _wait_for_executors(path)
     if path in _masters and _masters[path].caller.run is not caller.run:
@@ -133,6 +132,6 @@ def _open_master(path: Path, settings: Mapping[str, Any], caller: Caller) -> Mas
 
 
 def _wait_for_executors(path: Path) -> bool:
-    """Let the program's executors in *path* end their calls; return whether there were any."""
+    """Wait for the program's executors in *path* to finish; return whether there were any."""
     session = sys.modules.get("pyboinc.executor.session")  # imported only if there are executors
     return session is not None and session.finish_at(path)

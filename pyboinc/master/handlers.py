@@ -1,4 +1,4 @@
-"""Checks the functions that a program gives to pyboinc_master, and annotates their errors."""
+"""Validates the callbacks passed to pyboinc_master, and annotates the errors they raise."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ def check_functions(
 
 
 def wants_job(handler: Callable[..., object]) -> bool:
-    """Return whether *handler* is to be called as handler(output, job).
+    """Return whether *handler* should be called as ``handler(output, job)``.
 
-    That is so if its second parameter has no default, or is called ``job``.  If it has another name
-    and a default, it is for the program itself, as in ``lambda output, total=total: ...``.
+    It should if its second parameter is required or is named ``job``.  Any other optional parameter
+    is the program's own, as in ``lambda output, total=total: ...``.
     """
     try:
         parameters = inspect.signature(handler).parameters.values()
     except (TypeError, ValueError):
         return False
-    by_position = [
+    positional = [
         parameter for parameter in parameters if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD
     ]
-    if len(by_position) < 2:
+    if len(positional) < 2:
         return False
-    return by_position[1].default is by_position[1].empty or by_position[1].name == "job"
+    return positional[1].default is positional[1].empty or positional[1].name == "job"
 
 
-def _check_function(name: str, function: object, arguments: int) -> None:
-    """Raise :class:`ConfigurationError` unless *function* can be called with so many *arguments*.
+def _check_function(name: str, function: object, argument_count: int) -> None:
+    """Raise :class:`ConfigurationError` unless *function* accepts *argument_count* arguments.
 
-    Coroutines and generator functions are refused, too, because a call of one would do nothing, and
-    raise no error.
+    Coroutine and generator functions are rejected too, because calling one would silently do
+    nothing.
     """
     if not callable(function):
         raise ConfigurationError(f"{name} is {function!r:.80}; give pyboinc_master a function")
@@ -54,12 +54,12 @@ def _check_function(name: str, function: object, arguments: int) -> None:
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):
-        return  # some functions in C have no signature
+        return  # some C functions have no signature
     try:
-        signature.bind(*[None] * arguments)
+        signature.bind(*[None] * argument_count)
     except TypeError as error:
         raise ConfigurationError(
-            f"{name}{signature} can not be called with {pluralize(arguments, 'argument')}: "
+            f"{name}{signature} can not be called with {pluralize(argument_count, 'argument')}: "
             f"{error}; it is make_calls(), handle_result(output) or (output, job), "
             "handle_error(failure)"
         ) from error
@@ -68,9 +68,9 @@ def _check_function(name: str, function: object, arguments: int) -> None:
 def add_job_note(
     error: BaseException, outcome: OutcomeFile, call: int | None, is_new: bool
 ) -> None:
-    """Add a note to an *error* of a handler: which job it was about, and that nothing is lost.
+    """Add a note to a handler's *error* that names the job and says that nothing is lost.
 
-    *is_new* is False if an earlier run has handled the outcome before.
+    *is_new* is False if an earlier run already handled the outcome.
     """
     if isinstance(error, (PyboincError, KeyboardInterrupt)):
         return

@@ -1,8 +1,8 @@
-"""Injected faults of the master itself: it is killed, or its disk is full.
+"""Injects faults into the master itself: a kill, or a full disk.
 
-They happen at the crash points of :mod:`pyboinc.disk`.  Whether one happens depends on a hash of
-the seed, the number of this start of the master, and the number of the step.  So the same start
-fails in the same way each time, and the next start in another way.
+Faults strike at the crash points of :mod:`pyboinc.disk`, chosen by a hash of the seed, the master's
+start count and the step number.  A given start therefore fails reproducibly, while the next start
+fails differently.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.log import say
 
 _WRITING_STEPS = frozenset({"make directory", "write", "append", "fsync"})
-"""The steps that a full disk can stop."""
+"""The steps that can fail when the disk is full."""
 
 
 class MasterFaults:
@@ -46,7 +46,7 @@ class MasterFaults:
 
 
 def install(plan: FaultPlan, start: int) -> None:
-    """Inject the master's faults of *plan* instead of those of an earlier plan."""
+    """Install the master faults in *plan*, replacing those of any earlier plan."""
     hook = disk.before_step
     if isinstance(hook, MasterFaults):
         hook = hook.earlier_hook

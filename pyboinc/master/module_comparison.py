@@ -1,8 +1,8 @@
-"""Finds variables that a program has set in modules which its slaves import, too.
+"""Warns when a program sets variables in modules that its slaves also import.
 
-A slave reads such a module from its file, so it doesn't see ``app_types.RATE = 0.5``.  The first
-slave on this computer reports the values that it has (:mod:`pyboinc.slave.module_variables`).  If
-all slaves run elsewhere, :mod:`pyboinc.worker.import_probe` finds them before the first job.
+A slave imports such a module afresh, so it never sees ``app_types.RATE = 0.5``.  The first local
+slave reports its own values (:mod:`pyboinc.slave.module_variables`).  If all slaves run remotely,
+:mod:`pyboinc.worker.import_probe` obtains the values before the first job.
 """
 
 from __future__ import annotations
@@ -23,15 +23,14 @@ from pyboinc.users_files import users_file
 from pyboinc.worker.import_probe import variables_in_slave
 
 _MAX_VARIABLES_SHOWN = 3
-"""How many variables a note names."""
-
 _MAX_REPORT_BYTES = 1 << 24
 
 
 class ModuleComparison:
-    """Compares the modules of the slaves in *bundles* with those that the program has now.
+    """Compares the module variables of the slaves in *bundles* with the program's own.
 
-    The first slave on this computer writes its values into *report_file*; None if there is none.
+    The first local slave writes its values to *report_file*, which is None if no slave runs
+    locally.
     """
 
     def __init__(self, bundles: Iterable[Bundle], report_file: Path | None) -> None:
@@ -45,7 +44,7 @@ class ModuleComparison:
         self._variables = {name: plain_variables(module) for name, module in modules.items()}
 
     def notes_before_jobs(self, directory: JobDirectory) -> Iterator[str]:
-        """Yield a note for each slave that will have other values, if all run elsewhere."""
+        """If all slaves run remotely, yield a note for each that will see different values."""
         if self._report_file is not None:
             return
         for bundle in self._bundles:
@@ -57,7 +56,7 @@ class ModuleComparison:
                         yield note
 
     def check(self) -> str | None:
-        """Return a note, once, if a slave on this computer has other values."""
+        """Return a note, at most once, if a local slave reported different values."""
         if self._report_file is None or not self._variables:
             return None
         with suppress(FileNotFoundError, RejectedResult, ValueError):
@@ -67,7 +66,7 @@ class ModuleComparison:
         return None
 
     def _compare(self, report: bytes) -> str | None:
-        """Return a note if the slave that wrote *report* has other values than the program."""
+        """Return a note if the values in a slave's *report* differ from the program's."""
         line, *_ = report.splitlines()
         names = [
             f"{module}.{name}"

@@ -30,28 +30,28 @@ from pyboinc.master.program_runner import needs_public_names
 from pyboinc.printed import shell_quote
 
 RUN_CELL_AGAIN = "run the cell again"
-"""The advice in a notebook, or at Python's prompt, where no command can be typed."""
+"""Stands in for the command in a notebook or at the interactive prompt."""
 
 MASTERS_COMMAND = "the master's command"
-"""The advice if the program has no file, because its whole text would be part of the command."""
+"""Stands in for the command of a program without a file, which would include all its source."""
 
 NAMES_WITHOUT_FILE = ("<stdin>", "<string>")
-"""What is recorded as the name of a program without a file."""
+"""The names recorded for programs without a file."""
 
 SERVING_SETTINGS = ("serve", "public_url", "tls_certificate", "tls_key", "boinc_clients")
-"""Settings by which the emulated project is served to BOINC clients."""
+"""The settings that expose the emulated project to real BOINC clients."""
 
-_PLACE_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
-"""Settings that say where jobs are done.  The next run needs them again."""
+_LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
+"""The settings that determine where jobs run.  The next command must repeat them."""
 
 _LIMIT_ADVICE = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
-"""The advice at the end of a failure's cause, if a higher limit would help."""
+"""Matches the advice that ends a failure's cause when a higher limit would help."""
 
 
 def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> dict[str, object]:
-    """Return the settings that would prevent the *failures*: higher limits, files to be included.
+    """Return the settings that would prevent *failures*: higher limits, and files to include.
 
-    ``include`` has the earlier files too, because a new value replaces the old one.
+    ``include`` also lists the earlier files, because a new value replaces the old one.
     """
     settings: dict[str, object] = {}
     for cause in {failure.cause for failure in failures}:
@@ -66,7 +66,7 @@ def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> 
 
 
 def path_from_here(path: Path) -> str:
-    """Return the shortest name for *path* in the directory where the next command is typed."""
+    """Return the shorter of *path* and its form relative to the user's working directory."""
     return min(os.path.relpath(path, _start_directory()), str(path), key=len)
 
 
@@ -82,17 +82,17 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
     if not is_running_program(name):  # this process is a test runner, for example
         return shell_quote(*words_to_run(file, (), package=""))
     package = sys.modules["__main__"].__package__ or ""
-    arguments = [*program_arguments(), *_typed_place_flags()]
+    arguments = [*program_arguments(), *_typed_location_flags()]
     return shell_quote(*words_to_run(file, arguments, package))
 
 
-def _typed_place_flags() -> list[str]:
-    """Return the flags, typed before or behind the program, that say where jobs are done."""
+def _typed_location_flags() -> list[str]:
+    """Return the flags from the command line that determine where jobs run."""
     words = [*flags_of_run, *typed_behind_program()]
     typed = split_argv(words, not_ours=read_program_text().flags).flags
     is_served = any(setting.name in SERVING_SETTINGS for setting, _ in typed)
-    # A served project has workers on this computer only if the user asks for them.
-    names = (*_PLACE_SETTINGS, "workers") if is_served else _PLACE_SETTINGS
+    # A project served to BOINC clients has local workers only on request.
+    names = (*_LOCATION_SETTINGS, "workers") if is_served else _LOCATION_SETTINGS
     return [
         setting.flag if setting.is_flag else f"{setting.flag}={text}"
         for setting, text in typed
@@ -101,14 +101,14 @@ def _typed_place_flags() -> list[str]:
 
 
 def words_to_run(program: Path, arguments: Iterable[str], package: str | None = None) -> list[str]:
-    """Return the words of the command that runs the file *program* here.
+    """Return the command line that runs *program*, as a list of words.
 
-    *package* is the package that the program is a module of, or None if that is not known.
-    ``python PROGRAM`` can't run a module of a package, or a program that does not import pyboinc.
-    For these the command is ``pyboinc run PROGRAM``.
+    *package* is the package that contains the program, or None if unknown.  ``python PROGRAM``
+    cannot run a module of a package, or a program that does not import pyboinc; those need
+    ``pyboinc run PROGRAM``.
     """
     words = ["python"]
-    with suppress(OSError, ConfigurationError):  # it is gone, or can't be read
+    with suppress(OSError, ConfigurationError):  # the file is missing or unreadable
         if package is None:
             package = package_name_of(program.parent, program.name)
         source = program.read_bytes()
@@ -118,7 +118,7 @@ def words_to_run(program: Path, arguments: Iterable[str], package: str | None = 
 
 
 def _start_directory() -> str:
-    """Return the directory in which the program was started; it may have changed to another one."""
+    """Return the program's initial working directory, even if it has since called chdir."""
     program = getattr(sys.modules["__main__"], "__file__", None) or ""
     typed = os.sep + os.path.normpath(sys.argv[0])
     if program.endswith(typed):
@@ -127,13 +127,13 @@ def _start_directory() -> str:
 
 
 def directory_suffix(directory: Path) -> str:
-    """Return what names a job directory behind a verb, with a blank; "" for the current one."""
+    """Return " DIRECTORY" to append to a pyboinc command, or "" for the current directory."""
     name = path_from_here(directory)
     return "" if name == os.curdir else f" {shell_quote(name)}"
 
 
 def advice_prefix(failures: Iterable[Failure]) -> str:
-    """Return the words that come before the next command and say what to do first."""
+    """Return the phrase that introduces the suggested command."""
     if all(failure.cancelled for failure in failures):
         return "To have them done after all:"
     return "Mend the cause, then:"
@@ -156,7 +156,7 @@ def with_settings(command: str, settings: Mapping[str, object]) -> str:
 
 
 def _settings_of_batch(record: RunRecord) -> dict[str, object]:
-    """Return the limits and files that the user gave to this batch, and must give to a new one."""
+    """Return the batch's non-default limits and files, which a new batch needs again."""
     defaults = Limits().asdict()
     settings: dict[str, object] = {
         name: format_value(value)
@@ -171,24 +171,24 @@ def _settings_of_batch(record: RunRecord) -> dict[str, object]:
 
 
 def command_for_new_batch(command: str, record: RunRecord) -> str:
-    """Return the command that begins a new batch, with limits and files as in *record*."""
+    """Return the command that starts a new batch with the limits and files in *record*."""
     return with_settings(command, {**_settings_of_batch(record), "fresh": True})
 
 
 def command_accepting_copy(command: str) -> str:
-    """Return the command that goes on with the batch of a copied directory."""
+    """Return the command that resumes the batch in a copied directory."""
     return with_settings(command, {"accept_copy": True})
 
 
 def advice_after_failures(
     command: str, failures: Sequence[Failure], directory: JobDirectory
 ) -> str:
-    """Return the last lines of a message about jobs that can not be done: what to type."""
+    """Return the closing lines of a message about failed jobs: the commands to type next."""
     settings = suggested_settings(failures, directory)
     rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
     if not settings:
         return f"{advice_prefix(failures)} {rerun}"
-    # A slave that gets another file counts as changed.
+    # Including another file counts as changing the slave.
     if "include" in settings and command != RUN_CELL_AGAIN:
         settings["accept_changes"] = True
     return f"To have them done, first: {rerun}\nand then: {with_settings(command, settings)}"

@@ -1,4 +1,4 @@
-"""A progress bar in the output of a notebook's cell."""
+"""A progress bar in the output of a notebook cell."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _BAR_WIDTH = 30
 
 
 def is_notebook() -> bool:
-    """Return whether this process is a notebook's kernel; IPython on a terminal has none."""
+    """Return whether this process is a notebook kernel, as opposed to IPython in a terminal."""
     ipython = sys.modules.get("IPython")
     shell = ipython.get_ipython() if ipython is not None else None
     return getattr(shell, "kernel", None) is not None
@@ -22,7 +22,7 @@ class NotebookBar:
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
-        self._handle: Any = None  # IPython's DisplayHandle, once something was drawn
+        self._handle: Any = None  # IPython's DisplayHandle, set by the first draw
 
     def draw(self, fraction: float, text: str, details: Iterable[tuple[str, str]] = ()) -> None:
         """Draw the bar, followed by *text* and the *details* without their styles."""

@@ -1,4 +1,4 @@
-"""Warnings, printed before the first job is sent, about what differs on hosts."""
+"""Warnings about how hosts differ from this computer, shown before the first job is sent."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ _INVALID_ON_WINDOWS = re.compile(
     r'.*[<>:"|?*\x00-\x1f].*|.*[. ]|(con|nul|aux|prn|com[1-9]|lpt[1-9])(\..*)?',
     re.IGNORECASE | re.DOTALL,
 )
-"""Names that no file or folder can have on Windows."""
+"""Matches the file and directory names that Windows forbids."""
 
 
 def notes_on_jobs(
     backend: Backend, calls: Calls, directory: JobDirectory, quorum: int
 ) -> Iterator[str]:
-    """Yield all notes on the *calls* that were just made."""
+    """Yield all warnings about the *calls* that were just made."""
     yield from calls.take_notes()
     yield from notes_on_arguments(calls)
     yield from notes_on_hosts(backend, calls, directory, quorum)
@@ -36,7 +36,7 @@ def notes_on_jobs(
 def notes_on_hosts(
     backend: Backend, calls: Calls, directory: JobDirectory, quorum: int
 ) -> Iterator[str]:
-    """Yield a note for each difficulty with the systems that *backend* has app versions for."""
+    """Yield warnings about the operating systems for which *backend* has app versions."""
     platforms, may_mix = backend.platforms()
     systems = sorted({system_of(platform) for platform in platforms})
     if "Windows" in systems:
@@ -76,9 +76,9 @@ def invalid_on_windows(paths: Iterable[str]) -> Iterator[str]:
 
 
 def notes_on_arguments(calls: Calls) -> Iterator[str]:
-    """Yield a note for each slave that reads arguments or variables which the master was given.
+    """Warn about slaves that read the master's arguments or environment variables.
 
-    A slave has neither, so it would silently compute with its defaults.
+    A slave receives neither, so it would silently use its defaults.
     """
     for bundle in calls.slave_bundles():
         program, *modules = _source_texts(bundle)
@@ -96,11 +96,11 @@ def notes_on_arguments(calls: Calls) -> Iterator[str]:
 
 
 def _source_texts(bundle: Bundle) -> Iterator[bytes]:
-    """Yield the text of the slave's program, and of its modules."""
+    """Yield the source of the slave, followed by the sources of its modules."""
     with ZipFile(io.BytesIO(bundle.data)) as archive:
         yield archive.read(bundle.slave)
         for name in sorted({*bundle.members} - {*bundle.included, bundle.slave}):
             text = archive.read(name)
-            # Of a master program slaves get only the lines that need no arguments.
+            # Skip master programs: slaves receive only the lines that need no arguments.
             if b"pyboinc_master" not in text:
                 yield text

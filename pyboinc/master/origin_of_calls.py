@@ -1,4 +1,7 @@
-"""Finds and records the origin of a program's calls: all that they depend on."""
+"""Determines and records the *origin* of a program's calls: everything that they depend on.
+
+Origins are stored per *edition*, the set of calls made by one version of the program.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,14 @@ from pyboinc.reuse.origin import Origin
 from pyboinc.reuse.program_reads import PROGRAM_READS
 
 LATER_PHASE = "which phase of the program it is"
-"""Marks the origin of calls that were made by a later phase, not by the first one."""
+"""Marks an origin whose calls were made by a later ``pyboinc_master`` than the program's first."""
 
 
 class OriginOfCalls:
     """What the calls of *make_calls* depend on: code, arguments, files, environment variables.
 
-    *program* is None in a notebook.  *follows_executors* says that executors of this run have made
-    the recorded calls, after another phase.
+    *program* is None in a notebook.  *follows_executors* means that the recorded calls were made by
+    executors in this run, after an earlier ``pyboinc_master``.
     """
 
     def __init__(
@@ -32,20 +35,20 @@ class OriginOfCalls:
         self.program = program
         self.follows_executors = follows_executors
         self.is_accepted = False
-        """Whether the calls that count are kept by the user's wish, and not those of now."""
+        """Whether the user chose to keep the recorded calls although the program has changed."""
         self._directory = directory
         self._function_name = getattr(make_calls, "__qualname__", "")
-        # These keys are made now, because make_calls may change the variables that it reads.
+        # Hash these now, because make_calls may modify the variables that it reads.
         self._notebook_keys = keys_of_function(make_calls) if program is None else None
         early = PROGRAM_READS.early_variables if program else ()
         self._early_keys = keys_of_variables(make_calls, early) if early else {}
 
     def recorded(self, edition: int) -> Origin | None:
-        """Return what the calls of *edition* depended on; None if the first release made them."""
+        """Return the recorded origin of *edition*; None if PyBOINC's first release wrote it."""
         return Origin.from_data(self._directory.run_record.origins.get(str(edition)))
 
     def find(self, previous: Origin | None, edition: int) -> Origin:
-        """Return what the calls of now depend on; *previous* is the same for those of *edition*."""
+        """Return the current origin; *previous* is the recorded origin of *edition*."""
         origin = origin_of_program(self._directory, self.program, previous, edition)
         origin.function, origin.early = self._function_name, self._early_keys
         if self._notebook_keys is not None:
@@ -55,10 +58,10 @@ class OriginOfCalls:
         return origin
 
     def record(self, edition: int, skipped_make_calls: bool) -> None:
-        """Record what the calls of this *edition* depend on.
+        """Record the origin of *edition*.
 
-        If this run has *skipped_make_calls*, it has not read all of that.  Then the earlier record
-        says what to look at.
+        A run that *skipped_make_calls* has not read all the dependencies, so the earlier record
+        supplies the list of what to check.
         """
         record, current = self._directory.run_record, self._directory.journal.edition
         has_earlier = skipped_make_calls or edition == current
@@ -66,7 +69,7 @@ class OriginOfCalls:
         origin.is_accepted = self.is_accepted
         if self.follows_executors:
             origin.others.append(LATER_PHASE)
-        # A crash before the journal has the new edition brings the next run back to the current.
+        # Keep the current origin too, in case of a crash before the journal has the new edition.
         kept = {name: data for name, data in record.origins.items() if name == str(current)}
         record.origins = {**kept, str(edition): origin.as_data()}
-        record.files = {}  # of format 1, which had nothing else
+        record.files = {}  # only storage format 1 used this field

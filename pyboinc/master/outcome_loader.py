@@ -1,6 +1,7 @@
-"""Loads the outcomes of jobs, and lets a job be done again if its outcome is refused or lost.
+"""Loads job outcomes (outputs and failure reports), and reissues jobs if that fails.
 
-A refused file goes to quarantine, with the reason.  After three refusals the job counts as failed.
+An invalid file is *refused*: it is quarantined along with the reason.  After three refusals the job
+counts as failed.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from pyboinc.master.progress import Display
 _NO_SUCH_CLASS = re.compile(r"([\w.]+)\.(\w+) is not a class of this job\b")
 
 MAX_REFUSALS = 3
-"""How often the output of a job may be refused before the job counts as failed."""
+"""The number of refused outputs after which a job counts as failed."""
 
 
 class LoadedOutcome(NamedTuple):
-    """The content of an outcome's file: an output, which may be None, or a failure."""
+    """A loaded output or failure, wrapped because None is a valid output."""
 
     content: Any
 
@@ -33,8 +34,8 @@ class LoadedOutcome(NamedTuple):
 class OutcomeLoader:
     """Loads the outcomes of a run.
 
-    ``jobs_are_made`` says whether this run has submitted the calls to the backend.  It need not if
-    all results were handled before, unless one of them is lost.
+    ``jobs_are_made`` tells whether this run has submitted its calls to the backend.  A run that
+    only replays earlier results skips that, unless it finds that a result was lost.
     """
 
     def __init__(
@@ -45,18 +46,18 @@ class OutcomeLoader:
         self._backend = backend
         self._display = display
         self._budget = codec.Budget(bytes=directory.run_record.max_output)
-        # Some backends have called the app's `validate` already.
+        # Some backends have already called the app's `validate`.
         self._rules = AppRules() if backend.judged else load_app_rules(directory.path)
         self.refusals: dict[int, int] = {}
-        """How often the outcome of a job was refused; 0 if it was lost."""
+        """The number of refusals per job; 0 if the job's outcome was lost instead."""
         self.jobs_are_made = True
         self.unpack: Callable[[Any], Any] = lambda output: output
-        """Turns a job's output into what the handler gets; may raise ``RejectedResult``."""
+        """Converts a job's output to the handler's argument; may raise ``RejectedResult``."""
 
     def load(self, arrival: OutcomeFile) -> LoadedOutcome | None:
-        """Load the output or failure of a job; return None if the file was refused (M9, M10).
+        """Load a job's output or failure; return None if the file was refused.
 
-        Raises ``FileNotFoundError`` if it is gone.
+        Raises ``FileNotFoundError`` if the file is missing.  See M9 and M10 in tests/steps.md.
         """
         crash_point("load", arrival.file)
         try:
@@ -77,10 +78,10 @@ class OutcomeLoader:
             return None
 
     def _check_classes(self, arrival: OutcomeFile, reason: str) -> None:
-        """Raise if an outcome that was handled before has a class that the program has no more.
+        """Raise if a previously handled outcome uses a class that the program no longer defines.
 
-        It would not help to do the job again.  The output would have the same class, and the input
-        may have it, too.
+        Redoing the job would not help: the new output would use the same class, and so might the
+        input.
         """
         missing_class = _NO_SUCH_CLASS.match(reason)
         journal, job = self._directory.journal, arrival.sequence
@@ -93,7 +94,7 @@ class OutcomeLoader:
             )
 
     def load_recorded(self, arrival: OutcomeFile) -> LoadedOutcome | None:
-        """Load an outcome that was handled before; return None while its job is done again."""
+        """Load a previously handled outcome; return None while its job is being redone."""
         try:
             return self.load(arrival)
         except FileNotFoundError:
@@ -101,10 +102,9 @@ class OutcomeLoader:
             return None
 
     def forget_removed_failures(self) -> None:
-        """Try failed jobs again whose reports somebody has removed: they count as not handled.
+        """Mark failures whose reports were deleted as unhandled, so that their jobs are retried.
 
-        If the handler of a failure has made calls, it stays as it is, because the calls followed
-        from it.
+        A failure whose handler made calls stays handled, because those calls depend on it.
         """
         journal = self._directory.journal
         if not journal.handled.failures:
@@ -118,7 +118,7 @@ class OutcomeLoader:
             journal.forget(removed)
 
     def reissue_missing(self, sequences: Sequence[int]) -> None:
-        """Let jobs be done again whose outcomes were removed from new/ before they were handled."""
+        """Reissue jobs whose outcomes were deleted from new/ before they were handled."""
         self._display.note(f"the outcomes of {len(sequences)} jobs are gone; doing them again")
         self._reissue(sequences)
 
@@ -134,7 +134,7 @@ class OutcomeLoader:
             )
 
     def _has_other_kind_now(self, arrival: OutcomeFile) -> bool:
-        """Whether the job of *arrival* was done again, and its new outcome is of the other kind."""
+        """Whether the redone job has now failed where it succeeded before, or vice versa."""
         outcomes_of_job = [
             other
             for other in self._directory.collect_arrivals()
@@ -158,7 +158,7 @@ class OutcomeLoader:
         record = self._directory.run_record
         self._backend.begin_batch(record.token)
         if not self.jobs_are_made:
-            # The project may have removed its jobs meanwhile.  Then they are made again.
+            # The project may have purged its jobs in the meantime; submitting recreates them.
             self._backend.submit(0, len(self._directory.spool))
             self.jobs_are_made = True
         self._backend.reissue(sequences, unless_there=True)

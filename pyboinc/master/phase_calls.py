@@ -1,4 +1,8 @@
-"""Lets the program make the calls of a phase, or keeps those that an earlier run has made."""
+"""Runs ``make_calls`` for a phase, or reuses the calls that an earlier run recorded.
+
+A *phase* is one call of ``pyboinc_master``.  An *edition* is the set of calls made by one version
+of the program.  The tables in :mod:`pyboinc.reuse.decisions` choose between old and new calls.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +36,7 @@ MakeCalls = Callable[[], object]
 class PhaseCalls:
     """The calls of a program, phase by phase.
 
-    *call_make_calls* is the function that calls ``make_calls``, and *tell* shows a note to the
-    user.
+    *call_make_calls* invokes the user's ``make_calls``, and *tell* shows the user a note.
     """
 
     directory: JobDirectory
@@ -45,32 +48,32 @@ class PhaseCalls:
     tell: Callable[[str], None]
 
     def make_or_keep(self, phase: int, make_calls: MakeCalls) -> None:
-        """Let the program make the calls of *phase*, unless those of an earlier run still hold.
+        """Let the program make the calls of *phase*, unless the recorded ones are still valid.
 
-        Only the first phase has to look for changes.  If it makes its calls anew, the later phases
-        have no recorded calls any more.
+        Only the first phase checks for changes: replacing its calls discards the recorded calls of
+        all later phases.
         """
         if phase not in self.directory.journal.phases:
             self._make_calls(phase, make_calls)
         elif phase > 1:
             self._keep_calls(phase, make_calls)
         else:
-            self._go_on_with_first_phase(make_calls)
+            self._resume_first_phase(make_calls)
 
-    def _go_on_with_first_phase(self, make_calls: MakeCalls) -> None:
-        """Keep the recorded calls of the first phase or replace them, as the tables decide."""
+    def _resume_first_phase(self, make_calls: MakeCalls) -> None:
+        """Keep or replace the recorded calls of the first phase, as the decision tables say."""
         comparison = Comparison.make(self.directory, self.origin)
         facts = comparison.program_facts(self.settings)
         results_may_differ = comparison.results_may_differ()
         must_call_anew = results_may_differ or comparison.handlers_may_differ()
         case = decide(PROGRAM_CASES, facts)
         self.tell(comparison.fill_in(case.message))
-        if skips := case.decision is Decision.SKIP_MAKE_CALLS:
+        if skipped := case.decision is Decision.SKIP_MAKE_CALLS:
             self.origin.is_accepted = facts.has_accepted_before
             self._keep_calls(1, make_calls)
-        elif (kept := self._make_calls_again(make_calls, comparison, facts)) is None:
+        elif (new_calls := self._make_calls_again(make_calls, comparison, facts)) is None:
             return
-        elif not kept.makes_same_calls:
+        elif not new_calls.makes_same_calls:
             is_chosen = facts.wants_recorded_calls and facts.program_changed
             self.origin.is_accepted = is_chosen or facts.has_accepted_before
             for note in self.variables.undo(phase=1):
@@ -80,10 +83,10 @@ class PhaseCalls:
         elif not must_call_anew:
             self._record_origin(1, self.directory.journal.edition)
         if must_call_anew:
-            self._let_handlers_call_anew(results_may_differ, skipped_make_calls=skips)
+            self._let_handlers_call_anew(results_may_differ, skipped_make_calls=skipped)
 
     def _make_calls(self, phase: int, make_calls: MakeCalls) -> None:
-        """Call *make_calls*, and commit all its calls with one line of the journal (M3, M4)."""
+        """Call *make_calls*, and commit all its calls atomically (M3, M4 in tests/steps.md)."""
         committed = self.directory.journal.calls
         self.calls.continue_at(phase, committed)
         self.variables.remember_values(make_calls)
@@ -95,18 +98,20 @@ class PhaseCalls:
         self._commit(phase)
 
     def _make_calls_again(
-        self, make_calls: MakeCalls, comparison: Comparison, known: ProgramFacts
+        self, make_calls: MakeCalls, comparison: Comparison, program_facts: ProgramFacts
     ) -> CallFacts | None:
         """Call *make_calls* again; return None if its calls replace the recorded ones.
 
-        If the recorded calls are kept, return what is known of the new ones.  The recorded calls
-        hold until new ones are committed, so an error or a crash on the way changes nothing.
+        Otherwise return the facts about the discarded new calls.  The recorded calls stay in force
+        until new ones are committed, so an error or a crash in between changes nothing.
         """
         record, program = self.directory.run_record, self.origin.program
         with self._setting_recorded_aside(phase=1) as recorded:
-            self.variables.remember_values(make_calls, decisions.may_discard_new_calls(known))
+            self.variables.remember_values(
+                make_calls, decisions.may_discard_new_calls(program_facts)
+            )
             self.call_make_calls(make_calls)
-            facts = comparison.call_facts(known, recorded)
+            facts = comparison.call_facts(program_facts, recorded)
             case = decide(CALL_CASES, facts)
             if case.decision is Decision.ASK:
                 assert program is not None, "a notebook loses no result"
@@ -125,10 +130,10 @@ class PhaseCalls:
             return None
 
     def _keep_calls(self, phase: int, make_calls: MakeCalls) -> None:
-        """Keep the recorded calls, and give variables the values that *make_calls* gave them then.
+        """Keep the recorded calls, and restore the variables that *make_calls* set at the time.
 
-        Some values can't be recorded, such as an open file.  If there are any, *make_calls* is
-        called once more, only to set them.
+        If some values could not be recorded, such as an open file, *make_calls* is called again
+        just to set them.
         """
         makes_the_same_calls = False
         if self.variables.have_unrecordable(phase):
@@ -143,9 +148,9 @@ class PhaseCalls:
 
     @contextmanager
     def _setting_recorded_aside(self, phase: int) -> Iterator[ProgramCalls]:
-        """Give the recorded calls, and let the program make those of *phase* once more meanwhile.
+        """Set the recorded calls aside and yield them, so that *phase* can make its calls again.
 
-        After this context the recorded calls hold again, unless the new ones were committed.
+        On exit the recorded calls are restored, unless the new ones were committed.
         """
         journal, recorded = self.directory.journal, self.directory.program
         edition, first = journal.edition, recorded.count_up_to(phase - 1)
@@ -159,9 +164,9 @@ class PhaseCalls:
                 self.calls.drop_from(len(recorded))
 
     def _let_handlers_call_anew(self, results_may_differ: bool, skipped_make_calls: bool) -> None:
-        """Keep the calls of ``make_calls``, and let changed handlers make other calls than before.
+        """Keep the calls of ``make_calls``, but allow changed handlers to make different calls.
 
-        If such a call has the slave and input of an earlier job, it gets the result of that job.
+        A new call with the same slave and input as an earlier job reuses that job's result.
         """
         journal, recorded = self.directory.journal, self.directory.program
         made = journal.phases[1]
@@ -184,7 +189,7 @@ class PhaseCalls:
         self.calls.commit(anew)
 
     def _record_origin(self, phase: int, edition: int, skipped_make_calls: bool = False) -> None:
-        """Record what the calls of this *edition* depend on, and what *phase* has set."""
+        """Record what the calls of *edition* depend on, and the variables that *phase* set."""
         self.origin.record(edition, skipped_make_calls)
         self.variables.record_changes(edition, phase)
         record_first_states(self.directory.state)

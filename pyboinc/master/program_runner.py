@@ -1,8 +1,8 @@
 """Runs a master program in this process, as ``python`` would.
 
-The programs in BOINC's design document use PyBOINC's functions without importing them.  So a
-program that imports nothing from pyboinc gets its public names, and those of ``app_types``, as
-globals.
+The programs in BOINC's design document use PyBOINC's functions without importing them.  A program
+that imports nothing from pyboinc therefore receives the public names of pyboinc and of
+``app_types`` as globals.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import nearest
 
 _TYPES_MODULE = "app_types"
-_STARTERS_FILES = (__file__, str(importlib.__file__), "<frozen importlib")
-"""How the names of files begin that start a program; its tracebacks leave them out."""
+_LAUNCHER_FILES = (__file__, str(importlib.__file__), "<frozen importlib")
+"""File name prefixes of the frames that launch a program, which its tracebacks omit."""
 
 
 def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> None:
-    """Run *program* in this process as ``__main__``; it ends as under ``python``.
+    """Run *program* in this process as ``__main__``, and exit as ``python`` would.
 
-    It does not see the *flags*, which are settings of PyBOINC.
+    *flags* are PyBOINC settings, and are hidden from the program.
     """
     config.flags_of_run[:] = flags
     path = program.absolute()
@@ -53,14 +53,14 @@ def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> N
         exec(compile(source, str(path), "exec", dont_inherit=True), main.__dict__)
     except SystemExit:
         raise
-    except BaseException as error:  # noqa: BLE001  # as the interpreter does at its top
+    except BaseException as error:  # noqa: BLE001  # as at the interpreter's top level
         _show_error(error)
     finally:
         config.flags_of_run.clear()
 
 
 def _put_first_in_path(directory: str) -> None:
-    """Put *directory* first in sys.path, where the directory of the command ``pyboinc`` is now."""
+    """Put *directory* first in sys.path, replacing the directory of the ``pyboinc`` command."""
     if sys.flags.safe_path:
         sys.path.insert(0, directory)
     else:
@@ -76,7 +76,7 @@ def needs_public_names(source: bytes, path: Path) -> bool:
 
 
 def read_source(path: Path) -> bytes:
-    """Return the text of the program *path*; if there is none, the error has a suggestion."""
+    """Return the source of the program *path*; if it is missing, raise with a suggestion."""
     try:
         return path.read_bytes()
     except IsADirectoryError:
@@ -97,7 +97,7 @@ def read_source(path: Path) -> bytes:
 
 
 def _add_public_names(main: ModuleType, directory: Path) -> None:
-    """Put the public names of pyboinc and of app_types among the program's globals."""
+    """Add the public names of pyboinc and app_types to the program's globals."""
     for name in pyboinc.__all__:
         setattr(main, name, getattr(pyboinc, name))
     if (directory / f"{_TYPES_MODULE}.py").is_file():
@@ -108,9 +108,9 @@ def _add_public_names(main: ModuleType, directory: Path) -> None:
 
 
 def _show_error(error: BaseException) -> NoReturn:
-    """Show *error* as the interpreter would, without our own frames, and end."""
+    """Show *error* as the interpreter would, without the launcher's frames, and exit."""
     trace = error.__traceback__
-    while trace and trace.tb_frame.f_code.co_filename.startswith(_STARTERS_FILES):
+    while trace and trace.tb_frame.f_code.co_filename.startswith(_LAUNCHER_FILES):
         trace = trace.tb_next
     error.__traceback__ = trace
     sys.excepthook(type(error), error, error.__traceback__)

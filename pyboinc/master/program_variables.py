@@ -1,4 +1,9 @@
-"""Records what ``make_calls`` puts into variables, for later runs that don't call it again."""
+"""Records the variables that ``make_calls`` sets, for later runs that skip calling it.
+
+Records are kept per *phase* (one call of ``pyboinc_master``) and *edition* (the calls made by one
+version of the program).  A variable's *key* is a hash of its value; a key that contains a space is
+a description of a value that could not be hashed.
+"""
 
 from __future__ import annotations
 
@@ -26,39 +31,39 @@ from pyboinc.reuse.variable_values import (
 )
 
 _MAX_INPUT_BYTES = 2**20
-"""Bytes that are recorded, at most, of the variables that ``make_calls`` only reads."""
+"""The maximum total size recorded for variables that ``make_calls`` only reads."""
 
 
 def _all_variables(make_calls: Callable[[], object]) -> dict[str, Variable]:
-    """Return all that *make_calls* may change: variables, and settings of the whole process."""
+    """Return everything that *make_calls* may change: variables and process-wide settings."""
     return {**Dependencies(make_calls).variables, **process_settings()}
 
 
 class ProgramVariables:
-    """The record of the variables that the ``make_calls`` of each phase has changed.
+    """Saves and restores the variables that each phase's ``make_calls`` changed.
 
-    It also has the state of the random numbers after the calls, and the inputs of ``make_calls``:
-    numbers and collections that it has read.  The next run may not find these again, because the
-    program draws numbers at random, or because handlers have moved the files of a list.
+    A record also holds the state of the random generators after the calls, and the inputs of
+    ``make_calls``: the numbers and collections that it read.  The next run may compute different
+    inputs, because the program draws them at random or because handlers moved the files in a list.
 
-    Each phase has a file of its own, which may have megabytes.  ``run.json`` names it.
+    Each record can be megabytes long, so it is a separate file, referenced from ``run.json``.
     """
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
-        self._files = directory.state / "variables"
+        self._records_directory = directory.state / "variables"
         self._make_calls: Callable[[], object] | None = None
         self._keys_before: dict[str, str] = {}
-        # Another object may have the same id later, but only if nobody holds the one of before.
+        # An id can be reused, but only after the original object has been freed.
         self._ids_before: dict[str, int] = {}
         self._snapshot: Snapshot | None = None
 
     def remember_values(self, make_calls: Callable[[], object], may_undo: bool = False) -> None:
-        """Remember how all variables are, because *make_calls* is about to be called.
+        """Note the state of all variables just before *make_calls* is called.
 
-        With *may_undo* their values are kept, so that :meth:`undo` can bring them back.
+        If *may_undo* is true, their values are saved too, so that :meth:`undo` can restore them.
         """
-        # None for a function of an executor, which sets no variables of the user's.
+        # An executor's own function sets none of the user's variables, so it is not tracked.
         self._make_calls = make_calls if is_users(make_calls) else None
         self._snapshot = None
         if self._make_calls is not None:
@@ -68,26 +73,27 @@ class ProgramVariables:
             self._snapshot = Snapshot(variables) if may_undo else None
 
     def have_unrecordable(self, phase: int) -> bool:
-        """Whether an earlier run has set variables that can't be recorded, such as an open file."""
+        """Whether an earlier run set variables that can't be recorded, such as an open file."""
         return bool(self._read_record(phase).get("refused"))
 
     def _read_record(self, phase: int) -> dict[str, Any]:
-        """Return what an earlier run has recorded for *phase*; empty if there is none."""
+        """Return an earlier run's record for *phase*, or an empty dict if there is none."""
         name = f"{self._directory.journal.edition}.{phase}"
         digest = self._directory.run_record.variables.get(name)
         if digest is None:
             return {}
-        data = read_verified(self._files / digest, digest, "what make_calls has set")
+        data = read_verified(self._records_directory / digest, digest, "what make_calls has set")
         recorded: dict[str, Any] = json.loads(data)
         return recorded
 
     def undo(self, phase: int) -> list[str]:
-        """Undo what ``make_calls`` has set in this run, because its calls are not used.
+        """Undo what ``make_calls`` set in this run, because its calls were discarded.
 
-        Then set what it had set when it made the recorded calls.  Return a line for each variable
-        that can't get its value back.
+        Then restore what it set when it made the recorded calls.  Return a warning for each
+        variable that cannot be restored.
         """
-        make_calls, self._make_calls = self._make_calls, None  # so that keep() changes no record
+        # Record_changes() will keep the old record.
+        make_calls, self._make_calls = self._make_calls, None
         if make_calls is None:
             return []
         assert self._snapshot is not None, "remember_values was not told that it may be undone"
@@ -99,9 +105,9 @@ class ProgramVariables:
         ] + self.restore(make_calls, phase)
 
     def are_as_recorded(self, phase: int) -> bool:
-        """Whether ``make_calls`` has set the same values as in an earlier run, if these are known.
+        """Whether ``make_calls`` set the same values as in the recorded run, if there was one.
 
-        If so, random numbers go on from where they were in that run.
+        If the values match, the random generators are also restored to their recorded states.
         """
         recorded = self._read_record(phase)
         if self._make_calls is None or not recorded:
@@ -112,11 +118,11 @@ class ProgramVariables:
         return True
 
     def _changes_by(self, make_calls: Callable[[], object]) -> dict[str, Any]:
-        """Return what *make_calls* has changed, in the form in which it is recorded."""
+        """Return what *make_calls* changed, in the format of a record."""
         variables = _all_variables(make_calls)
         keys = keys_by_name(variables)
         changed = {name for name, _ in keys.items() - self._keys_before.items()}
-        # Nobody can see whether it has taken something from a generator, or from an open file.
+        # There is no way to tell whether a generator or open file was advanced, so assume it was.
         changed |= {
             name
             for name, variable in variables.items()
@@ -133,14 +139,14 @@ class ProgramVariables:
         }
 
     def _inputs_of(self, make_calls: Callable[[], object]) -> dict[str, Any]:
-        """Return the inputs that *make_calls* could read and has not changed, as they are recorded.
+        """Return the inputs that *make_calls* could read but left unchanged, in record format.
 
-        If one is large, its digest is recorded instead.  But a large set is left out, because its
-        digest is another one in each process.
+        A large input is represented by its digest.  A large set is omitted, because its digest
+        differs from process to process.
         """
         variables = Dependencies(make_calls).variables
         unchanged = keys_by_name(variables).items() & self._keys_before.items()
-        # A key with a blank is no digest: another run could not compare it.
+        # A key with a space is not a digest, so another run could not compare it.
         digests = {name: key for name, key in sorted(unchanged) if " " not in key}
         values = {name: variables[name].value for name in digests}
         inputs = {name: value for name, value in values.items() if may_hold_inputs(value)}
@@ -158,7 +164,7 @@ class ProgramVariables:
     def _restore_inputs(
         self, make_calls: Callable[[], object], recorded: dict[str, Any]
     ) -> list[str]:
-        """Set the inputs that the calls were made with; return lines if this run had others."""
+        """Restore the inputs of the recorded calls; return warnings if this run's differed."""
         variables = Dependencies(make_calls).variables
         values = differing_values(variables, b64decode(recorded["values"]))
         if values:
@@ -180,9 +186,9 @@ class ProgramVariables:
         ]
 
     def record_changes(self, edition: int, phase: int) -> None:
-        """Record what the last call of ``make_calls`` has changed, for the calls of this *edition*.
+        """Record what the latest call of ``make_calls`` changed, under *edition*.
 
-        The record of the journal's current edition stays until the journal has the new one.
+        The current edition's record is kept until the journal has switched to the new edition.
         """
         record, current = self._directory.run_record, self._directory.journal.edition
         current_digest = record.variables.get(f"{current}.{phase}")
@@ -192,13 +198,13 @@ class ProgramVariables:
             if name.startswith(f"{current}.") and name != f"{edition}.{phase}"
         }
         if edition != current:
-            for digest in {*disk.listing_if_any(self._files)}.difference(kept.values()):
-                disk.remove(self._files / digest)
+            for digest in {*disk.listing_if_any(self._records_directory)}.difference(kept.values()):
+                disk.remove(self._records_directory / digest)
         if self._make_calls is not None:
             changes = self._changes_by(self._make_calls)
             data = json.dumps({**changes, "read": self._inputs_of(self._make_calls)}).encode()
             current_digest = sha256(data).hexdigest()
-            write_if_changed(self._files / current_digest, data)
+            write_if_changed(self._records_directory / current_digest, data)
         record.variables = {
             **kept,
             **({f"{edition}.{phase}": current_digest} if current_digest else {}),
@@ -207,10 +213,10 @@ class ProgramVariables:
     def restore(
         self, make_calls: Callable[[], object], phase: int, has_set_unrecorded: bool = False
     ) -> list[str]:
-        """Give variables the values that *make_calls* of *phase* gave them in an earlier run.
+        """Restore the variables that *make_calls* set for *phase* in an earlier run.
 
-        Return a line for each variable that can't get its value.  *has_set_unrecorded* says that
-        this run has set the variables already that could not be recorded.
+        Return a warning for each variable that cannot be restored.  *has_set_unrecorded* means that
+        this run has already set the variables that could not be recorded.
         """
         recorded = self._read_record(phase)
         if not recorded:

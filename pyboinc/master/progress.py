@@ -1,8 +1,8 @@
 """Shows a batch's progress on stderr: as a bar on a terminal or in a notebook, otherwise as lines.
 
-The master calls :meth:`Display.show` after each group of results, and most of these calls return
-without drawing.  There is no thread.  If stderr can't be written to, the display falls silent and
-the master goes on.
+The master calls :meth:`Display.show` after each group of results; most of those calls return
+without drawing.  No background thread is used.  If stderr becomes unwritable, the display falls
+silent and the master continues.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ if TYPE_CHECKING:
     from pyboinc.master.terminal_bar import TerminalBar
 
 SECONDS_BEFORE_DRAWING = 1.0
-"""How long a run must have lasted before a bar appears; short runs don't even import rich."""
+"""The delay before a bar appears, which spares short runs the import of rich."""
 
 REFRESH_SECONDS = 0.25
-"""How often a bar is drawn, at most."""
+"""The minimum interval between redraws of the bar."""
 
 SECONDS_BETWEEN_LINES = 5.0
 MIN_PROGRESS_BETWEEN_LINES = 0.05
-"""Without a bar, a line is written when so much time has passed and this fraction was done."""
+"""Without a bar, a progress line needs both this interval and this fraction of new progress."""
 
 MAX_SILENCE_AT_FIRST = 30.0
 MAX_SILENCE_LATER = 300.0
-"""Seconds after which a line is written even without progress; they grow with the run's age."""
+"""Bounds on the seconds without a line when nothing progresses; the interval grows over time."""
 
 MAX_CAUSES_SHOWN = 5
-"""How many causes of errors are shown while the batch runs; ``pyboinc errors`` shows all."""
+"""The number of error causes shown while the batch runs; ``pyboinc errors`` shows all."""
 
 
 class Display:
@@ -63,7 +63,7 @@ class Display:
         self._reset()
 
     def _reset(self) -> None:
-        """Begin to measure a new phase."""
+        """Reset the measurements for a new phase."""
         self._started_at = self._clock()
         self._rate = Rate()
         self._work_done = 0.0
@@ -87,12 +87,12 @@ class Display:
         elapsed = self._elapsed()
         self._next_draw_at = elapsed + REFRESH_SECONDS
         self._rate.observe(elapsed, handled)
-        # A job that has ended counts for nothing until it is handled, but the bar must not go back.
+        # A finished job counts only once it is handled, but the bar must never move backwards.
         self._work_done = max(self._work_done, min(handled + counts.partial, counts.total))
         rate = self._rate.value or counts.pace or None
         state = State(counts, handled, rate, elapsed, self._work_done)
         fraction = self._work_done / max(1, counts.total)
-        # It may have become smaller, because handlers make more jobs.
+        # The fraction can shrink, because handlers may add jobs.
         self._fraction_at_last_line = min(self._fraction_at_last_line, fraction)
         with self._silent_after_errors():
             if bar := self._open_bar():
@@ -108,21 +108,21 @@ class Display:
         return silence >= min(max(MAX_SILENCE_AT_FIRST, self._last_line_at / 4), MAX_SILENCE_LATER)
 
     def show_calls_made(self, made: int) -> None:
-        """Show how many calls the program has made, while it makes more."""
+        """Show how many calls the program has made so far."""
         self._show_step(f"{made:,} calls made so far", 0)
 
     def show_jobs_made(self, made: int, total: int, done: int) -> None:
-        """Show how many of *total* calls are jobs, and how many of these hosts have *done*."""
+        """Show how many of *total* calls were submitted as jobs, and how many jobs are *done*."""
         text = f"{min(made, total):,} of {total:,} jobs made, {done:,} of them done"
         self._show_step(text, made / total)
 
     def show_replay(self, done: int, total: int) -> None:
-        """Show how many of the results handled before have been handled again."""
+        """Show how many of the earlier results have been replayed."""
         text = f"{done:,} of {total:,} earlier results handled again"
         self._show_step(text, done / max(1, total))
 
     def _show_step(self, text: str, fraction: float) -> None:
-        """Show the progress of a step that comes before all jobs, if it is time to draw."""
+        """Show the progress of a preparatory step, if it is time to draw."""
         if not self._shows_progress or self._elapsed() < self._next_step_at:
             return
         with self._silent_after_errors():
@@ -134,7 +134,7 @@ class Display:
             self._next_step_at = self._elapsed() + pause
 
     def note(self, text: str) -> None:
-        """Write one line that stays, unless the master is to be quiet."""
+        """Write a permanent line, unless the display is quiet."""
         log.info("says: %s", text, extra={"said": not self._quiet})
         if not self._quiet:
             with self._silent_after_errors():
@@ -151,7 +151,7 @@ class Display:
         errors.clear()
 
     def close(self) -> None:
-        """Remove the bar; if all is handled, write a last line with the counts."""
+        """Remove the bar and, if every result was handled, write a final line with the counts."""
         with self._silent_after_errors():
             self._close_bar()
         counts, handled = self._latest
@@ -160,7 +160,7 @@ class Display:
         self._reset()
 
     def _open_bar(self) -> TerminalBar | NotebookBar | None:
-        """Return the bar, opening it when it is time; None if there is none, or none yet."""
+        """Return the bar, creating it once it is due; return None if there is no bar yet."""
         if self._bar is None and self._uses_bar and self._elapsed() >= SECONDS_BEFORE_DRAWING:
             self._bar = _make_bar(self._stream, self._color)
             self._uses_bar = self._bar is not None
@@ -180,13 +180,13 @@ class Display:
 
     @contextmanager
     def _silent_after_errors(self) -> Iterator[None]:
-        """Stop all output for good if the stream turns out to be gone or closed."""
+        """Disable all further output if the stream turns out to be broken or closed."""
         try:
             yield
         except (OSError, ValueError):
             self._quiet, self._shows_progress = True, False
             with suppress(OSError, ValueError):
-                self._close_bar()  # it gives sys.stdout back
+                self._close_bar()  # restores sys.stdout
             if self._stream is sys.stderr:
                 silence_stderr()
 
@@ -194,7 +194,7 @@ class Display:
 def _can_redraw(stream: TextIO) -> bool:
     try:
         return is_notebook() or (stream.isatty() and os.environ.get("TERM") != "dumb")
-    except ValueError:  # closed
+    except ValueError:  # the stream is closed
         return False
 
 

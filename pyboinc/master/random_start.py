@@ -1,7 +1,7 @@
-"""Lets a program that does not seed its random numbers draw the same ones in each run of a batch.
+"""Makes an unseeded program draw the same random numbers in every run of a batch.
 
-A program that goes on has the calls that it made before.  But it draws anew what it draws before
-these, such as which people are in the test set, and its answer would be made of both.
+A resumed program keeps its recorded calls but repeats any draws that precede them, such as the
+choice of a test set.  Without this module, its answer would mix two different draws.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from pyboinc.jobdir.previous import RANDOM_AT_START
 from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.users_files import users_file
 
-_WANT_OTHERS = "--fresh", "--keep-results", "PYBOINC_FRESH", "PYBOINC_KEEP_RESULTS"
-"""Who sets one of these wants the calls of now, also if they are drawn at random."""
+_NEW_DRAW_SETTINGS = "--fresh", "--keep-results", "PYBOINC_FRESH", "PYBOINC_KEEP_RESULTS"
+"""The flags and environment variables with which the user asks for new random draws."""
 
 _first_states: dict[str, Any] = {}
 
 
 def begin_as_before() -> None:
-    """Give ``random`` and ``numpy.random`` the states with which the program first began.
+    """Restore ``random`` and ``numpy.random`` to their states at the program's first start.
 
-    This is called when the program imports PyBOINC, and so before it draws.
+    Called when the program imports PyBOINC, and therefore before it draws any numbers.
     """
     program = Path(users_file(sys.modules["__main__"]))
     settings = {*typed_behind_program(), *os.environ}
-    if program.name and settings.isdisjoint(_WANT_OTHERS):
+    if program.name and settings.isdisjoint(_NEW_DRAW_SETTINGS):
         with suppress(KeyError):
             restore_random_states(_recorded_states(program.parent / ".pyboinc")[program.name])
     _first_states.clear()
@@ -40,7 +40,7 @@ def begin_as_before() -> None:
 
 
 def record_first_states(state_folder: Path) -> None:
-    """Record with which states this run of the program has begun."""
+    """Record the states of the random generators at the start of this run."""
     program = Path(users_file(sys.modules["__main__"])).name
     if program and _first_states:
         states = _recorded_states(state_folder) | {program: _first_states}

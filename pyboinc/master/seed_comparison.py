@@ -1,6 +1,6 @@
-"""Notices that the jobs of a slave draw the same random numbers, because it seeds with a constant.
+"""Warns when jobs draw the same random numbers because their slave uses a constant seed.
 
-The average over such jobs is as inexact as the result of one job, but seems to be much better.
+An average over such jobs looks precise, but is no better than the result of a single job.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pyboinc import disk
 from pyboinc.errors import RejectedResult
 
 _MIN_JOBS_COMPARED = 2
-"""How many jobs must have ended before their seeds are compared."""
+"""The number of jobs that must finish before their seeds are compared."""
 
 _MAX_FILE_BYTES = 1 << 16
 
@@ -21,8 +21,8 @@ _MAX_FILE_BYTES = 1 << 16
 class SeedComparison:
     """Compares the seeds of the first jobs.
 
-    Slaves on this computer write them into the file *seeds*, which is None if there are no such
-    slaves.  *handled* is the number of jobs that had ended before.
+    Local slaves write their seeds to the file *seeds*, which is None if no slave runs locally.
+    *handled* is the number of jobs that had already finished.
     """
 
     def __init__(self, seeds: Path | None, handled: int) -> None:
@@ -30,7 +30,7 @@ class SeedComparison:
         self._handled_when_comparable = handled + _MIN_JOBS_COMPARED
 
     def check(self, handled: int) -> str | None:
-        """Return a note, once, if jobs have the same seed; *handled* is how many have ended."""
+        """Return a note, at most once, if jobs share a seed; *handled* counts finished jobs."""
         if self._seeds_file is None or handled < self._handled_when_comparable:
             return None
         file, self._seeds_file = self._seeds_file, None

@@ -1,4 +1,4 @@
-"""Notices a job that takes so long that its slave may never end, while all others are done."""
+"""Warns when a job runs so much longer than the others that its slave may never finish."""
 
 from __future__ import annotations
 
@@ -11,35 +11,36 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.master.next_command import directory_suffix
 
 _MIN_STALL_SECONDS = 30.0
-"""For how long, at least, no result must have come before the user is told."""
+"""The minimum time without a result before the user is warned."""
 
 _STALL_RATIO = 10
-"""How many times as long as all results before, at least, the master must have waited."""
+"""The wait must also exceed the time that all earlier results took, multiplied by this factor."""
 
 
 class StallWatch:
-    """Watches how long no result comes; *handled* is the number of results at its beginning."""
+    """Tracks the time since the last result; *handled* is the initial number of results."""
 
     def __init__(self, handled: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._started_at = self._last_result_at = clock()
-        self._handled_before = self._handled = handled
+        self._handled_at_start = self._handled = handled
         self._has_checked = False
 
     def check(self, directory: JobDirectory, backend: Backend, handled: int) -> str | None:
-        """Return a note, once, if a job holds up the others and *backend* knows which one it is."""
+        """Return a note, at most once, if a job has stalled and *backend* can identify it."""
         if self._has_checked or not self.is_late(backend.counts(), handled):
             return None
         self._has_checked = True
         running = backend.longest_running()
         if running is None:
             return None
-        job, suffix = directory.program.call_of(running[0]), directory_suffix(directory.path)
+        sequence, _sent_at = running
+        job, suffix = directory.program.call_of(sequence), directory_suffix(directory.path)
         stall = (
             f"no result for {span_text(self._clock() - self._last_result_at)}, while all before "
             f"took {span_text(self._last_result_at - self._started_at)}: job {job} may never end"
         )
-        if backend.is_at_client(running[0]):  # its time limit can't be changed any more
+        if backend.is_at_client(sequence):  # its time limit can no longer be changed
             return (
                 f"{stall}, or the computer that has it is gone (pyboinc output {job}{suffix} names "
                 "it). To have it done by another one, stop this master, and type: "
@@ -51,11 +52,14 @@ class StallWatch:
         )
 
     def is_late(self, counts: Counts, handled: int) -> bool:
-        """Whether the running jobs are late, and their slaves don't say how far they are."""
+        """Update the clock of the last result, and return whether the running jobs are overdue.
+
+        Jobs whose slaves report their progress are never overdue.
+        """
         now = self._clock()
         if handled != self._handled:
             self._handled, self._last_result_at = handled, now
-        if handled == self._handled_before or counts.partial or not counts.running:
+        if handled == self._handled_at_start or counts.partial or not counts.running:
             return False
         earlier_results_took = self._last_result_at - self._started_at
         limit = max(_MIN_STALL_SECONDS, _STALL_RATIO * earlier_results_took)

@@ -1,6 +1,6 @@
 """A progress bar at the bottom of a terminal, drawn with rich.
 
-What the program prints meanwhile appears above it.
+Anything that the program prints in the meantime appears above the bar.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class TerminalBar:
         )
         try:
             self._live.start()
-            # rich hides the cursor; a master that is killed could not bring it back.
+            # rich hides the cursor, and a killed master would leave it hidden.
             self._console.show_cursor(True)
         except (OSError, ValueError):
-            self.close()  # sys.stdout is our own again, also if this fails
+            self.close()  # restores sys.stdout, even if closing fails too
             raise
 
     def draw(self, fraction: float, text: str, details: Sequence[tuple[str, str]] = ()) -> None:
@@ -58,18 +58,18 @@ class TerminalBar:
         self._console.print(Text(line), soft_wrap=True)
 
     def close(self) -> None:
-        """Remove the bar; what handlers have printed stays."""
+        """Remove the bar, keeping whatever the handlers printed."""
         try:
             for stream in (sys.stdout, sys.stderr):
                 if isinstance(stream, FileProxy):
-                    stream.flush()  # a last line without its end
+                    stream.flush()  # an unterminated last line may be buffered
         finally:
             self._live.stop()
 
 
 class _Console(Console):
-    """A console that does not end the program when nobody reads its stream any more."""
+    """A console that does not exit the program on a broken pipe."""
 
     def on_broken_pipe(self) -> None:
-        """Raise the error again, so that the display falls silent."""
+        """Re-raise the error, so that the display falls silent."""
         raise  # noqa: PLE0704  # the BrokenPipeError that is being handled

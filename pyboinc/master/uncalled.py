@@ -1,7 +1,7 @@
-"""Jobs that a changed program does not call for any more.
+"""Manages *uncalled* jobs: those of an earlier run that a changed program no longer requests.
 
-Their outcomes are kept in old/, because the program may call for them again.  If such a job is not
-done yet, it is withdrawn from the project.
+Their outcomes (outputs or failure reports) are kept in old/, in case the program requests them
+again.  Unfinished ones are *withdrawn*: cancelled in the project until they are requested again.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pyboinc.jobdir.compact import ProgramCalls, as_ranges, jobs_in
 
 
 class UncalledJobs:
-    """The jobs of *directory* that its program does not call for, while its master runs."""
+    """Tracks the uncalled jobs in *directory* while its master runs."""
 
     def __init__(self, directory: JobDirectory, backend: Backend) -> None:
         self._directory = directory
@@ -25,22 +25,22 @@ class UncalledJobs:
         self.sort_outcomes()
 
     def sort_outcomes(self) -> None:
-        """Put each outcome where it belongs (M2), and remember those that are not called for."""
+        """Sort the outcomes into new/ and old/, and remember those of uncalled jobs."""
         outcomes = self._directory.sort_outcomes()
         self._outcomes = {outcome.sequence: outcome for outcome in outcomes}
-        self._seen_calls = 0  # by restore_called()
+        self._seen_calls = 0  # the number of calls that restore_called() has checked
 
     def __len__(self) -> int:
         return len(self._directory.spool) - len(self._directory.program)
 
     def retire_uncalled(self, arrivals: Iterable[OutcomeFile]) -> None:
-        """Move the outcomes that the program does not call for to old/."""
+        """Move the outcomes of uncalled jobs among *arrivals* to old/."""
         if uncalled := [outcome for outcome in arrivals if self._is_uncalled(outcome.sequence)]:
             self._directory.move_to_old(uncalled)
             self._outcomes.update({outcome.sequence: outcome for outcome in uncalled})
 
     def restore_called(self) -> None:
-        """Move outcomes back to new/ if the program has called for their jobs meanwhile."""
+        """Move outcomes back to new/ if the program has since requested their jobs."""
         program = self._directory.program
         if self._outcomes:
             called = [self._outcomes.pop(job, None) for job in program.jobs(self._seen_calls)]
@@ -49,17 +49,17 @@ class UncalledJobs:
 
     @property
     def makes_new_jobs(self) -> bool:
-        """Whether this run of the program has made new jobs, and not only its earlier calls."""
+        """Whether this run has created new jobs, rather than only repeating earlier calls."""
         return len(self._directory.spool) > self._jobs_before
 
     def withdraw_unfinished(self, phase: int) -> None:
-        """Cancel the uncalled jobs that are not done, when the program is in this *phase*.
+        """Withdraw the unfinished uncalled jobs; *phase* is the program's current phase.
 
-        While the program only makes its earlier calls, jobs of later phases stay.  The program may
-        still call for them, and hosts may have done half of them.
+        As long as the program only repeats earlier calls, jobs of later phases are spared: it may
+        still request them, and hosts may be halfway through them.
 
-        Each master withdraws all jobs without an outcome, because the last master may have been
-        killed before it told the project.
+        Every run withdraws all uncalled jobs that lack an outcome, because the previous run may
+        have been killed before it told the project.
         """
         unfinished = [
             job
@@ -74,9 +74,9 @@ class UncalledJobs:
             withdraw_jobs(self._directory, self._backend, unfinished)
 
     def redo_withdrawn(self, arrivals: Sequence[OutcomeFile]) -> list[OutcomeFile]:
-        """Let withdrawn jobs be done again if the program calls for them; return other outcomes.
+        """Reissue withdrawn jobs that the program requests again; return the remaining *arrivals*.
 
-        The outcome of a withdrawn job is the report that it was cancelled.
+        A withdrawn job is recognised by its outcome, a report that it was cancelled.
         """
         record = self._directory.run_record
         if not record.withdrawn:
@@ -110,10 +110,10 @@ class UncalledJobs:
 
 
 def withdraw_jobs(directory: JobDirectory, backend: Backend, jobs: Sequence[int]) -> None:
-    """Cancel *jobs* that are not done, until a master calls for them again.
+    """Cancel the unfinished *jobs* until a master requests them again.
 
-    They are recorded before the project is told.  Otherwise, after a crash in between, the next
-    master would take a cancelled job for a failed one.
+    The jobs are recorded before the project is told.  Otherwise, after a crash in between, the next
+    run would mistake a cancelled job for a failed one.
     """
     record = directory.run_record
     record.withdrawn = as_ranges(sorted({*jobs_in(record.withdrawn), *jobs}))
@@ -123,21 +123,21 @@ def withdraw_jobs(directory: JobDirectory, backend: Backend, jobs: Sequence[int]
 
 
 def _redo_jobs(backend: Backend, jobs: Sequence[int]) -> None:
-    """Let these finished jobs be done again, with the limits that hold now."""
+    """Reissue these finished jobs with the current limits."""
     if jobs:
         backend.reissue(jobs)
-        backend.submit(min(jobs), max(jobs) + 1)  # these jobs are there, and get the new limits
+        backend.submit(min(jobs), max(jobs) + 1)  # the jobs exist, so this only updates limits
 
 
 def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
-    """Let the jobs be done again that ``pyboinc rerun`` has chosen since the last run."""
+    """Reissue the jobs selected with ``pyboinc rerun`` since the last run."""
     record = directory.run_record
     if not record.again:
         return
     jobs = set(chain.from_iterable(map(jobs_in, record.again.values())))
     if not jobs.isdisjoint(directory.journal.handled.jobs):  # `pyboinc rerun` was killed
         directory.journal.forget(jobs)
-    # The project may have delivered their old outcomes once more.
+    # The project may have delivered their old outcomes again.
     directory.discard(outcome for outcome in directory.outcomes() if outcome.sequence in jobs)
     _redo_jobs(backend, sorted(jobs))
     record.again = {}
@@ -147,16 +147,16 @@ def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
 def counts_of_called_jobs(
     counts: Counts, program: ProgramCalls, jobs: int, outcomes: Iterable[OutcomeFile]
 ) -> Counts:
-    """Return a project's *counts* without the jobs that *program* does not call for.
+    """Return a project's *counts* without the jobs that *program* no longer requests.
 
-    *jobs* is how many jobs there are, and *outcomes* are those in the job directory.
+    *jobs* is the total number of jobs, and *outcomes* are those in the job directory.
     """
     if len(program) == jobs or not counts.total:
         return counts
     kinds = [outcome.kind for outcome in outcomes if program.call_of(outcome.sequence) is None]
     done, failed = kinds.count(OUTPUT), kinds.count(ERROR)
     total = max(0, counts.total - (jobs - len(program)))
-    # The project may still count an uncalled job whose outcome is not here yet.
+    # Clamp the counts: they may include an uncalled job whose outcome has not arrived yet.
     failed = min(max(0, counts.failed - failed), total)
     done = min(max(0, counts.done - done), total - failed)
     running = min(counts.running, total - failed - done)
