@@ -51,7 +51,7 @@ def test_doctor_says_what_to_mend(tmp_path: Path) -> None:
     (tmp_path / "pyboinc.toml").write_text("quorum = 0\n")
     result = verb("doctor", "--no-trial", tmp_path)
     assert result.exit_code == 2
-    assert "MEND  the settings can not be\n        quorum in" in result.stdout
+    assert "MEND  the settings can not be used\n        quorum in" in result.stdout
     assert "1 to mend." in result.stdout
     assert "trial" not in result.stdout
 

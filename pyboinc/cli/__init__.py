@@ -1,9 +1,8 @@
-"""The command line: ``pyboinc VERB``, one module for each verb.
+"""The command line: ``pyboinc VERB``, with one module per verb (subcommand).
 
-A verb's module is imported when the verb is used, so that ``pyboinc run`` does not wait
-for what ``pyboinc doctor`` needs.  If a verb raises an error of PyBOINC, the command prints its
-message on stderr and ends with the exit code of its class (:mod:`pyboinc.errors`).  So nobody sees
-a traceback for a mistake in what was typed.
+Verb modules are imported lazily, so that ``pyboinc run`` does not pay for the imports of ``pyboinc
+doctor``.  If a verb raises a :class:`PyboincError`, its message goes to stderr and the command
+exits with the error's exit code, so user mistakes never produce a traceback.
 """
 
 from __future__ import annotations
@@ -44,10 +43,7 @@ VERBS = (
     "build",
     "setup",
 )
-"""The verbs in the order in which users need them.
-
-Each is the function ``command`` in the module of its name.
-"""
+"""The verbs, in the order in which users need them.  Each module defines a ``command``."""
 
 EXIT_CODES = """\b
 Exit codes:
@@ -60,7 +56,7 @@ Exit codes:
 
 
 class Verbs(click.Group):
-    """The group of all verbs: found by name, loaded when used."""
+    """A click group that imports each verb's module on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the verbs, for ``--help``."""
@@ -77,10 +73,7 @@ class Verbs(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the verb that *args* begin with, and its arguments.
-
-        For an unknown verb the error names a similar one.
-        """
+        """Split *args* into the verb and its arguments; suggest a similar verb after a typo."""
         name = args[0].lower()
         if name not in VERBS and not name.startswith("-"):
             near = nearest(name, VERBS)
@@ -94,11 +87,11 @@ class Verbs(click.Group):
         return verb, command, words
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Read the flags before the verb."""
+        """Parse the options that precede the verb."""
         return super().parse_args(ctx, repair_dashes(self, args))
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the verb; an error of PyBOINC ends the command with its message and exit code."""
+        """Run the verb, turning expected errors into a message and an exit code."""
         _escape_unencodable_output()
         try:
             return super().invoke(ctx)
@@ -107,17 +100,17 @@ class Verbs(click.Group):
         except click.NoSuchOption as error:
             if error.ctx is None or error.ctx.info_name != "simulate":
                 raise
-            raise _no_flag_of_simulate(error) from None
+            raise _unknown_simulate_option_error(error) from None
         except PyboincError as error:
             _exit_with(ctx, error)
         except BrokenPipeError:
-            raise  # click ends quietly if nobody reads the output any more
+            raise  # click exits quietly on a closed pipe
         except OSError as error:
             _exit_with(ctx, disk.job_directory_error("use", error.filename or "a file", error))
 
 
-def _no_flag_of_simulate(error: click.NoSuchOption) -> click.UsageError:
-    """Return the error for an unknown flag of ``pyboinc simulate``, with what to do about it."""
+def _unknown_simulate_option_error(error: click.NoSuchOption) -> click.UsageError:
+    """Add a hint to click's error for an unknown option of ``pyboinc simulate``."""
     message = f"{error.format_message()} Flags of the program's own stand behind --."
     if error.option_name in BY_FLAG:
         message = (
@@ -128,7 +121,7 @@ def _no_flag_of_simulate(error: click.NoSuchOption) -> click.UsageError:
 
 
 def _escape_unencodable_output() -> None:
-    """Let stdout show escapes for letters that its encoding lacks, as stderr does."""
+    """Make stdout escape characters that it can't encode, as stderr already does."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
 

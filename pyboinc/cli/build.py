@@ -1,4 +1,7 @@
-"""``pyboinc build``: builds the app versions that a BOINC server sends to volunteers."""
+"""``pyboinc build``: builds the app versions that a BOINC server sends to volunteers.
+
+An app version normally bundles its own Python.  A *small* one uses the volunteer's ``python3``.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from pyboinc.typed.spelling import suggest_name
 ALL_PLATFORMS = "all"
 
 MIRROR_VARIABLE = "UV_PYTHON_INSTALL_MIRROR"
-"""uv's own variable, which whoever can't reach GitHub may have set."""
+"""The variable that uv reads; users who can't reach GitHub may already have set it."""
 
 _MIRROR_ADVICE = "name a mirror or a folder that has it (--mirror, or UV_PYTHON_INSTALL_MIRROR)"
 
@@ -99,21 +102,21 @@ def command(
             f"there is no public key {key_file}: make it with pyboinc keygen, or name the "
             "project's with --public-key FILE"
         )
-    own_python = self_contained or bool(packages)
-    if small and own_python:
+    must_bundle_python = self_contained or bool(packages)
+    if small and must_bundle_python:
         raise ConfigurationError(
             "--python3 versions are run by the volunteer's Python, with the packages that it has: "
             "leave out --python3, or --with and --self-contained"
         )
     public_key = signing.read_public_key(key_file)
-    names = _platforms_to_build(platforms, small, own_python)
+    names = _platforms_to_build(platforms, small, must_bundle_python)
     app_versions = [versions.app_version(app, version, name, public_key) for name in names]
     download_error = None
     try:
         if not small:
             build(app_versions, output, packages, mirror)
     except DownloadFailed as error:
-        if own_python or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
+        if must_bundle_python or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
             raise ConfigurationError(
                 f"{error}: {_MIRROR_ADVICE}, or build small ones (--python3)"
             ) from None
@@ -136,26 +139,26 @@ def command(
 def build(
     app_versions: Sequence[versions.AppVersion], output: Path, packages: Sequence[str], mirror: str
 ) -> None:
-    """Build *app_versions* below *output*, each with its own Python if its platform has one.
+    """Build *app_versions* under *output*, bundling Python wherever the platform has a build.
 
-    Raises :class:`DownloadFailed` before anything is written.
+    If a download fails, :class:`DownloadFailed` is raised before anything is written.
     """
     with tempfile.TemporaryDirectory(prefix="pyboinc-build-") as scratch:
         builder = Builder(Path(scratch), packages, mirror)
         builder.fetch(version.platform for version in app_versions if version.platform in TARGETS)
         for app_version in app_versions:
             if app_version.platform in TARGETS:
-                _place_and_list(app_version, output, *builder.build(app_version))
+                _write_and_list(app_version, output, *builder.build(app_version))
             else:
                 _build_small(app_version, output)
 
 
 def _build_small(app_version: versions.AppVersion, output: Path) -> None:
     files = python_form.build(app_version)
-    _place_and_list(app_version, output, files, "run by the volunteer's python3")
+    _write_and_list(app_version, output, files, "run by the volunteer's python3")
 
 
-def _place_and_list(
+def _write_and_list(
     app_version: versions.AppVersion, output: Path, files: Mapping[str, bytes], description: str
 ) -> None:
     """Write the *files* of an app version below *output*, and print their names and sizes."""
@@ -165,11 +168,13 @@ def _place_and_list(
         echo(f"  {len(data):>11,} {name}")
 
 
-def _platforms_to_build(requested: Sequence[str], small: bool, own_python: bool) -> list[str]:
-    """Return the platforms that were *requested*, or else all that have a version of this form."""
+def _platforms_to_build(
+    requested: Sequence[str], small: bool, must_bundle_python: bool
+) -> list[str]:
+    """Validate the *requested* platforms; default to all that support this kind of version."""
     if small:
         possible = [name for name in versions.PLATFORMS if name != versions.WINDOWS]
-    elif own_python:
+    elif must_bundle_python:
         possible = [name for name in versions.PLATFORMS if name in TARGETS]
     else:
         possible = list(versions.PLATFORMS)

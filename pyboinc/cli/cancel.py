@@ -1,4 +1,4 @@
-"""``pyboinc cancel``: stop what is not done yet."""
+"""``pyboinc cancel``: cancels the unfinished jobs of a batch."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ def command(directory: Path) -> None:
             echo("The batch has no jobs yet: there is nothing to cancel.")
             return
         batch.backend.begin_batch(batch.record.token)
-        # Jobs that `pyboinc rerun` has chosen are begun first, so that they are cancelled, too.
+        # Submit the jobs marked by `pyboinc rerun` first, so that they are cancelled too.
         redo_chosen_jobs(batch.directory, batch.backend)
-        number = batch.backend.cancel()
-        echo(f"{pluralize(number, 'job was', 'jobs were')} cancelled.")
-        if number:
+        cancelled = batch.backend.cancel()
+        echo(f"{pluralize(cancelled, 'job was', 'jobs were')} cancelled.")
+        if cancelled:
             echo(f"To see what was done: {batch.command_to_continue()}")
             echo(f"To have them done after all: pyboinc rerun --failed{batch.directory_suffix}")

@@ -1,4 +1,4 @@
-"""``pyboinc clean``: remove what PyBOINC has put into a job directory, and nothing else."""
+"""``pyboinc clean``: removes PyBOINC's files from a job directory, and leaves the user's alone."""
 
 from __future__ import annotations
 
@@ -55,12 +55,12 @@ def command(directory: Path, yes: bool) -> None:
 
 
 def _load_batch(directory: Path, job_directory: JobDirectory) -> StoredBatch | None:
-    """Return the batch, or None if none was begun; if it is damaged, say so and return None."""
+    """Return the directory's batch, or None if there is none or it is damaged (with a warning)."""
     try:
         job_directory.load()
         if job_directory.record is None:
             return None
-        _ = job_directory.journal  # it is read here, so that damage to it is noticed
+        _ = job_directory.journal  # force a read, to detect a damaged journal now
         return StoredBatch(directory, job_directory)
     except (DirectoryDamaged, CheckpointMismatch) as error:
         echo(f"pyboinc: {error}", err=True)
@@ -68,14 +68,14 @@ def _load_batch(directory: Path, job_directory: JobDirectory) -> StoredBatch | N
 
 
 def _describe_jobs(batch: StoredBatch) -> None:
-    """Print how many jobs the batch has, and what becomes of those that are not handled yet."""
+    """Print the number of jobs, and what will happen to the unhandled ones."""
     journal = batch.directory.journal
-    calls, handled = journal.calls, len(journal.handled)
-    echo(f"  batch {batch.record.batch or '-'}: {calls} jobs, {handled} of them handled")
-    if handled < calls:
+    total, handled = journal.calls, len(journal.handled)
+    echo(f"  batch {batch.record.batch or '-'}: {total} jobs, {handled} of them handled")
+    if handled < total:
         original = copies.original_of(batch.directory)
         fate = "they are cancelled" if original is None else f"they stay those of {original}"
-        echo(f"    {calls - handled} jobs are NOT handled yet: {fate}")
+        echo(f"    {total - handled} jobs are NOT handled yet: {fate}")
 
 
 def _describe_files(directory: JobDirectory) -> None:
@@ -91,7 +91,7 @@ def _describe_files(directory: JobDirectory) -> None:
 
 
 def _cancel_jobs(batch: StoredBatch) -> None:
-    """Cancel the jobs that are not done, unless the batch belongs to the original of this copy."""
+    """Cancel unfinished jobs, unless this directory is a copy and the original owns them."""
     journal = batch.directory.journal
     if copies.original_of(batch.directory) is not None:
         return
@@ -102,6 +102,6 @@ def _cancel_jobs(batch: StoredBatch) -> None:
             batch.backend.cancel()
             batch.backend.close()
         except DirectoryDamaged:
-            pass  # the emulated project, which is removed, too
-        except ConfigurationError as error:  # the project is gone, say
+            pass  # the damage is in the emulator's state, which is about to be removed
+        except ConfigurationError as error:  # for example, the project no longer exists
             echo(f"pyboinc: jobs that are not done are not cancelled: {error}", err=True)

@@ -1,4 +1,4 @@
-"""``pyboinc config``: the value of every setting, and where it comes from."""
+"""``pyboinc config``: shows the value of every setting, and where it comes from."""
 
 from __future__ import annotations
 

@@ -38,22 +38,20 @@ def command(directory: Path, no_trial: bool, project: Path | None, app: str) -> 
             findings = chain(findings, doctor_checks.run_trial())
     else:
         findings = _check_project(project, app, path)
-    faults = 0
+    fault_count = 0
     for finding in findings:
         if finding.status is Status.FAULT:
-            faults += 1
+            fault_count += 1
         echo(f"{finding.status:4}  {finding.text}")
         if finding.remedy:
             echo("\n".join(f"        {line}" for line in finding.remedy.splitlines()))
-    echo(f"{faults} to mend." if faults else "All is well.")
-    sys.exit(2 if faults else 0)
+    echo(f"{fault_count} to mend." if fault_count else "All is well.")
+    sys.exit(2 if fault_count else 0)
 
 
 def _check_project(root: Path, app: str, job_directory: Path) -> Iterator[Finding]:
-    """Yield what the checks of the BOINC project in *root* find.
-
-    If *job_directory* is one, they also tell whether the project can use it.
-    """
+    """Check the BOINC project in *root*, and its access to *job_directory* if that is one."""
+    # Imported here because only --project needs these modules.
     from pyboinc.cli import doctor_permissions, doctor_project, doctor_web, doctor_work
 
     try:

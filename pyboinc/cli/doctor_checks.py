@@ -1,6 +1,6 @@
 """Checks of ``pyboinc doctor`` for this computer and a job directory.
 
-Each check is a function that yields findings.  It leaves nothing in the job directory.
+Each check is a function that yields findings, and leaves no files behind.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ NETWORK_FILE_SYSTEMS = (
     "ceph",
     "gpfs",
 )
-"""File systems that several computers may share; their names begin with one of these words."""
+"""Name prefixes of file systems that several computers may share."""
 
 MIN_FREE_BYTES = 100_000_000
-"""Bytes that should be free on a disk."""
+"""Less free disk space than this is reported as a fault."""
 
 SLOW_FSYNC_SECONDS = 0.05
-"""If an fsync takes as long as this, a note says so."""
+"""An fsync that takes this long is reported in a note."""
 
 MAX_TRIAL_SECONDS = 120.0
-"""Seconds after which the trial run is ended."""
+"""The timeout of the trial run."""
 
 
 class Status(StrEnum):
-    """How serious a finding is; the value is printed before it."""
+    """The severity of a finding; the value is its label in the output."""
 
     OK = "OK"
     NOTE = "note"
@@ -60,7 +60,7 @@ class Status(StrEnum):
 
 
 class Finding(NamedTuple):
-    """The result of a check.  A note is worth knowing, but only a fault has to be mended."""
+    """The result of a check.  A note is informational; a fault must be fixed."""
 
     status: Status
     text: str
@@ -69,32 +69,30 @@ class Finding(NamedTuple):
 
     @classmethod
     def ok(cls, text: str) -> Finding:
-        """Return a finding that something is in order."""
+        """Return a finding for a check that passed."""
         return cls(Status.OK, text)
 
     @classmethod
     def note(cls, text: str, remedy: str = "") -> Finding:
-        """Return a note."""
         return cls(Status.NOTE, text, remedy)
 
     @classmethod
     def fault(cls, text: str, remedy: str) -> Finding:
-        """Return a fault."""
         return cls(Status.FAULT, text, remedy)
 
     @classmethod
     def note_unless(cls, is_good: bool, text: str, remedy: str) -> Finding:
-        """Return a note unless all is in order."""
+        """Return an OK finding if *is_good*, otherwise a note."""
         return cls.ok(text) if is_good else cls.note(text, remedy)
 
     @classmethod
     def fault_unless(cls, is_good: bool, text: str, remedy: str) -> Finding:
-        """Return a fault unless all is in order."""
+        """Return an OK finding if *is_good*, otherwise a fault."""
         return cls.ok(text) if is_good else cls.fault(text, remedy)
 
 
 def check_limits() -> Iterator[Finding]:
-    """Check how many files this user may open, and how many processes start."""
+    """Check this user's limits on open files and processes."""
     for limit, description, flag, needed in (
         (resource.RLIMIT_NOFILE, "open files", "n", 256),
         (resource.RLIMIT_NPROC, "processes", "u", 64 + 8 * count_cores()),
@@ -143,7 +141,7 @@ def check_settings(path: Path) -> Iterator[Finding]:
     try:
         settings = config.load(path)
     except PyboincError as error:
-        yield Finding.fault("the settings can not be", str(error))
+        yield Finding.fault("the settings can not be used", str(error))
         return
     settings_given = [
         f"{row.name} ({row.origin})" for row in settings.describe() if row.origin != "default"
@@ -152,7 +150,7 @@ def check_settings(path: Path) -> Iterator[Finding]:
 
 
 def check_storage(path: Path) -> Iterator[Finding]:
-    """Check the disk that *path* is on: its free space and type, and writing, locks and fsync."""
+    """Check the disk that holds *path*: free space, type, writability, locks and fsync."""
     free = shutil.disk_usage(path).free
     yield Finding.fault_unless(
         free >= MIN_FREE_BYTES, f"{free / 1e9:.1f} GB free", "a batch needs room; free some"
@@ -196,10 +194,7 @@ def _check_scratch_file(descriptor: int, path: Path) -> Iterator[Finding]:
 
 
 def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
-    """Return the kind of file system that *path* is on, or "unknown".
-
-    That is the kind of the innermost mount point around *path*.
-    """
+    """Return the file system type of the innermost mount that contains *path*, or "unknown"."""
     try:
         lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
     except OSError:

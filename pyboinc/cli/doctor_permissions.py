@@ -1,4 +1,4 @@
-"""Checks of ``pyboinc doctor --project`` for files and users: who may read and write what."""
+"""Checks of ``pyboinc doctor --project`` for file permissions, users, disk space and cron."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _WEB_SERVERS = ("www-data", "apache", "httpd", "nginx", "http", "wwwrun", "_www"
 
 
 def check_this_user(facts: ProjectFacts) -> Finding:
-    """Check that this user belongs to the project's group: others can't read all of the project."""
+    """Check that the current user owns the project or is in its group, as later checks require."""
     status, user = facts.root.stat(), current_user()
     group, owner = group_name(status.st_gid), find_user(status.st_uid).name
     is_member = user.uid in (0, status.st_uid) or status.st_gid in user.groups
@@ -56,7 +56,7 @@ def check_web_server(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_password(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether others can read the database's password."""
+    """Check whether the database password is world-readable."""
     config = facts.root / "config.xml"
     if config.stat().st_mode & stat.S_IROTH:
         yield Finding.note(
@@ -66,7 +66,7 @@ def check_password(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_disks(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether the disks have room for inputs, outputs and what the project writable."""
+    """Check the free space on the disks that hold the project, its inputs and its outputs."""
     checked_devices: set[int] = set()
     for path in (facts.root, facts.download_folder, facts.upload_folder):
         if path.is_dir() and path.stat().st_dev not in checked_devices:
@@ -78,7 +78,7 @@ def check_disks(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_cron(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether cron starts daemons again that have ended."""
+    """Check that cron restarts stopped daemons.  Only the owner's crontab can show this."""
     if os.geteuid() != facts.root.stat().st_uid:
         return
     try:
@@ -108,7 +108,7 @@ def check_kept_outputs(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_job_directory(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
-    """Check that the assimilator can write into new/, and the validator can read the types."""
+    """Check that the assimilator can write to new/, and that the validator can read its files."""
     owner = find_user(facts.root.stat().st_uid)
     new, group = path / "new", group_name(facts.root.stat().st_gid)
     if barrier := owner.find_barrier(new):

@@ -1,8 +1,8 @@
 """Checks of ``pyboinc doctor --project``: a BOINC project's config.xml, database and daemons.
 
-Each check takes the project and changes nothing in it.  Each mistake that beginners often make has
-a check of its own, whose remedy says what to do.  :mod:`~pyboinc.cli.doctor_permissions` checks
-files and users.
+The checks never change the project.  Each common beginner's mistake has its own check and remedy.
+:mod:`~pyboinc.cli.doctor_permissions` checks files and users.  A *master* is a user's program that
+submits jobs, and a *slave* is the code that those jobs run.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ _REQUIRED_DAEMONS = ("feeder", "transitioner", "file_deleter")
 _STOP_FILES = {"stop_daemons": "its daemons end", "stop_sched": "volunteers get no jobs"}
 
 _MIN_PURGE_AGE_DAYS = 60
-"""After so many days the rows of a batch may be removed, because nobody runs its master again."""
+"""The age at which a batch's rows may be purged, assuming that its master won't run again."""
 
 _MAX_NAMES_SHOWN = 5
 
 
 class ProjectFacts(Project):
-    """A project whose config.xml could be read, with facts that several checks need."""
+    """A project with a readable config.xml, plus cached data that several checks share."""
 
     def __init__(self, root: Path, app: str) -> None:
         super().__init__(root, app)
@@ -55,12 +55,12 @@ class ProjectFacts(Project):
 
     @cached_property
     def registered(self) -> AppRegistration | None:
-        """What the database knows about the app, or None if it does not answer."""
+        """The app's entries in the database, or None if the database is unavailable."""
         return registration.read_registration_if_possible(self.login, self.app)
 
 
 def check_location(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether the project lies where config.xml says."""
+    """Check that the project is located where config.xml says."""
     fault = facts.find_misplacement()
     if fault is not None:
         yield Finding.fault(*fault)
@@ -90,7 +90,7 @@ def check_database(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
-    """Report batches without a master, and whether this user has an account for new ones."""
+    """Check that this user has an account for submitting batches, and report orphaned batches."""
     if facts.registered is None:
         return
     try:
@@ -107,10 +107,10 @@ def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
         "account with --batch-user",
     )
     folder = facts.pyboinc_folder / "batches"
-    lost = [path.name for path in sorted(folder.glob("*")) if _has_no_master(path)]
-    if lost:
+    orphaned = [path.name for path in sorted(folder.glob("*")) if _has_no_master(path)]
+    if orphaned:
         yield Finding.note(
-            f"no master waits for the batches {shorten_list(lost, _MAX_NAMES_SHOWN)}",
+            f"no master waits for the batches {shorten_list(orphaned, _MAX_NAMES_SHOWN)}",
             "their job directories are gone, or have begun others; what comes yet is kept in "
             f"{facts.pyboinc_folder / 'kept'}; when nobody wants that, "
             f"remove the files in {folder}",
@@ -118,7 +118,7 @@ def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def _has_no_master(registration: Path) -> bool:
-    """Return whether the job directory of a batch is gone, or has begun another batch since."""
+    """Return whether the batch's job directory is gone, or now holds a different batch."""
     try:
         directory = registered_directory(registration.read_text("utf-8", "surrogateescape"))
         path = directory / ".pyboinc" / "run.json"
@@ -126,13 +126,14 @@ def _has_no_master(registration: Path) -> bool:
     except FileNotFoundError:
         return True
     except (OSError, PyboincError):
-        return False  # we may not read the directory, so it may be there
+        return False  # the directory is unreadable, so assume that it is in use
 
 
 def check_setup(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether the project has all that `pyboinc setup` gives it: then that has nothing to do.
+    """Check that `pyboinc setup` would have nothing left to do.
 
-    Only the owner can tell.  What others need is checked when their master begins a batch.
+    Only the project's owner can run this check.  Other users' masters check what they need at
+    startup.
     """
     if os.geteuid() != facts.root.stat().st_uid:
         return
@@ -154,7 +155,7 @@ def check_setup(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def check_daemons(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether config.xml has BOINC's own daemons, and none that removes rows too early."""
+    """Check that config.xml lists BOINC's own daemons, and that db_purge won't run too early."""
     for program in _REQUIRED_DAEMONS:
         if not any(daemon.program == program for daemon in facts.daemons):
             yield Finding.fault(f"no {program} in config.xml", "make_project puts one there")
@@ -165,9 +166,9 @@ def check_daemons(facts: ProjectFacts) -> Iterator[Finding]:
     for command in commands:
         program, *words = command.split() or [""]
         ages = re.findall(r"-min_age_days ([0-9]+)", command)
-        if program.endswith("db_purge") and not (
-            {"--batch", "-batch"} & {*words} or any(int(age) >= _MIN_PURGE_AGE_DAYS for age in ages)
-        ):
+        has_batch_flag = "--batch" in words or "-batch" in words
+        waits_long_enough = any(int(age) >= _MIN_PURGE_AGE_DAYS for age in ages)
+        if program.endswith("db_purge") and not (has_batch_flag or waits_long_enough):
             yield Finding.fault(
                 f"{command} removes what is known of jobs before their master has asked",
                 "add --batch to its <cmd> (BOINC since March 2026), or else "
@@ -177,10 +178,10 @@ def check_daemons(facts: ProjectFacts) -> Iterator[Finding]:
 
 def check_running(facts: ProjectFacts) -> Iterator[Finding]:
     """Check whether the daemons that belong on this computer are running."""
-    pids = facts.root / f"pid_{host_name()}"
-    if pids.is_dir() and not os.access(pids, os.X_OK):
+    pid_folder = facts.root / f"pid_{host_name()}"
+    if pid_folder.is_dir() and not os.access(pid_folder, os.X_OK):
         yield Finding.note(
-            "whether the daemons run can not be told", why_no_access(pids, facts.root)
+            "whether the daemons run can not be told", why_no_access(pid_folder, facts.root)
         )
         return
     expected = [

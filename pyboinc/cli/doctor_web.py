@@ -1,8 +1,8 @@
-"""Checks of ``pyboinc doctor --project`` for the web server: they ask what volunteers' clients ask.
+"""Checks of ``pyboinc doctor --project`` that query the web server as a BOINC client would.
 
-A client finds the address of the scheduler on the project's page.  We ask the scheduler for work
-with an unknown account.  It refuses that, but only after it has opened its log, found the feeder
-and asked the database; so its answer tells whether these work.
+A client finds the scheduler's address on the project's home page.  The check then requests work
+with an unknown account.  The scheduler refuses, but only after opening its log, finding the feeder
+and querying the database, so its reply shows whether all of those work.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def check_scheduler(facts: ProjectFacts) -> Iterator[Finding]:
 def _remedy_for_scheduler(facts: ProjectFacts, problem: str) -> str:
     """Return what to do about a scheduler that has this *problem*."""
     if log := re.search(r"can't open log file \((.*)\)", problem):
-        # BOINC's programs name it as seen from another directory of the project.
+        # The path in the message is relative to a subdirectory of the project, such as cgi-bin.
         path = shell_quote(os.path.normpath(facts.root / "cgi-bin" / log[1]))
         return f"the web server's user must be able to write it; type: rm -f {path}"
     if "feeder" in problem or "shared memory" in problem or "shut down" in problem:
@@ -90,7 +90,7 @@ def _remedy_for_scheduler(facts: ProjectFacts, problem: str) -> str:
 
 
 def check_uploads(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether clients can bring their results."""
+    """Check that clients can upload their results."""
     address = facts.options.value("upload_url")
     try:
         reply = _send_request(address, _UPLOAD_REQUEST)
@@ -113,7 +113,7 @@ def _send_request(address: str, data: bytes | None = None) -> str:
     """Return the reply of the server at *address*, or raise :class:`_RequestFailed`."""
     if not address.startswith(("http://", "https://")):
         raise _RequestFailed("that is no address of a web server")
-    # No proxy: it might not reach this computer, where the project is.
+    # Bypass any proxy, which might be unable to reach the project on this computer.
     opener = build_opener(ProxyHandler({}))
     try:
         with opener.open(address, data, _TIMEOUT_SECONDS) as response:

@@ -1,4 +1,4 @@
-"""Checks of ``pyboinc doctor --project`` for jobs that nobody gets, or that would fail on hosts."""
+"""Checks of ``pyboinc doctor --project`` for jobs that are not sent, or would fail on hosts."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import closing
 
 from pyboinc.app import signing
 from pyboinc.app.versions import versions_in
-from pyboinc.backends.boinc import app_versions
+from pyboinc.backends.boinc import app_versions, queries
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.setup.registration import AppRegistration
 from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, oldest_unsent_time
@@ -17,14 +17,15 @@ from pyboinc.cli.doctor_checks import Finding
 from pyboinc.cli.doctor_project import ProjectFacts
 from pyboinc.errors import BackendError, RejectedArchive
 from pyboinc.printed import pluralize, shell_quote
+from pyboinc.project.states import ServerState
 from pyboinc.slave.archive import key_id
 
 _LONG_WAIT_SECONDS = 600
-"""If no job of a batch is sent for so long, there is a reason: every host has asked for work."""
+"""Every host should ask for work within this time, so a longer wait needs an explanation."""
 
 
 def check_waiting_batches(facts: ProjectFacts) -> Iterator[Finding]:
-    """Report batches of which no job is sent, and why."""
+    """Report batches whose jobs are not being sent, and why."""
     if facts.registered is None:
         return
     try:
@@ -36,10 +37,11 @@ def check_waiting_batches(facts: ProjectFacts) -> Iterator[Finding]:
 
 def _diagnose_batches(facts: ProjectFacts, database: Database) -> Iterator[Finding]:
     rows = database.select(
-        "select b.id from batch b where b.name like 'pyboinc-%%' and b.state in (0, 1) "
+        "select b.id from batch b where b.name like 'pyboinc-%%' and b.state in %s "
         "and b.app_id=(select id from app where name=%s) and not exists (select * from workunit w "
-        "join result r on r.workunitid=w.id where w.batch=b.id and r.server_state=4) order by b.id",
-        facts.app,
+        "join result r on r.workunitid=w.id where w.batch=b.id and r.server_state=%s) "
+        "order by b.id",
+        *((queries.INIT, queries.IN_PROGRESS), facts.app, int(ServerState.IN_PROGRESS)),
     )
     for (batch,) in rows:
         created = oldest_unsent_time(database, int(batch))
@@ -54,7 +56,7 @@ def _diagnose_batches(facts: ProjectFacts, database: Database) -> Iterator[Findi
 
 
 def check_versions(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check whether the app versions accept this project's slaves, and have what slaves import."""
+    """Check that the app versions trust the project's key and have the packages that jobs need."""
     registered = facts.registered
     if registered is None or not registered.versions:
         return
@@ -73,7 +75,7 @@ def check_versions(facts: ProjectFacts) -> Iterator[Finding]:
 def _check_keys(
     facts: ProjectFacts, registered: AppRegistration, current: list[app_versions.CurrentVersion]
 ) -> Iterator[Finding]:
-    """Check that the versions that hosts have run what the project's key has signed."""
+    """Check that the versions sent to hosts accept code signed with the project's key."""
     apps = facts.root / "apps" / facts.app
     key_file = facts.pyboinc_folder / "public_key"
     try:
@@ -83,13 +85,13 @@ def _check_keys(
         return  # doctor_project.check_keys() reports it
     if not code_sign_public:
         return  # likewise
-    folders = {(folder.number, folder.platform): folder for folder in versions_in(apps)}
+    installed = {(version.number, version.platform): version for version in versions_in(apps)}
     mismatched = []
     for version in current:
-        folder = folders.get((version.number, version.platform))
-        if folder is not None and (
+        on_disk = installed.get((version.number, version.platform))
+        if on_disk is not None and (
             version.key not in (None, project_key)
-            or registered.has_other_files(folder, apps / str(folder), code_sign_public)
+            or registered.has_other_files(on_disk, apps / str(on_disk), code_sign_public)
         ):
             mismatched.append(str(version))
     number = app_versions.next_version(number for number, _ in registered.versions)

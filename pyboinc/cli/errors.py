@@ -1,4 +1,8 @@
-"""``pyboinc errors``: shows why jobs failed, once for each cause."""
+"""``pyboinc errors``: shows why jobs failed, grouped by cause.
+
+A job may be run several times; each run is an *instance*, described by an :class:`Attempt`.  A job
+submitted through ``pyboinc.Executor`` holds function *calls*, and succeeds even if they raise.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +61,7 @@ def command(directory: Path, as_json: bool, include_retried: bool) -> None:
                 else:
                     errors.errors_of_running_jobs.append(failure)
         if as_json:
-            _print_data(batch, errors, include_retried)
+            _print_json(batch, errors, include_retried)
         else:
             _print_text(batch, errors, include_retried)
     sys.exit(1 if failures or errors.failed_calls else 0)
@@ -65,20 +69,20 @@ def command(directory: Path, as_json: bool, include_retried: bool) -> None:
 
 @dataclass
 class BatchErrors:
-    """All errors of a batch, by what has become of them."""
+    """All errors of a batch, grouped by their consequences."""
 
     failed_jobs: list[Failure]
-    """Jobs that can't be done."""
+    """Jobs that were given up."""
     failed_calls: list[Failure]
     """Calls of an executor that raised an exception."""
     errors_of_done_jobs: list[Failure] = field(default_factory=list)
-    """Errors of single instances whose jobs are done, because another instance has succeeded."""
+    """Failed instances of jobs that succeeded on a retry."""
     errors_of_running_jobs: list[Failure] = field(default_factory=list)
-    """Errors of single instances whose jobs are being tried again."""
+    """Failed instances of jobs that are still being retried."""
 
 
 def _retried_errors(batch: StoredBatch, failures: list[Failure]) -> Iterator[tuple[int, Failure]]:
-    """Yield the errors of jobs that have not failed themselves, each with the job's number."""
+    """Yield (job number, error) for the failed instances of jobs that are not in *failures*."""
     failed = {failure.name for failure in failures}
     for name, attempts in batch.ask_project(lambda backend: backend.retried()) or ():
         job = int(name.rpartition("_")[2])
@@ -88,7 +92,7 @@ def _retried_errors(batch: StoredBatch, failures: list[Failure]) -> Iterator[tup
 
 
 def _calls_that_raised(batch: StoredBatch) -> Iterator[Failure]:
-    """Yield a failure for each call of an executor that has raised an exception."""
+    """Yield a failure for each executor call that raised an exception."""
     spool = batch.directory.spool
     if not any(slave.endswith(FUNCTION_SUFFIX) for slave in spool.archives):
         return
@@ -100,14 +104,14 @@ def _calls_that_raised(batch: StoredBatch) -> Iterator[Failure]:
         name = outcome.file.rpartition(".")[0]
         output = output_of(batch.path, name, batch.settings.max_output)
         for text in tracebacks_in(spool.call(outcome.sequence).slave, output or b"").values():
-            attempt = Attempt(0, "", "success", stderr=_with_short_names(text, folder))
+            attempt = Attempt(0, "", "success", stderr=_with_relative_paths(text, folder))
             yield Failure(call, name, "", attempts=(attempt,))
 
 
-def _with_short_names(text: str, folder: str) -> str:
+def _with_relative_paths(text: str, folder: str) -> str:
     """Return a traceback in which the paths of the user's files are relative to *folder*.
 
-    Slaves on volunteers' computers write them so; jobs on this computer write absolute paths.
+    Tracebacks from volunteers already look like that; local jobs report absolute paths.
     """
 
     def shortened(match: re.Match[str]) -> str:
@@ -119,7 +123,7 @@ def _with_short_names(text: str, folder: str) -> str:
     return re.sub('File "(/[^"]+)"', shortened, text)
 
 
-def _print_data(batch: StoredBatch, errors: BatchErrors, include_retried: bool) -> None:
+def _print_json(batch: StoredBatch, errors: BatchErrors, include_retried: bool) -> None:
     def as_data(failures: list[Failure]) -> list[Mapping[str, Any]]:
         return [cause_as_data(cause, batch.directory_suffix) for cause in group_by_cause(failures)]
 
@@ -139,7 +143,7 @@ def _print_data(batch: StoredBatch, errors: BatchErrors, include_retried: bool) 
 
 def _print_text(batch: StoredBatch, errors: BatchErrors, include_retried: bool) -> None:
     def describe(headline: str, failures: list[Failure]) -> list[str]:
-        """Return a paragraph for each cause below the headline; nothing if nothing failed."""
+        """Return the headline and one paragraph per cause, or nothing if there are no failures."""
         causes = [
             describe_cause(cause, batch.directory_suffix) for cause in group_by_cause(failures)
         ]

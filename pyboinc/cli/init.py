@@ -1,4 +1,4 @@
-"""``pyboinc init``: makes a small app that works, for users to change into their own."""
+"""``pyboinc init``: creates a small working app as a starting point for the user's own."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _GITIGNORE = """\
 /pyboinc_checkpoint
 __pycache__/
 """
-_SETTINGS_HEAD = """\
+_SETTINGS_HEADER = """\
 # Settings of this job directory.  Each can also be given by a flag (--quorum 2) or in the
 # environment (PYBOINC_QUORUM=2), and both win over this file: `pyboinc config` shows what
 # holds.  What is commented out is the default.
@@ -70,13 +70,13 @@ def command(directory: Path) -> None:
 
 
 def read_template(name: str) -> str:
-    """Return the text of one of the three files."""
+    """Return the template for *name*, one of :data:`APP_FILES`."""
     return (files("pyboinc.cli") / "templates" / f"{name}.txt").read_text("utf-8")
 
 
 def settings_file() -> str:
     """Return a pyboinc.toml in which every setting is explained, and commented out."""
-    return _SETTINGS_HEAD + "".join(
+    return _SETTINGS_HEADER + "".join(
         _describe_setting(setting) for setting in SETTINGS if setting.in_file
     )
 
@@ -99,14 +99,14 @@ def _example_value(setting: Setting) -> str:
 
 
 def _next_steps(directory: Path) -> str:
-    enter = [] if directory.absolute() == Path.cwd() else [f"    {shell_quote('cd', directory)}"]
+    cd_line = [] if directory.absolute() == Path.cwd() else [f"    {shell_quote('cd', directory)}"]
     python = "python" if sys.prefix != sys.base_prefix else Path(sys.executable).name
     ending = f"It ends with: {EXPECTED_ANSWER}."
     return "\n".join(
         [
             f"Made {', '.join(APP_FILES)} and {FILE_NAME}.  Now type:",
             "",
-            *enter,
+            *cd_line,
             f"    {python} app_master.py",
             "",
             f"{ending}  With --failure-rate 0.2 it does so on bad computers too.",

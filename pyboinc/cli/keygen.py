@@ -1,4 +1,4 @@
-"""``pyboinc keygen``: makes a project's key pair, which signs and checks what volunteers run."""
+"""``pyboinc keygen``: generates the key pair that signs and verifies the code volunteers run."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ passphrase_flag = click.option(
 
 
 def read_passphrase(file: Path | None, key_name: str, new: bool = False) -> str:
-    """Return the passphrase of the key *key_name* from *file*, or ask for it without a file.
+    """Read the passphrase for *key_name* from *file*, or prompt for it if *file* is None.
 
-    Somebody who makes a *new* passphrase has to type it twice.
+    A *new* passphrase must be typed twice.
     """
     if file is not None:
         passphrase = decode_text(file.read_bytes(), file, secret=True).partition("\n")[0]

@@ -1,4 +1,4 @@
-"""Arguments and flags that several verbs share, and how data is printed as JSON."""
+"""Arguments, options and output helpers shared by the subcommands."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ _Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
 INTERRUPTED_EXIT_CODE = 130
-"""The exit code of a command that the user has stopped, with ^C or with a no."""
+"""The exit code after the user presses Ctrl-C or declines a confirmation."""
 
 
 class JobsAndDirectory(NamedTuple):
-    """The jobs that were named on a command line, as they were typed, and their directory."""
+    """The job names given on the command line, unparsed, and their job directory."""
 
     jobs: list[str]
     directory: Path
 
 
 class _JobDirectory(click.Path):
-    """A job directory; the name of a program in it will do, too."""
+    """A job directory.  The path of a file inside it is accepted too."""
 
     def __init__(self) -> None:
         super().__init__(exists=True, file_okay=False, path_type=Path)
@@ -52,7 +52,7 @@ class _JobDirectory(click.Path):
 
 
 class WholeNumber(click.IntRange):
-    """A whole number from *low* to *high*; as for settings, 1e6 and 10 MB are whole numbers."""
+    """An integer from *low* to *high*, written as in settings: 1e6 and 10 MB are accepted."""
 
     def __init__(self, low: int, high: int = MAX_COUNT, units: Units = COUNT) -> None:
         super().__init__(low)  # for the help text
@@ -72,9 +72,10 @@ def directory_argument(command: _Command) -> _Command:
 
 
 def jobs_and_directory_argument(command: _Command) -> _Command:
-    """Give *command* the arguments JOB, any number of them, and DIR.
+    """Give *command* the arguments ``[JOB]... [DIR]``.
 
-    The last word is DIR, unless it names a job.  The function gets both as *directory*.
+    The last word is DIR unless it looks like a job name.  The command receives a
+    :class:`JobsAndDirectory` in its parameter *directory*.
     """
 
     def split(
@@ -90,15 +91,15 @@ def jobs_and_directory_argument(command: _Command) -> _Command:
 
 
 def _is_job_name(word: Path) -> bool:
-    """Return whether *word* is 17, 1_17 or old/1_17.out, and no job directory of such a name."""
+    """Return whether *word* looks like 17, 1_17 or old/1_17.out, and is not a job directory."""
     return bool(_JOB_NAME.fullmatch(word.name)) and not (word / ".pyboinc").is_dir()
 
 
 def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
-    """Return *words*, in which each flag of *command* begins with two plain dashes.
+    """Return *words* with each of *command*'s flags normalised to start with ``--``.
 
-    A flag that was copied from a web page may begin with one long dash, and people may type a
-    single one.  If *command* runs a program, the words of that program stay as they are.
+    A flag copied from a web page may start with a typographic dash, and users may type a single
+    hyphen.  If *command* runs a program, that program's arguments are left unchanged.
     """
     takes_value = {"--help": False}
     for option in command.params:
@@ -133,7 +134,7 @@ def json_flag(command: _Command) -> _Command:
 
 
 def settings_options(*names: str) -> list[click.Option]:
-    """Return a flag for each setting in *names*; without names, one for each setting there is."""
+    """Return a click option for each setting in *names*, or for all settings if none is named."""
     return [_option(BY_NAME[name]) for name in names or BY_NAME]
 
 
@@ -145,9 +146,9 @@ def _option(setting: Setting) -> click.Option:
 
 
 def confirm(question: str, *, message_after_no: str, advice_for_scripts: str) -> None:
-    """Ask *question*, and end the command unless the answer is yes.
+    """Ask *question*, and exit unless the answer is yes.
 
-    Without a terminal nobody can answer.  Then an error gives *advice_for_scripts*.
+    If stdin is not a terminal, raise an error that includes *advice_for_scripts* instead.
     """
     if not _can_ask():
         raise ConfigurationError(f"nobody can be asked here; {advice_for_scripts}")
@@ -165,13 +166,13 @@ def _can_ask() -> bool:
 
 
 def echo(text: str = "", err: bool = False) -> None:
-    """Print *text* on stdout or stderr, with escapes for characters that could harm a terminal."""
+    """Print *text* to stdout or stderr, escaping characters that could harm a terminal."""
     click.echo(printable(text), err=err)
 
 
 def echo_json(value: object, indent: int | None = 1) -> None:
     """Print *value* as JSON on stdout.
 
-    JSON has escapes for control characters, so text from a volunteer can't harm a terminal.
+    JSON escapes control characters, so text from a volunteer can't harm the terminal.
     """
     click.echo(json.dumps(value, indent=indent))

@@ -1,4 +1,7 @@
-"""``pyboinc output JOB``: shows a job's input and output, and what it has printed."""
+"""``pyboinc output JOB``: shows a job's input, its output, and what it printed.
+
+A job may run several times, on different hosts; each run is an :class:`Attempt`.
+"""
 
 from __future__ import annotations
 
@@ -23,14 +26,14 @@ _NOTHING_PRINTED = {
     "in progress": "nothing so far; BOINC's clients send it when the job has ended",
     WITHDRAWN: "nothing; the slave was changed, or its host could not report any more",
 }
-"""Explains, by the outcome of an instance, why there is no text from it."""
+"""Maps an attempt's outcome to the reason why it has no printed text."""
 
 
 class JobReport(NamedTuple):
-    """A job as this verb shows it."""
+    """Everything that this command shows about a job."""
 
     number: str
-    """The number of its call; its name if the program does not call for it any more."""
+    """The job's position among the program's calls, or its name if it is no longer called for."""
     name: str
     program: str
     state: str
@@ -64,10 +67,10 @@ def _read_job(batch: StoredBatch, sequence: int) -> JobReport:
     failure = batch.failures_by_job().get(sequence)
     attempts = batch.ask_project(lambda backend: backend.describe(name)) or ()
     if failure is not None:
-        attempts = attempts or failure.attempts  # a real project removes its rows some day
+        attempts = attempts or failure.attempts  # a real project eventually purges its rows
     output = output_of(batch.path, name, batch.settings.max_output)
     texts = texts_of_job(call.slave, batch.directory.spool.data(call), output)
-    if texts.printed:  # on this computer the printed text comes with the results
+    if texts.printed:  # a local job returns its printed text inside its output
         attempts = tuple(
             replace(attempt, stderr=texts.printed) if attempt.outcome == "success" else attempt
             for attempt in attempts
@@ -85,7 +88,7 @@ def _read_job(batch: StoredBatch, sequence: int) -> JobReport:
 
 
 def _describe(job: JobReport) -> str:
-    """Return *job* as text; attempts that ended alike and printed the same share a paragraph."""
+    """Format *job*; attempts with the same ending and the same text share a paragraph."""
     lines = [f"Job {job.number}, {job.program}: {job.state}"]
     for name, text in _values_by_name(job.texts).items():
         if text:

@@ -1,4 +1,4 @@
-"""The progress bar of ``pyboinc simulate``, with or without a program."""
+"""The progress bar of ``pyboinc simulate``."""
 
 from __future__ import annotations
 
@@ -8,15 +8,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 SHOWN_AFTER_SECONDS = 1.0
-"""Quicker simulations show no bar."""
+"""The bar stays hidden this long, so that quick simulations don't show one."""
 
 
 @contextmanager
 def progress_bar(total: float) -> Iterator[Callable[[float, str, str], None]]:
-    """Show on a terminal how much of *total* is done, until the body ends.
+    """Show a progress bar for *total* units of work, if stderr is a terminal.
 
-    The body gets a function to call with the amount that is done, and with the texts to the left
-    and to the right of the bar.
+    Yields a function ``show(done, left, right)`` that updates the bar and the text on either side.
     """
     if not sys.stderr.isatty():
         yield lambda done, left, right: None
@@ -31,13 +30,13 @@ def progress_bar(total: float) -> Iterator[Callable[[float, str, str], None]]:
         TimeRemainingColumn(),
     )
     console = Console(stderr=True)
-    began = time.monotonic()
-    # auto_refresh would start a thread, which does not exist in processes that are forked.
+    start_time = time.monotonic()
+    # auto_refresh would start a thread, which would not survive the simulator's forks.
     with Progress(*columns, console=console, transient=True, auto_refresh=False) as progress:
         bar = progress.add_task("", total=total, visible=False, left="", right="")
 
         def show(done: float, left: str, right: str) -> None:
-            visible = time.monotonic() - began > SHOWN_AFTER_SECONDS
+            visible = time.monotonic() - start_time > SHOWN_AFTER_SECONDS
             progress.update(
                 bar, completed=done, visible=visible, left=left, right=right, refresh=True
             )

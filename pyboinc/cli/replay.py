@@ -1,7 +1,8 @@
-"""``pyboinc replay JOB``: runs one job in the foreground, with its exact input and its own code.
+"""``pyboinc replay JOB``: runs one job in the foreground, with its original input and code.
 
-The slave runs in a scratch directory, from the archive that its host got, in the clean
-environment of a host.  There are no injected faults here, and no limits on time, memory and disk.
+The *slave* (the user's code for the job) runs from the archive that its host received, in a
+temporary directory (the *slot*) and with a host's clean environment.  No faults are injected, and
+there are no limits on time, memory or disk.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import click
 from pyboinc import disk, slave
 from pyboinc.app import bundle
 from pyboinc.app.shown_values import program_name, texts_of_job, tracebacks_in
-from pyboinc.cli import replay_at_home
+from pyboinc.cli import replay_in_program
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.errors import ConfigurationError
@@ -48,11 +49,11 @@ def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
         slot = Path(folder)
         call = batch.directory.spool.call(batch.find_job(job))
         program = program_name(call.slave, batch.path)
-        limit = batch.settings.max_output
-        if call.slave.endswith(PROGRAM_SLAVE_ENDING):
-            limit = sys.maxsize
-            job_input = replay_at_home.prepare_slot(batch, call, slot, pdb)
-            status = replay_at_home.run_program(batch, call, slot, job_input)
+        max_output = batch.settings.max_output
+        if call.slave.endswith(PROGRAM_SLAVE_ENDING):  # it ran in a fork of the user's program
+            max_output = sys.maxsize
+            job_input = replay_in_program.prepare_slot(batch, call, slot, pdb)
+            status = replay_in_program.run_program(batch, call, slot, job_input)
         else:
             archive, note = _archive_to_run(batch, call, current, slot)
             echo(
@@ -61,15 +62,15 @@ def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
             )
             job_input = batch.directory.spool.data(call)
             disk.publish(slot / slave.INPUT, job_input)
-            status = _run_slave(slot, archive, call.slave, limit, pdb)
+            status = _run_slave(slot, archive, call.slave, max_output, pdb)
         has_output = status == 0 and (slot / slave.OUTPUT).exists()
         if has_output and call.slave.endswith(bundle.FUNCTION_SUFFIX):
-            output = disk.read_bounded(slot / slave.OUTPUT, limit)
+            output = disk.read_bounded(slot / slave.OUTPUT, max_output)
             has_output = _print_calls(call.slave, job_input, output)
         else:
             echo(f"pyboinc: {_ending_text(status, has_output)}", err=True)
             if has_output:
-                output = disk.read_bounded(slot / slave.OUTPUT, limit)
+                output = disk.read_bounded(slot / slave.OUTPUT, max_output)
                 echo(excerpt(texts_of_job(call.slave, job_input, output).output))
     sys.exit(0 if has_output else 1)
 
@@ -77,11 +78,10 @@ def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
 def _archive_to_run(
     batch: StoredBatch, call: SpooledCall, current: bool, slot: Path
 ) -> tuple[Path, str]:
-    """Return the archive to run, and a note that says which version of the slave it has.
+    """Return the archive to run, and a note that says which version of the slave it holds.
 
-    The slave as it lies in the job directory is run if the call had the same one, if the user has
-    accepted this change of it (``--accept-changes``), or with *current*.  Otherwise it is the
-    archive that was kept for the call.
+    The current files are used if they are unchanged, if the user accepted the changes with
+    ``--accept-changes``, or if *current* is set.  Otherwise the job's original archive is used.
     """
     current_bundle = None
     try:
@@ -107,11 +107,19 @@ def _archive_to_run(
     return kept_archive, f" as it was when it was called{hint}"
 
 
-def _run_slave(slot: Path, archive: Path, program: str, limit: int, pdb: bool) -> int:
-    """Run the slave in *slot*; return its exit status, or minus the number of a signal."""
+def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bool) -> int:
+    """Run the slave in *slot*; return its exit status, which is -N if signal N killed it."""
     runner = "pyboinc.cli.replay_debugger" if pdb else "pyboinc.slave.runner"
-    command = [sys.executable, "-P", "-m", runner, str(archive.absolute()), program, str(limit)]
-    if pdb:  # the debugger may need variables of the terminal
+    command = [
+        sys.executable,
+        "-P",
+        "-m",
+        runner,
+        str(archive.absolute()),
+        program,
+        str(max_output),
+    ]
+    if pdb:  # the debugger may need the terminal's environment variables
         environment = dict(os.environ)
     else:
         folders = {"HOME": str(slot / slave.FILES_FOLDER), "TMPDIR": str(slot)}
@@ -120,7 +128,7 @@ def _run_slave(slot: Path, archive: Path, program: str, limit: int, pdb: bool) -
         try:
             return process.wait()
         except KeyboardInterrupt:
-            process.wait()  # it got the same ^C, and ends, too
+            process.wait()  # the child got the same Ctrl-C, so let it exit
             raise
 
 
@@ -133,10 +141,10 @@ def _ending_text(status: int, has_output: bool) -> str:
 
 
 def _print_calls(program: str, job_input: bytes, output: bytes) -> bool:
-    """Print the calls of a function with their results; return whether none raised an exception."""
+    """Print an executor job's function calls and results; return True if none of them raised."""
     tracebacks = tracebacks_in(program, output)
-    equal_tracebacks = Counter(excerpt(text.rstrip()) for text in tracebacks.values())
-    for text, count in equal_tracebacks.items():
+    traceback_counts = Counter(excerpt(text.rstrip()) for text in tracebacks.values())
+    for text, count in traceback_counts.items():
         echo(f"{text}\n({count} calls)" if count > 1 else text, err=True)
     ending = _ending_text(0, has_output=True)
     if tracebacks:

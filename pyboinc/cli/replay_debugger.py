@@ -1,4 +1,4 @@
-"""Run one slave as its runner does, and open the debugger where it fails (``replay --pdb``).
+"""Runs a slave (the user's code for a job) and opens pdb if it fails, for ``replay --pdb``.
 
 python -m pyboinc.cli.replay_debugger ARCHIVE SLAVE
 """
@@ -13,7 +13,7 @@ from pyboinc.slave import runner as slave_runner
 
 
 def debug(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-    """Show the error, then let the user look at the slave's own frames."""
+    """Print the traceback and start the post-mortem debugger."""
     sys.__excepthook__(kind, error, trace)
     if trace is not None:
         pdb.post_mortem(trace)

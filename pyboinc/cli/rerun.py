@@ -1,4 +1,8 @@
-"""``pyboinc rerun``: have some jobs done again, without starting a new batch."""
+"""``pyboinc rerun``: marks jobs to be run again, without starting a new batch.
+
+The jobs are resubmitted the next time the *master* (the user's program) runs.  An *outcome* is the
+file with a job's output or failure report.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +34,9 @@ def command(directory: JobsAndDirectory, failed: bool, flagged: tuple[str, ...])
         raise click.UsageError("say which jobs: their numbers, as in 17, or --failed")
     with open_to_change(job_directory) as batch:
         chosen = {batch.find_job(name) for name in names}
-        reports = batch.failures_by_job()
+        failures = batch.failures_by_job()
         if failed:
-            chosen |= reports.keys()
+            chosen |= failures.keys()
         outcomes = {
             outcome: folder
             for outcome, folder in batch.directory.outcomes().items()
@@ -44,18 +48,20 @@ def command(directory: JobsAndDirectory, failed: bool, flagged: tuple[str, ...])
         if not chosen:
             echo("No job has failed: there is nothing to do again.")
         if ended:
-            _redo(batch, ended, outcomes)
-            command = batch.command_to_continue([reports[job] for job in reports.keys() & ended])
+            _mark_for_rerun(batch, ended, outcomes)
+            command = batch.command_to_continue([failures[job] for job in failures.keys() & ended])
             verb = "" if command.startswith(RUN_CELL_AGAIN) else "type: "
             echo(f"{pluralize(len(ended), 'job')} will be done again.  Now {verb}{command}")
 
 
-def _redo(batch: StoredBatch, jobs: set[int], outcomes: Mapping[OutcomeFile, Path]) -> None:
-    """Let the next master have these *jobs* done again, with its own slave and limits.
+def _mark_for_rerun(
+    batch: StoredBatch, jobs: set[int], outcomes: Mapping[OutcomeFile, Path]
+) -> None:
+    """Mark *jobs* for the next master to resubmit, and set their old *outcomes* aside.
 
-    The order of the steps matters if this process is killed between two of them.  As long as the
-    old outcome of a job is recorded as handled, a second outcome is only set aside, and nothing is
-    lost.  In the reverse order a master could wait for a job that nobody does.
+    The order of the steps makes a kill between them safe.  While the old outcome is still recorded
+    as handled, a second outcome is merely set aside and nothing is lost.  In the reverse order, a
+    master could wait for a job that is never run.
     """
     record = batch.record
     for kind in {outcome.kind for outcome in outcomes}:

@@ -1,4 +1,4 @@
-"""``pyboinc run``: a master program, run as ``python`` would run it."""
+"""``pyboinc run``: runs the user's program as ``python`` would, with settings from flags."""
 
 from __future__ import annotations
 

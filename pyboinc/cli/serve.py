@@ -45,13 +45,15 @@ def command(program: Path, arguments: tuple[str, ...], **flags: Any) -> None:
 
 
 def _serve_directory(directory: Path, words: list[str]) -> None:
-    """Serve *directory* until ^C, as the flags in *words* say."""
+    """Serve *directory* until Ctrl-C, with the settings given by the flags in *words*."""
     check_installed()
     from pyboinc.backends.served.shared_server import serve  # it imports optional packages
 
-    flags, others = config.split_argv(words)
-    if others:
-        raise click.UsageError(f"{directory} is a directory, and takes flags only, not {others[0]}")
+    flags, extra_words = config.split_argv(words)
+    if extra_words:
+        raise click.UsageError(
+            f"{directory} is a directory, and takes flags only, not {extra_words[0]}"
+        )
     for setting, _ in flags:
         if setting.name not in (*SERVER_SETTINGS, *_OTHER_SERVER_SETTINGS):
             raise ConfigurationError(

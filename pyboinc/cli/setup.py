@@ -1,4 +1,4 @@
-"""``pyboinc setup``: prepare a BOINC project for PyBOINC, on the project's server."""
+"""``pyboinc setup``: prepares a BOINC project for PyBOINC.  It runs on the project's server."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ The app and its versions stay in the project's database, where no host gets them
 @click.option(
     "--output-limit",
     metavar="BYTES",
-    type=WholeNumber(1000, 2**31 - 1, BYTES),  # a client uploads no larger file
+    type=WholeNumber(1000, 2**31 - 1, BYTES),  # the largest file that a client uploads
     help=f"The largest output of a job (if not given: {DEFAULT_MAX_OUTPUT_BYTES:,}).",
 )
 @click.option(
@@ -92,7 +92,7 @@ def command(
         request = SetupRequest(apps, public_key, validator, output_limit, force)
         plan = SetupPlanner(owned_project, request).make_plan()
     root = owned_project.root
-    _describe(plan, root)
+    _print_plan(plan, root)
     if not plan.steps or dry_run:
         return
     if not yes:
@@ -103,7 +103,7 @@ def command(
         )
     for step in plan.steps:
         if isinstance(step, RunProgram | EndDaemon):
-            echo(step.describe())  # so that the user sees what takes long
+            echo(step.describe())  # these steps can be slow, so show progress
         step.do(root)
     echo("Done.")
     if remove:
@@ -114,7 +114,7 @@ def command(
         echo(f"To see whether all is well: {shell_quote('pyboinc', 'doctor', '--project', root)}")
 
 
-def _describe(plan: Plan, root: Path) -> None:
+def _print_plan(plan: Plan, root: Path) -> None:
     """Print the steps of a *plan* for the project in *root*, and its notes."""
     if plan.steps:
         echo(f"In {root}:")

@@ -1,4 +1,7 @@
-"""``pyboinc sign``: shows a slave's archive and signs it, on the computer that has the key."""
+"""``pyboinc sign``: shows the contents of a slave's archive and signs it with the private key.
+
+A slave is the user's code for a job.  Volunteers run its archive only if it is signed.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ from pyboinc.slave.calls.script import LIBRARY_FOLDER, SUMMARY_FILE
 
 @dataclass(frozen=True)
 class SignableArchive:
-    """An archive that may be signed: its path, its bytes, and the program in it that is run."""
+    """An archive to sign; *slave* names the program in it that hosts will run."""
 
     path: Path
     data: bytes
@@ -39,7 +42,7 @@ class SignableArchive:
         return self.path.with_suffix(".signed")
 
     def is_signed(self, public_key: str) -> bool:
-        """Return whether this key has signed the archive already, for the same program."""
+        """Return whether a signed copy already exists for this key, content and program."""
         try:
             fields, zipped = open_archive(
                 disk.read_bounded(self.signed_path, MAX_SIGNED_BYTES), public_key
@@ -51,17 +54,19 @@ class SignableArchive:
     def contents(self) -> Iterator[str]:
         """Yield a line for each file, with its size, digest and name.
 
-        Files of PyBOINC that are the same here share one line.  If the archive is that of a pool's
-        function, lines about what the function takes along come first.
+        Files identical to the installed PyBOINC are summarised in one line.  An executor's archive
+        starts with a summary of what is shipped with its function.
         """
-        own_files = {f"{LIBRARY_FOLDER}/{name}": data for name, data in slave_half.files().items()}
+        library_files = {
+            f"{LIBRARY_FOLDER}/{name}": data for name, data in slave_half.files().items()
+        }
         with ZipFile(BytesIO(self.data)) as members:
             if SUMMARY_FILE in members.namelist():
                 yield from printable(members.read(SUMMARY_FILE).decode()).splitlines()
             files = {member.filename: members.read(member) for member in members.infolist()}
         unchanged = 0
         for name, data in files.items():
-            if data == own_files.get(name):
+            if data == library_files.get(name):
                 unchanged += 1
             elif not name.endswith("/"):
                 digest = sha256(data).hexdigest()
@@ -117,7 +122,7 @@ def command(
             if archive.is_signed(public_key):
                 echo(f"{archive.path} is signed already.")
                 continue
-            _describe(archive, key_id(public_key))
+            _print_contents(archive, key_id(public_key))
             if not yes:
                 confirm(
                     "Sign it?",
@@ -129,8 +134,8 @@ def command(
             echo(f"Signed: {archive.signed_path}")
 
 
-def _describe(archive: SignableArchive, key: str) -> None:
-    """Print what the archive has in it, so that somebody can decide whether to sign it."""
+def _print_contents(archive: SignableArchive, key: str) -> None:
+    """Print the archive's contents, so that the user can decide whether to sign it."""
     digest, slave = sha256(archive.data).hexdigest(), printable_line(archive.slave)
     echo(f"{archive.path}\n  runs {slave}; {len(archive.data):,} bytes, sha256 {digest}")
     for line in archive.contents():
@@ -139,7 +144,7 @@ def _describe(archive: SignableArchive, key: str) -> None:
 
 
 def _archives_in(place: Path, slave: str) -> Iterator[SignableArchive]:
-    """Yield what is to be signed in *place*, which is a job directory or a single archive."""
+    """Yield the archives to sign in *place*, which is a job directory or a single archive."""
     if place.is_file():
         data = disk.read_bounded(place, MAX_SIGNED_BYTES)
         yield SignableArchive(place, data, signing.program_in(data, slave))

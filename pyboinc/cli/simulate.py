@@ -1,8 +1,8 @@
 """``pyboinc simulate``: simulates a batch and its volunteers in virtual time.
 
-With a master program it tests that program (:mod:`pyboinc.cli.simulate_program`); without one it
+Given the user's program, it tests that program (:mod:`pyboinc.cli.simulate_program`); otherwise it
 plans a batch (:mod:`pyboinc.cli.simulate_batch`).  Both modules need the simulator, so they are
-imported after a check that it is installed.
+imported only after checking that it is installed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from pyboinc.cli.options import WholeNumber, json_flag, settings_options
 from pyboinc.errors import ConfigurationError
 
 DEFAULT_PROGRAM = Path("app_master.py")
-"""The program to test if none is named, but a flag for programs is given."""
+"""The program to test if one of :data:`PROGRAM_FLAGS` is given without a program."""
 
 _COMMON_FLAGS = (
     click.Option(
@@ -124,7 +124,7 @@ BATCH_FLAGS = (
 
 
 class _SimulateCommand(click.Command):
-    """The verb; its help text lists the flags by what they are for."""
+    """A click command whose help groups the options by purpose."""
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         specific = (*PROGRAM_FLAGS, *BATCH_FLAGS)
@@ -160,18 +160,21 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     Without a program: how long will a batch take, and what do a quorum and a deadline cost?
     """
     _check_installed()
-    for_program = [flag.name for flag in PROGRAM_FLAGS if flags[flag.name]]
-    for_batch = [flag.name for flag in BATCH_FLAGS if flags[flag.name]]
-    if program is None and for_program and not for_batch:
+    program_flags_given = [flag.name for flag in PROGRAM_FLAGS if flags[flag.name]]
+    batch_flags_given = [flag.name for flag in BATCH_FLAGS if flags[flag.name]]
+    if program is None and program_flags_given and not batch_flags_given:
         program = DEFAULT_PROGRAM
     if program is None:
-        _refuse_flags(for_program, "without a program; name it: pyboinc simulate app_master.py")
+        _refuse_flags(
+            program_flags_given, "without a program; name it: pyboinc simulate app_master.py"
+        )
         from pyboinc.cli.simulate_batch import plan_batch
 
         passed = plan_batch(flags)
     else:
         _refuse_flags(
-            for_batch, f"beside a program, which makes its own jobs; leave it or {program} out"
+            batch_flags_given,
+            f"beside a program, which makes its own jobs; leave it or {program} out",
         )
         from pyboinc.cli.simulate_program import check_program
 
@@ -180,13 +183,13 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
 
 
 def _refuse_flags(names: list[str], reason: str) -> None:
-    """Raise if *names* has a flag, because none of these has a meaning here."""
+    """Raise if *names* is not empty; *reason* says why those flags don't apply."""
     if names:
         raise ConfigurationError(f"--{names[0].replace('_', '-')} has no meaning {reason}")
 
 
 def _check_installed() -> None:
-    """Raise if a package is missing that the simulator needs."""
+    """Raise unless the simulator and its dependencies are installed."""
     for name in ("numpy", "simpy"):
         if find_spec(name) is None:
             raise ConfigurationError(

@@ -1,7 +1,8 @@
 """``pyboinc simulate`` without a program: plans a batch, and prints how long it will take.
 
-The simulator does the runs (``plan/simulation.py``).  This module reads the flags, and prints the
-results and the progress.
+The simulator does the work; this module parses the flags and prints progress and results.  A *plan*
+describes the jobs, hosts and policies to simulate, and a *run* simulates one plan with one seed.
+``--sweep`` produces several *points*, each a pair of the swept values and the resulting plan.
 """
 
 from __future__ import annotations
@@ -39,10 +40,12 @@ from pyboinc.printed import printable, shell_quote
 from pyboinc.typed.quantities import MINUTES, parse_number
 
 DEFAULT_NUMBER_OF_SEEDS = 10
-"""Each plan is simulated with so many seeds if the user does not say how many."""
+"""The number of runs per plan if ``--seeds`` is not given."""
 
-# For each setting the name of the field in a plan, and the unit in which the plan counts it.
-_FIELDS_OF_PLAN = {
+_MIN_SHARE_SHOWN = 5e-4
+
+# Setting name -> (field of Plan, the field's unit expressed in the setting's unit).
+_PLAN_FIELDS = {
     "quorum": ("quorum", 1.0),
     "max_errors": ("max_errors", 1.0),
     "delay_bound": ("delay_bound_days", DAY),
@@ -51,7 +54,7 @@ _FIELDS_OF_PLAN = {
 
 
 def plan_batch(flags: dict[str, Any]) -> bool:
-    """Do what the *flags* say; return whether no condition of ``--fail-if`` is true."""
+    """Simulate and print the plans given by *flags*; return False if a ``--fail-if`` applies."""
     conditions = [Condition.parse(text) for text in flags["fail_if"]]
     report_path = flags["report"]
     if report_path is not None:
@@ -60,7 +63,8 @@ def plan_batch(flags: dict[str, Any]) -> bool:
     plans = [plan for _, plan in points]
     first_seed = 1 if flags["seed"] is None else flags["seed"]
     number_of_seeds = flags["seeds"] or DEFAULT_NUMBER_OF_SEEDS
-    swept = [name for name, _ in points[0][0]] if len(points) > 1 else []
+    first_values, _ = points[0]
+    swept = [name for name, _ in first_values] if len(points) > 1 else []
     title = describe_plan(plans[0], _check_plans_and_count_hosts(points, first_seed), swept)
     seeds = range(first_seed, first_seed + number_of_seeds)
     summaries = _simulate_all(points, seeds, flags, record_hosts=report_path is not None)
@@ -84,7 +88,7 @@ def plan_batch(flags: dict[str, Any]) -> bool:
 def _read_plan(flags: dict[str, Any]) -> Plan:
     """Return the plan that the *flags* describe."""
     plan = Plan(tuple(flags["hosts"] or ("200",)))
-    for flag, (name, unit) in _FIELDS_OF_PLAN.items():
+    for flag, (name, unit) in _PLAN_FIELDS.items():
         if flags.get(flag) is not None:
             plan = plan.with_value(name, read_limits({flag: flags[flag]})[flag] / unit)
     sizes = [name for name in ("job_minutes", "job_gflop", "fpops") if flags[name] is not None]
@@ -95,7 +99,7 @@ def _read_plan(flags: dict[str, Any]) -> Plan:
         if flags[name] is not None:
             plan = plan.with_value(name, flags[name])
     if flags["job_minutes"] is not None:
-        plan = plan.with_value("job_gflop", _gflop_of_minutes(flags["job_minutes"]))
+        plan = plan.with_value("job_gflop", _minutes_to_gflop(flags["job_minutes"]))
     for text in flags["policy"]:
         name, equals, value = text.partition("=")
         if not equals:
@@ -104,7 +108,7 @@ def _read_plan(flags: dict[str, Any]) -> Plan:
     return plan
 
 
-def _gflop_of_minutes(text: str) -> float:
+def _minutes_to_gflop(text: str) -> float:
     """Return the size, in GFLOP, of a job that takes *text* minutes on a core of this computer."""
     try:
         minutes = parse_number(text, MINUTES)
@@ -125,12 +129,12 @@ def _gflop_of_minutes(text: str) -> float:
 def _check_plans_and_count_hosts(
     points: Sequence[tuple[SweepValues, Plan]], seed: int
 ) -> list[int]:
-    """Return the number of hosts of each plan; raise if a plan can never end."""
-    sizes = []
+    """Return the number of hosts in each plan; raise if a plan could never finish."""
+    host_counts = []
     warned = set()
     for values, plan in points:
         population = plan.draw_population(seed)
-        sizes.append(population.size)
+        host_counts.append(population.size)
         try:
             warning = check_hosts(plan, population)
         except ConfigurationError as error:
@@ -139,7 +143,7 @@ def _check_plans_and_count_hosts(
         if warning and warning not in warned:
             warned.add(warning)
             echo(f"pyboinc: note: {warning}", err=True)
-    return sizes
+    return host_counts
 
 
 def _simulate_all(
@@ -148,9 +152,9 @@ def _simulate_all(
     flags: dict[str, Any],
     record_hosts: bool,
 ) -> list[Summary]:
-    """Simulate each plan with each seed, several at once; return a summary for each plan.
+    """Simulate each plan with each seed, in parallel; return one summary per plan.
 
-    *record_hosts* also records what each host did in the first run of each plan.
+    With *record_hosts*, the first run of each plan also records every host's activity.
     """
     tasks = [
         partial(simulate, plan, seed, record_hosts=record_hosts and seed == seeds[0])
@@ -167,9 +171,9 @@ def _simulate_all(
 
 @contextmanager
 def _progress_of_runs(runs: int) -> Iterator[Callable[[int, Progress], None]]:
-    """Show how far all *runs* are, with simulated time and events per second."""
+    """Show the overall progress of the *runs*; yield a callback that updates one run."""
     progress_by_run: dict[int, Progress] = {}
-    began = time.monotonic()
+    start_time = time.monotonic()
 
     with progress_bar(runs) as show:
 
@@ -178,7 +182,9 @@ def _progress_of_runs(runs: int) -> Iterator[Callable[[int, Progress], None]]:
             progresses = progress_by_run.values()
             finished = sum(run.share >= 1 for run in progresses)
             days = math.fsum(run.time for run in progresses) / DAY
-            events_per_second = sum(run.events for run in progresses) / (time.monotonic() - began)
+            events_per_second = sum(run.events for run in progresses) / (
+                time.monotonic() - start_time
+            )
             show(
                 math.fsum(run.share for run in progresses),
                 f"{finished} of {runs} runs",
@@ -188,7 +194,7 @@ def _progress_of_runs(runs: int) -> Iterator[Callable[[int, Progress], None]]:
         yield watch
 
 
-# ---------------------------------------------------------------- what is printed
+# Printing the results.
 
 
 def _print_summary(summary: Summary, plan: Plan) -> None:
@@ -233,7 +239,7 @@ def _waste_text(summary: Summary) -> str:
     shares = [
         f"{cause} {format_percent(share)}"
         for cause, share in summary.waste().items()
-        if share >= 5e-4
+        if share >= _MIN_SHARE_SHOWN
     ]
     return ", ".join(shares) or "for nothing"
 
@@ -266,16 +272,16 @@ def _two_decimals(value: float) -> str:
 
 
 def _rate_text(per_day: float) -> str:
-    """Return a rate; a low one keeps its decimals, so that it does not become 0."""
+    """Format a rate, keeping the decimals of a low one so that it is not rounded to 0."""
     return f"{per_day:,.0f}" if per_day >= 100 else f"{per_day:.3g}"
 
 
 def _print_comparison(summaries: Sequence[Summary], plans: Sequence[Plan]) -> None:
     width = max(len(summary.name) for summary in summaries)
     percentiles = list(summaries[0].percentiles("days"))
-    heads = " ".join(f"{name.partition(' of ')[0]:>8}" for name in percentiles)
+    headings = " ".join(f"{name.partition(' of ')[0]:>8}" for name in percentiles)
     echo(
-        f"{'':{width}}  {heads}  {'jobs/day':>9} {'sent/job':>8}"
+        f"{'':{width}}  {headings}  {'jobs/day':>9} {'sent/job':>8}"
         f" {'wasted':>7} {'wrong':>7} {'failed':>7} {'left':>7}"
     )
     for summary in summaries:
@@ -322,11 +328,11 @@ def _number_or_null(value: float) -> float | None:
     return value if math.isfinite(value) else None
 
 
-# ---------------------------------------------------------------- the page of --report
+# Writing the HTML page for --report.
 
 
 def _check_writable(path: Path) -> None:
-    """Raise, before anything is simulated, if the page can not be written."""
+    """Raise if *path* can't be the report file, so that no simulation time is wasted."""
     if path.is_dir() or not path.absolute().parent.is_dir():
         raise ConfigurationError(f"--report {path}: this is no file in a directory that is there")
 

@@ -1,8 +1,9 @@
-"""``pyboinc simulate app_master.py``: tests a master program with simulated volunteers.
+"""``pyboinc simulate app_master.py``: tests the user's program with simulated volunteers.
 
-The program is run in a copy of its directory, first without faults, and then with volunteers whose
-computers fail, while it is killed and started again.  It must print and write the same each time.
-:mod:`pyboinc_simulator.campaign` does the runs; this module reads the flags and prints the results.
+The program (the *master*) runs in a copy of its directory: first without faults, then with failing
+hosts and with the master being killed and restarted.  It must print and write the same every time;
+a :class:`Verdict` records whether one run did.  :mod:`pyboinc_simulator.campaign` performs the
+runs; this module parses the flags and prints the results.
 """
 
 from __future__ import annotations
@@ -40,10 +41,11 @@ from pyboinc.faults.draws import new_seed
 from pyboinc.printed import pluralize, printable_line, shorten_list
 
 _FLAGS_FOR_RUNS = ("seeds", "master_crashes", "crash_at", "every_crash_point", "processes")
-"""The flags that say which runs to do."""
+"""The flags that select which runs to perform."""
 
+_MAX_RUNS_LISTED = 20
 _MAX_DIFFERENCES_SHOWN = 3
-"""So many runs with a difference are shown in full."""
+"""How many of the runs that differ are explained in full."""
 
 _NOTHING_FAILED = (
     "pyboinc: nothing failed in this simulation; with --failure-rate 0.3 --master-crashes 2 "
@@ -51,16 +53,16 @@ _NOTHING_FAILED = (
 )
 
 _MANY_STARTS = 50
-"""With so many starts of the master, a line says so if there is no terminal for a progress bar."""
+"""From this many master starts on, a notice replaces the progress bar if there is no terminal."""
 
 _MAX_FILES_NAMED = 8
-"""So many compared files are named, and as many that were not compared."""
+"""How many file names to list, separately for compared and uncompared files."""
 
 
 def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
-    """Do the runs that the *flags* ask for; return whether each was as without faults."""
+    """Perform the runs selected by *flags*; return whether all matched the fault-free run."""
     if flags["trace"] is not None:
-        _write_trace(flags["trace"], ())
+        _write_trace(flags["trace"], ())  # fail early if the file can't be written
     options = _read_options(program, arguments, flags)
     with _exit_on_termination(), closing(make_campaign(options)) as campaign:
         return _run_and_print(Check(options, campaign), flags["as_json"], flags["trace"])
@@ -68,7 +70,7 @@ def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]
 
 @contextmanager
 def _exit_on_termination() -> Iterator[None]:
-    """Let the body clean up if the process is terminated, as by ``timeout`` or a cancelled job."""
+    """Turn SIGTERM and SIGHUP into SystemExit, so that cleanup code runs."""
     signals = [
         number
         for number in (signal.SIGTERM, signal.SIGHUP)
@@ -107,7 +109,7 @@ def _read_options(program: Path, arguments: Sequence[str], flags: dict[str, Any]
 
 
 def _run_and_print(check: Check, as_json: bool, trace: Path | None) -> bool:
-    """Do all runs and print how they ended; return whether all did the same as without faults."""
+    """Perform all runs and print the results; return whether all matched the fault-free run."""
     fault_free = check.fault_free_run()
     if not as_json:
         exit_code = fault_free.last_exit.exit_code
@@ -131,10 +133,10 @@ def _run_and_print(check: Check, as_json: bool, trace: Path | None) -> bool:
 
 
 def _print_verdicts(verdicts: Sequence[Verdict], different: Sequence[Verdict]) -> None:
-    if len(verdicts) <= 20:
+    if len(verdicts) <= _MAX_RUNS_LISTED:
         for verdict in verdicts:
-            judged = ": NOT THE SAME" if verdict.differences else ""
-            echo(f"{verdict}: {summarise_run(verdict.run)}{judged}")
+            suffix = ": NOT THE SAME" if verdict.differences else ""
+            echo(f"{verdict}: {summarise_run(verdict.run)}{suffix}")
     for verdict in different[:_MAX_DIFFERENCES_SHOWN]:
         echo(f"\n{verdict}:")
         for line in verdict.explain():
@@ -163,7 +165,7 @@ def _print_verdicts(verdicts: Sequence[Verdict], different: Sequence[Verdict]) -
 
 
 def _print_time_alone(check: Check, verdicts: Sequence[Verdict]) -> None:
-    """Print how long this computer alone would take, if the program says how large its jobs are."""
+    """Print how long this computer alone would take, if the program declares its job sizes."""
     sizes = [flop / 1e9 for flop in check.job_sizes()]
     if all(size == Limits().fpops / 1e9 for size in sizes):
         return
@@ -186,7 +188,7 @@ def _print_not_compared(comparisons: Sequence[Comparison]) -> None:
 
 
 def _compared_text(comparisons: Sequence[Comparison]) -> str:
-    """Return how the last line begins: with what was compared in all runs, if anything was."""
+    """Return the summary line's prefix, listing what every run compared; "" if nothing."""
     names = [
         name
         for name in comparisons[0].compared
@@ -205,7 +207,7 @@ def _write_trace(path: Path, verdicts: Sequence[Verdict]) -> None:
 
 @contextmanager
 def _progress_of_starts(starts: int) -> Iterator[Callable[[int, int], None]]:
-    """Show a progress bar for so many *starts* of the master; without a terminal, print a line."""
+    """Show progress over *starts* master starts; yield a callback that updates one test case."""
     if starts >= _MANY_STARTS and not sys.stderr.isatty():
         echo(f"pyboinc: starting the master {starts} times", err=True)
     starts_by_case: dict[int, int] = {}

@@ -1,4 +1,8 @@
-"""``pyboinc status``: tells how far a batch is, whether its master is running or not."""
+"""``pyboinc status``: shows a batch's progress, whether or not its master is running.
+
+The *master* is the user's program.  A job is *handled* once the master has processed its *outcome*,
+which is an output or a failure report.
+"""
 
 from __future__ import annotations
 
@@ -21,22 +25,22 @@ from pyboinc.master.progress import Display
 from pyboinc.printed import excerpt_line, pluralize
 
 RATE_WINDOW_SECONDS = 60.0
-"""The rate is that of this last part of the run."""
+"""The job rate is measured over this much of the recent past."""
 
 LONG_JOB_SECONDS = 60.0
-"""A job that runs for longer is named."""
+"""The longest-running job is mentioned once it has run this long."""
 
 MIN_PERIOD_SECONDS = 1.0
-"""With ``--watch`` the status is read no more often than this."""
+"""The shortest pause between updates with ``--watch``."""
 
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """How far a batch is, as ``--json`` prints it; docs/command_line.md explains each field.
+    """A batch's progress, as ``--json`` prints it; docs/command_line.md explains each field.
 
-    ``trickle``: the last message of a slave, as ``Backend.last_trickle()`` returns it.
-    ``called``: whether make_calls has returned; before that a batch without jobs is not finished.
-    ``idle``: the program's process lives, as that of a notebook does, but its master has ended.
+    ``trickle``: the latest progress message from a running job, as (name, time, text).
+    ``called``: whether the master has submitted its jobs; until then an empty batch is unfinished.
+    ``idle``: the process is alive but no longer acting as a master, as in a notebook.
     ``longest_running``: the job that has run longest, and when it was sent.
     ``elapsed``: seconds since the running master was started.
     """
@@ -71,12 +75,12 @@ class Status:
 
     @property
     def work(self) -> float:
-        """The number of jobs that have ended, with a fraction for each running one."""
+        """The number of finished jobs, plus the completed fraction of each running job."""
         return self.jobs.done + self.jobs.failed + self.jobs.partial
 
     @property
     def exit_code(self) -> int:
-        """0 if all jobs are handled, 1 if all are and some of them failed, 3 if some are not."""
+        """0 if all jobs are handled, 1 if they are but some failed, 3 if some are unhandled."""
         if not self.finished:
             return 3
         return 1 if self.jobs.failed else 0
@@ -104,16 +108,16 @@ class Status:
 
 
 def status_of(batch: StoredBatch, now: float) -> Status:
-    """Return how far *batch* is at the time *now* (seconds since the epoch)."""
+    """Return the progress of *batch* at the time *now* (seconds since the epoch)."""
     journal = batch.journal
-    handled, calls = len(journal.handled), journal.calls
+    handled, total = len(journal.handled), journal.calls
     counts = batch.counts()
-    holder = batch.master_process
-    started = None if holder is None else os.stat(batch.directory.state / "lock").st_mtime
+    master_pid = batch.master_process
+    started = None if master_pid is None else os.stat(batch.directory.state / "lock").st_mtime
     rate = None
-    if started is not None and handled < calls:
+    if started is not None and handled < total:
         rate = _jobs_per_second(batch, started, now) or counts.pace or None
-    jobs_left = calls - counts.done - counts.failed - counts.partial
+    jobs_left = total - counts.done - counts.failed - counts.partial
     return Status(
         directory=str(batch.path),
         program=batch.program,
@@ -121,7 +125,9 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         batch=batch.record.batch,
         seed=batch.record.seed,
         starts=batch.record.starts + 1,
-        process=locks.lock_holder(batch.directory.state / "idle") if holder is None else holder,
+        process=locks.lock_holder(batch.directory.state / "idle")
+        if master_pid is None
+        else master_pid,
         jobs=counts,
         handled=handled,
         rate=rate,
@@ -129,21 +135,21 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         quarantined=_count_quarantined(batch),
         trickle=batch.ask_project(lambda backend: backend.last_trickle()),
         called=bool(journal.phases),
-        idle=holder is None,
+        idle=master_pid is None,
         elapsed=None if started is None else max(0.0, now - started),
-        longest_running=None if holder is None else _longest_running(batch),
+        longest_running=None if master_pid is None else _longest_running(batch),
     )
 
 
 def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | None:
-    """Return how many jobs per second had an outcome in the last minute, or since the start.
+    """Return the recent rate of outcomes, or None if there is too little data.
 
-    The files of the outcomes tell it.  They keep their time when they are moved, so the rate does
-    not rise if a master handles earlier results again.
+    The rate comes from the modification times of the outcome files.  Moving a file preserves its
+    time, so handling earlier results again does not inflate the rate.
     """
     window = min(RATE_WINDOW_SECONDS, now - started)
     outcomes = batch.directory.outcomes().items()
-    times = [_time_written(directory / arrival.file) for arrival, directory in outcomes]
+    times = [_time_written(folder / outcome.file) for outcome, folder in outcomes]
     recent = sum(now - window <= written <= now for written in times)
     return recent / window if window >= 1.0 and recent >= 3 else None
 
@@ -156,17 +162,17 @@ def _longest_running(batch: StoredBatch) -> tuple[str, float] | None:
 def _time_written(path: Path) -> float:
     try:
         return os.stat(path, follow_symlinks=False).st_mtime
-    except FileNotFoundError:  # it was moved in this moment
+    except FileNotFoundError:  # the master has just moved it
         return 0.0
 
 
 def _count_quarantined(batch: StoredBatch) -> int:
-    place = batch.directory.state / "quarantine"
-    return sum(name.endswith(".reason") for name in disk.listing_if_any(place))
+    folder = batch.directory.state / "quarantine"
+    return sum(name.endswith(".reason") for name in disk.listing_if_any(folder))
 
 
 def describe(status: Status, batch: StoredBatch, now: float) -> str:
-    """Return *status* at the time *now* (s) as text; the last lines say what to do next."""
+    """Format *status* as of the time *now*, ending with advice on what to do next."""
     master = "not running"
     if status.process is not None:
         master = f"{'running' if status.running else 'idle'}, process {status.process or '?'}"
@@ -238,12 +244,12 @@ def command(directory: Path, as_json: bool, watch: bool) -> None:
 
 
 def _watch_until_finished(directory: Path, as_json: bool) -> Status:
-    """Show the status again and again until all jobs are handled; return the last one."""
+    """Show the status repeatedly until all jobs are handled; return the final status."""
     with open_to_read(directory) as batch:
         display = Display(batch.settings, sys.stdout)
     try:
         while True:
-            began = time.monotonic()
+            start_time = time.monotonic()
             with open_to_read(directory) as batch:
                 status = status_of(batch, time.time())
             if status.finished:
@@ -252,7 +258,7 @@ def _watch_until_finished(directory: Path, as_json: bool) -> Status:
                 echo_json(status.as_data(), None)
             else:
                 display.show(status.jobs, status.handled)
-            # To read the status of 100,000 jobs takes a while.  Leave most of the time to slaves.
-            time.sleep(max(MIN_PERIOD_SECONDS, 10 * (time.monotonic() - began)))
+            # Reading a large batch is slow, so sleep ten times as long, to leave the CPU to jobs.
+            time.sleep(max(MIN_PERIOD_SECONDS, 10 * (time.monotonic() - start_time)))
     finally:
         display.close()

@@ -1,4 +1,9 @@
-"""Opens the batch in a job directory for the verbs, which read it or change it."""
+"""Opens the batch in a job directory, for the subcommands that inspect or change it.
+
+The *master* is the user's program.  Each *call* that it makes maps to a *job*, whose *slave* is the
+code to run and whose *outcome* is an output or a failure report.  Calls and jobs are numbered
+separately, because an edited program may reuse earlier jobs or stop calling for them.
+"""
 
 from __future__ import annotations
 
@@ -46,11 +51,11 @@ from pyboinc.printed import shell_quote
 _Answer = TypeVar("_Answer")
 
 _say_once = cache(say)
-"""Says a line once, although each question, and each round of ``status --watch``, says it again."""
+"""Prints each distinct message once, however many queries or ``--watch`` rounds repeat it."""
 
 
 class StoredBatch:
-    """The batch in the job directory *path*, which is only read: a master may be running."""
+    """The batch in the job directory *path*; read-only unless an open *directory* is passed."""
 
     def __init__(self, path: Path, directory: JobDirectory | None = None) -> None:
         self.path = path.absolute()
@@ -65,16 +70,16 @@ class StoredBatch:
 
     @property
     def _origin(self) -> Mapping[str, Any]:
-        """The record of the program that has made the calls; empty if there is none."""
+        """The stored description of the program that made the calls; empty if there is none."""
         origins = self.record.origins
         return origins.get(str(self.journal.edition)) or origins.get(EXECUTOR_ORIGIN, {})
 
     @property
     def program(self) -> str:
-        """The file of the program that has made the calls, relative to the job directory.
+        """The path of the program that made the calls, relative to the job directory.
 
-        It is empty for a notebook.  ``record.program`` may be another one, which somebody has
-        started here since, and which was refused.
+        It is empty for a notebook.  It can differ from ``record.program`` if another program was
+        later started in this directory and refused.
         """
         caller = self._origin.get("program", "")
         if os.path.isabs(caller):
@@ -84,7 +89,7 @@ class StoredBatch:
 
     @property
     def command_words(self) -> list[str]:
-        """The words of the command that runs the program here; none if it has no file."""
+        """The argument list that runs the program; empty if the program has no file."""
         if not self.program or self.program in NAMES_WITHOUT_FILE:
             return []
         return words_to_run(
@@ -93,7 +98,7 @@ class StoredBatch:
 
     @property
     def command(self) -> str:
-        """The command that continues the batch, for somebody who types it here."""
+        """The shell command that continues the batch from the current directory."""
         if words := self.command_words:
             command = shell_quote(*words)
         elif self.program == self._origin.get("program") == "":
@@ -106,13 +111,13 @@ class StoredBatch:
         return with_settings(command, settings)
 
     def command_to_continue(self, failures: Sequence[Failure] = ()) -> str:
-        """Return :attr:`command` with all settings that it needs to run without a question.
+        """Return :attr:`command` with the settings that it needs to run without prompting.
 
-        Among them are those that the *failures* ask for.  If a slave was changed, a second line
-        says so.  It is a line of its own because people copy the whole first line.
+        These include the settings suggested by *failures*.  If a slave has changed, an explanation
+        follows on a second line, so that users can copy the whole first line.
         """
         settings = suggested_settings(failures, self.directory)
-        if self.command == RUN_CELL_AGAIN:  # in a notebook a changed slave raises no question
+        if self.command == RUN_CELL_AGAIN:  # notebooks never prompt about a changed slave
             return with_settings(RUN_CELL_AGAIN, settings)
         reason = ""
         try:
@@ -126,17 +131,17 @@ class StoredBatch:
 
     @property
     def directory_suffix(self) -> str:
-        """A blank and this directory, to follow a verb; empty if it is the current one."""
+        """A space and this directory, to append to a command; empty for the current directory."""
         return directory_suffix(self.path)
 
     @property
     def master_process(self) -> int | None:
-        """The number of the process whose master is running here (0: unknown), or None."""
+        """The process ID of the running master (0 if unknown), or None if there is none."""
         return locks.lock_holder(self.directory.state / "lock")
 
     @cached_property
     def settings(self) -> Settings:
-        """The settings of this directory, but those that the batch was begun with win."""
+        """The directory's settings, overridden by those that the batch was started with."""
         record = self.record
         recorded = {
             "backend": record.backend,
@@ -147,18 +152,20 @@ class StoredBatch:
 
     @cached_property
     def backend(self) -> Backend:
-        """The backend of this batch, to ask it questions; it starts nothing."""
+        """The batch's backend.  Creating it does not start anything."""
         return find_backend(self.record.backend)(self.directory, self.settings)
 
     def ask_project(self, question: Callable[[Backend], _Answer]) -> _Answer | None:
-        """Call *question* with the backend, and return its answer.
+        """Return ``question(backend)``.
 
-        Return None if there are no jobs yet, or if the project does not answer; then a line on
-        stderr says so.
+        Return None if there are no jobs yet, or, with a warning on stderr, if the project is
+        unavailable.
         """
         if self.record.batch is None:
             return None
-        _ = self.settings  # read here, so that a mistake in them is not taken for the project's
+        _ = (
+            self.settings
+        )  # load outside the try, so that bad settings are not blamed on the project
         try:
             return question(self.backend)
         except (BackendError, ConfigurationError) as error:
@@ -167,36 +174,36 @@ class StoredBatch:
 
     @cached_property
     def journal(self) -> Journal:
-        """The journal; unlike ``directory.journal`` it does not read the spool, which is long."""
+        """The log of calls and handled jobs.  Unlike ``directory.journal``, it skips the inputs."""
         with closing(Journal(self.directory.state / "journal", read_only=True)) as journal:
             return journal
 
     def display_name(self, job: int) -> str:
-        """Return the number of the call that *job* is, or its name if it is no call any more."""
+        """Return the call number of *job*, or the job's name if it is no longer called for."""
         call = self.journal.program.call_of(job)
         return f"{self.record.batch}_{job}" if call is None else str(call)
 
     def counts(self) -> Counts:
-        """Return how far the batch is; calls without a job count as queued."""
-        journal, calls = self.journal, self.journal.calls
+        """Return the batch's progress; calls that have no job yet count as queued."""
+        journal, total = self.journal, self.journal.calls
         counts = self.ask_project(lambda backend: backend.counts())
         counts = counts or Counts.of_outcomes(self.directory)
         if len(journal.program) < journal.jobs:
             outcomes = self.directory.outcomes()
             counts = counts_of_called_jobs(counts, journal.program, journal.jobs, outcomes)
-        # Jobs that the next master will have done again still count as ended at the project.
-        again = {kind: len(list(jobs_in(jobs))) for kind, jobs in self.record.again.items()}
-        done = max(0, counts.done - again.get(OUTPUT, 0))
-        failed = max(0, counts.failed - again.get(ERROR, 0) - len(self._jobs_to_retry))
-        queued = max(0, calls - done - failed - counts.running)
-        return replace(counts, total=calls, queued=queued, done=done, failed=failed)
+        # The project still counts jobs marked for a rerun as finished, so subtract them.
+        reruns = {kind: len(list(jobs_in(jobs))) for kind, jobs in self.record.again.items()}
+        done = max(0, counts.done - reruns.get(OUTPUT, 0))
+        failed = max(0, counts.failed - reruns.get(ERROR, 0) - len(self._jobs_to_retry))
+        queued = max(0, total - done - failed - counts.running)
+        return replace(counts, total=total, queued=queued, done=done, failed=failed)
 
     def failures(self) -> list[Failure]:
         """Return the failure reports in this directory, in the order of their calls."""
         return sorted(self.failures_by_job().values(), key=lambda failure: failure.index)
 
     def failures_by_job(self) -> dict[int, Failure]:
-        """Return the failure reports in this directory, by the number in the name of the job."""
+        """Return the failure reports in this directory, keyed by job number."""
         reports = {}
         for outcome in self.directory.outcomes():
             call = self.journal.program.call_of(outcome.sequence)
@@ -208,16 +215,16 @@ class StoredBatch:
         return reports
 
     def count_jobs_to_retry(self) -> int:
-        """Return how many jobs have failed and will be tried again by the next master.
+        """Return the number of failed jobs that the next master will retry.
 
-        If the first jobs all failed alike, these are all failed jobs; else there are none.
+        That is all failed jobs if the first jobs all failed in the same way, and otherwise none.
         """
         to_retry = self._jobs_to_retry
         return len(self.failures_by_job().keys() & to_retry) if to_retry else 0
 
     @cached_property
     def _jobs_to_retry(self) -> set[int]:
-        """The jobs that were withdrawn, and that the next master will have done."""
+        """The withdrawn jobs that the next master will resubmit."""
         if not self.record.withdrawn:
             return set()
         done = {outcome.sequence for outcome in self.directory.outcomes() if outcome.kind == OUTPUT}
@@ -230,13 +237,12 @@ class StoredBatch:
         try:
             return None if data is None else failure_from_bytes(data)
         except RejectedResult:
-            return None  # the master that handles it sets it aside, with the reason
+            return None  # the master will quarantine the file and record why
 
     def find_job(self, text: str) -> int:
-        """Return the number of the job that *text* names.
+        """Return the number of the job that *text* refers to.
 
-        That is the number of its call, as ``17``, or its name, as ``1_17``, or the path of its
-        outcome.
+        *text* is a call number (``17``), a job name (``1_17``), or the path of an outcome file.
         """
         name = Path(text).name.removesuffix(".out").removesuffix(".error")
         batch, _, number = name.rpartition("_")
@@ -261,7 +267,7 @@ class StoredBatch:
 
     def close(self) -> None:
         """Close the job directory, and the backend if it was used."""
-        if "backend" in self.__dict__:  # the property was read
+        if "backend" in self.__dict__:  # the cached property was used
             self.backend.close()
         self.directory.close()
 
@@ -276,11 +282,10 @@ def _no_batch_error(path: Path) -> ConfigurationError:
 
 @contextmanager
 def open_to_read(path: Path) -> Iterator[StoredBatch]:
-    """Open the batch in *path* to read it.
+    """Open the batch in *path* for reading.
 
-    ``--fresh`` and ``pyboinc clean`` remove the files of a batch one after another, so it may look
-    damaged while they run, or if they have just ended.  Then the error says that they are the
-    cause.
+    ``--fresh`` and ``pyboinc clean`` delete files one by one, so a batch can look damaged while
+    they run.  In that case :class:`DirectoryBusy` is raised instead of :class:`DirectoryDamaged`.
     """
     before = _folder_signature(path)
     try:
@@ -297,9 +302,9 @@ def open_to_read(path: Path) -> Iterator[StoredBatch]:
 
 
 def _folder_signature(path: Path) -> tuple[dict[str, int], int, int] | None:
-    """Return a value that changes when a file is made or removed in ``.pyboinc`` of *path*.
+    """Return a value that changes when a file is created or removed in ``path/.pyboinc``.
 
-    The date of the folder is not enough: two changes in quick succession get the same one.
+    The folder's mtime is not enough, because two changes in quick succession can share one.
     """
     try:
         with os.scandir(path / ".pyboinc") as entries:
@@ -312,7 +317,7 @@ def _folder_signature(path: Path) -> tuple[dict[str, int], int, int] | None:
 
 @contextmanager
 def open_to_change(path: Path) -> Iterator[StoredBatch]:
-    """Open the batch in *path* to change it, and keep masters out meanwhile."""
+    """Open the batch in *path* for changes, holding the lock that keeps masters out."""
     directory = JobDirectory(path.absolute())
     if not directory.state.is_dir():
         raise _no_batch_error(path.absolute())

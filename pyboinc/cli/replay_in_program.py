@@ -1,4 +1,9 @@
-"""``pyboinc replay`` for a job that was a fork of the user's program: runs the program again."""
+"""Replays an executor job that ran in a fork of the user's program, by rerunning the program.
+
+Such a job holds one or more function calls and depends on the program's variables.  One call is
+written to a temporary directory (the *slot*), and the program performs it when it first reaches the
+function; see :mod:`pyboinc.executor.call_replay`.
+"""
 
 from __future__ import annotations
 
@@ -23,9 +28,9 @@ from pyboinc.slave.calls.script import EDITION_FILE
 
 
 def prepare_slot(batch: StoredBatch, call: SpooledCall, slot: Path, pdb: bool) -> bytes:
-    """Write one call of a job into *slot*, where its program finds it; return the encoded call.
+    """Write one function call of the job to *slot*, and return the encoded call.
 
-    That is the first call that has raised an exception, or else the first call.
+    It is the first call that raised an exception, or the first call if none did.
     """
     data = batch.directory.spool.data(call)
     keys, value = codec.decode(data, codec.Registry({}), CALLS_BUDGET)
@@ -33,11 +38,11 @@ def prepare_slot(batch: StoredBatch, call: SpooledCall, slot: Path, pdb: bool) -
     name = f"{batch.record.batch}_{call.sequence}"
     output = output_of(batch.path, name, batch.settings.max_output)
     tracebacks = tracebacks_in(call.slave, output or b"")
-    number = min(tracebacks, default=0)
+    index = min(tracebacks, default=0)
     if len(calls) > 1:
         which = "the first that raised an exception" if tracebacks else "the first"
         echo(f"pyboinc: of the {len(calls)} calls of this job, {which}", err=True)
-    single_call: Any = split_keys(keys)[number], ([calls[number]], {})
+    single_call: Any = split_keys(keys)[index], ([calls[index]], {})
     job_input = codec.encode(single_call, "a call", codec.Registry({}), CALLS_BUDGET)
     with ZipFile(batch.directory.bundle_path(call.bundle)) as archive:
         edition = archive.read(EDITION_FILE).decode()
@@ -50,7 +55,7 @@ def prepare_slot(batch: StoredBatch, call: SpooledCall, slot: Path, pdb: bool) -
 
 
 def run_program(batch: StoredBatch, call: SpooledCall, slot: Path, job_input: bytes) -> int:
-    """Run the program until it has done the call in *slot*; return its exit status."""
+    """Run the user's program until it performs the call in *slot*; return its exit status."""
     words = batch.command_words
     if not words:
         text = texts_of_job(call.slave, job_input, None).calls
@@ -58,7 +63,7 @@ def run_program(batch: StoredBatch, call: SpooledCall, slot: Path, job_input: by
             f"the program of this job was a notebook, or has no file: call {text} there, in a cell "
             "of its own, without the pool"
         )
-    # The first word is python or pyboinc, and may be another installation's on PATH.
+    # The first word is python or pyboinc, but PATH might resolve it to another installation.
     interpreter = [sys.executable, "-m", "pyboinc"] if words[0] == "pyboinc" else [sys.executable]
     command = [*interpreter, *words[1:]]
     environment = {**os.environ, "PYBOINC_BACKEND": batch.record.backend, SLOT_VARIABLE: str(slot)}
@@ -66,9 +71,9 @@ def run_program(batch: StoredBatch, call: SpooledCall, slot: Path, job_input: by
         try:
             status = process.wait()
         except KeyboardInterrupt:
-            process.wait()  # it got the same ^C, and ends, too
+            process.wait()  # the child got the same Ctrl-C, so let it exit
             raise
-    if (slot / FUNCTION_FILE).exists():
+    if (slot / FUNCTION_FILE).exists():  # the program removes it on reaching the call
         raise ConfigurationError(
             "the program has ended, and did not come to this call: has it other arguments now, or "
             f"was it edited?  Run it as usual: {batch.command}"
