@@ -1,6 +1,6 @@
-"""``python -m pyboinc_simulator.compiled``, with which earlier versions compiled the simulator.
+"""``python -m pyboinc_simulator.compiled``: earlier versions used it to compile the simulator.
 
-The simulator is plain Python.  The command is accepted for scripts that still have it.
+The simulator is now plain Python.  The command remains so that existing scripts keep working.
 """
 
 from __future__ import annotations

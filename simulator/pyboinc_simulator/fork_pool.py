@@ -1,4 +1,4 @@
-"""Runs many tasks at once, in forks of this process."""
+"""Runs tasks in parallel, in forks of this process."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ T = TypeVar("T")
 _END_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 OnProgress = Callable[[Any], object]
-"""What a task is given, and calls with anything that says how far it is."""
+"""The callback that a task receives, and may call with any value to report progress."""
 
 
 def run_in_forks(
@@ -28,39 +28,39 @@ def run_in_forks(
     make_context: Callable[[], AbstractContextManager[object]] = nullcontext,
     on_progress: Callable[[int, Any], object] = lambda number, progress: None,
 ) -> Iterator[tuple[int, T]]:
-    """Yield the number and the result of each task as it ends; raise the error of one that fails.
+    """Yield ``(index, result)`` for each task as it finishes; raise if a task fails.
 
-    When a task calls its `OnProgress`, *on_progress* is called in this process, with the number of
-    the task and what the task said.  Each fork does its tasks within a context that it gets from
-    *make_context*.  All forks end with this generator.  With one process, or one task, the tasks
-    run in this process.
+    A task's progress reports are relayed to ``on_progress(index, value)`` in this process.  Each
+    fork runs its tasks inside ``make_context()``.  Closing the generator kills all forks.  With
+    only one process or one task, nothing is forked.
     """
     if min(processes, len(tasks)) <= 1:
         yield from (
             (number, task(partial(on_progress, number))) for number, task in enumerate(tasks)
         )
         return
-    context = multiprocessing.get_context("fork")  # forks have the tasks, which can't be pickled
+    context = multiprocessing.get_context("fork")  # the tasks can't be pickled
     next_task = context.Value("q", 0)
-    forks: dict[Any, Any] = {}  # by the pipe that a fork's messages come through
-    messages: Any
+    forks: dict[Any, Any] = {}  # keyed by the pipe from each fork
+    receiver: Any
     try:
         for _ in range(min(processes, len(tasks))):
-            messages, sender = context.Pipe(duplex=False)
-            arguments = tasks, next_task, sender, [*forks, messages], make_context
+            receiver, sender = context.Pipe(duplex=False)
+            arguments = tasks, next_task, sender, [*forks, receiver], make_context
             fork = context.Process(target=_do_tasks, args=arguments)
             with warnings.catch_warnings():
-                # Python warns of threads.  They are numpy's, and no fork uses or awaits them.
+                # Python warns about forking with threads.  They are numpy's, and forks never use
+                # them.
                 warnings.simplefilter("ignore", DeprecationWarning)
                 with _signals_delayed():
                     fork.start()
-                    forks[messages] = fork
+                    forks[receiver] = fork
             sender.close()
         working_forks = set(forks)
         while working_forks:
-            for messages in multiprocessing.connection.wait(working_forks):
+            for receiver in multiprocessing.connection.wait(working_forks):
                 try:
-                    kind, content = messages.recv()
+                    kind, content = receiver.recv()
                 except EOFError:
                     raise BackendError(
                         "a process of the simulation was killed, perhaps for want of memory; take"
@@ -73,17 +73,17 @@ def run_in_forks(
                 elif kind == "error":
                     raise content
                 else:  # "over"
-                    working_forks.remove(messages)
+                    working_forks.remove(receiver)
     finally:
-        for messages, fork in forks.items():
-            messages.close()
+        for receiver, fork in forks.items():
+            receiver.close()
             fork.kill()
             fork.join()
 
 
 @contextmanager
 def _signals_delayed() -> Iterator[None]:
-    """Delay signals that end this process, because Python ignores what handlers raise in a fork."""
+    """Block termination signals: Python discards exceptions that handlers raise during a fork."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _END_SIGNALS)
     try:
         yield
@@ -98,9 +98,9 @@ def _do_tasks(
     inherited_pipes: Sequence[Any],
     make_context: Callable[[], AbstractContextManager[object]],
 ) -> None:
-    """Do tasks until all are taken; send their progress and results, or the error that ends this.
+    """Run tasks in a fork until none is left, sending progress, results and errors to *sender*.
 
-    *next_task* is the number of the next task that no process has taken.
+    *next_task* is a shared counter holding the index of the first unclaimed task.
     """
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _END_SIGNALS)
 
@@ -108,7 +108,7 @@ def _do_tasks(
         sender.send(("progress", (number, progress)))
 
     for pipe in inherited_pipes:
-        pipe.close()  # if one stays open, a fork does not notice that the command was killed
+        pipe.close()  # an open read end would hide the parent's death from the forks
     try:
         with make_context():
             while (number := _take_number(next_task)) < len(tasks):
@@ -118,14 +118,14 @@ def _do_tasks(
     except PyboincError as error:
         sender.send(("error", error))
     except (KeyboardInterrupt, BrokenPipeError):
-        pass  # the command is ending, too, or has ended
+        pass  # the parent is exiting too, or already gone
     except Exception:  # noqa: BLE001  # the parent raises it, whatever it is
         task_error = BackendError(f"a run of the simulation failed:\n{traceback.format_exc()}")
         sender.send(("error", task_error))
 
 
 def _take_number(next_task: Any) -> int:
-    """Return the number of the next task, and leave the one after it to the next caller."""
+    """Atomically claim the next task and return its index."""
     with next_task:
         number = int(next_task.value)
         next_task.value += 1

@@ -1,8 +1,8 @@
-"""A user's program among simulated volunteers, compared with its fault-free run.
+"""Runs a user's program against simulated volunteers and compares it with a fault-free run.
 
-``check.py`` chooses the runs, and ``compare_runs.py`` compares them.  ``campaign.py`` does one run:
-it starts masters (``master_process.py``) as often as they are killed (``crashes.py``), in a copy of
-the program's directory (``program_copy.py``).  They talk to ``simulated_project.py``, whose
-volunteers do their jobs.  What a job's output is comes from ``slaves.py``, and what goes wrong with
-it from ``instance_ends.py``.
+``check.py`` chooses the runs and ``compare_runs.py`` compares them.  ``campaign.py`` performs a
+run: it starts the program (``master_process.py``) in a copy of its directory (``program_copy.py``)
+and restarts it after each kill (``crashes.py``).  The program submits jobs to
+``simulated_project.py``. ``slaves.py`` computes their outputs and ``instance_ends.py`` injects
+faults.
 """

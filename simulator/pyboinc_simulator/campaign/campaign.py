@@ -1,9 +1,9 @@
-"""Runs a user's master program in virtual time: once without faults, and then with them.
+"""Runs a user's *master* (the program that submits jobs) in virtual time, with and without faults.
 
-A :class:`Campaign` belongs to one program.  :meth:`Campaign.fault_free_run` runs the program on a
-computer that never fails.  :meth:`Campaign.run` runs it against volunteers, with faults drawn from
-a seed, and kills the master at given points and starts it again.  Both must print and write the
-same.
+A :class:`Campaign` is a series of runs of one program.  :meth:`Campaign.fault_free_run` uses a
+single computer that never fails.  :meth:`Campaign.run` uses simulated volunteers with seeded
+faults, and kills and restarts the master at given points.  A correct program produces the same
+output in both.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
 
 MAX_KILLS = 1_000
-"""How often the fault ``master_killed`` may strike in a run."""
+"""The most times that the fault ``master_killed`` may occur in one run."""
 
 
 @dataclass(frozen=True)
 class Call:
-    """One call of the program: the slave, the limits given with it, and the encoded input."""
+    """One job submission: the *slave* (the script to run), its limits and its encoded input."""
 
     slave: str
     limits: Mapping[str, Any]
@@ -46,11 +46,11 @@ class Call:
 
 @dataclass(frozen=True)
 class MasterExit:
-    """One process of the master: its exit code, or minus a signal's number, and its output.
+    """How one master process ended: its exit code (-N for signal N) and its output.
 
-    ``killed_before`` is the step before which the simulation killed it, if it did.  ``steps`` are
-    those that it came to.  ``files_outside`` are the files that it opened to write outside of its
-    directory.
+    ``steps`` counts the points it passed at which it could have been killed, and ``killed_before``
+    names the one at which it was, if any.  ``files_outside`` lists the files it opened for writing
+    outside its directory.
     """
 
     exit_code: int
@@ -63,12 +63,12 @@ class MasterExit:
 
 @dataclass(frozen=True)
 class Run:
-    """One run of a program: its processes, of which all but the last were killed.
+    """The result of one run.  All master processes except the last were killed.
 
-    ``time`` is virtual (s).  ``wrong`` counts the jobs whose accepted output is wrong.
-    ``has_asked_project`` says whether the master ever sent the project a message.  ``changed_call``
-    describes the first call that differs from the fault-free run.  ``trace`` has a line for each
-    event, and ``files`` are those that the program wrote.
+    ``time`` is in virtual seconds.  ``wrong`` counts the jobs whose accepted output is wrong.
+    ``has_asked_project`` is true if the master ever contacted the project.  ``changed_call``
+    describes the first call that differs from the fault-free run.  ``trace`` logs one line per
+    event.  ``files`` holds the files that the program wrote.
     """
 
     master_exits: tuple[MasterExit, ...]
@@ -84,12 +84,12 @@ class Run:
 
     @property
     def last_exit(self) -> MasterExit:
-        """The process that was not killed."""
+        """The exit of the final master process."""
         return self.master_exits[-1]
 
     @property
     def killed_before(self) -> list[str]:
-        """The steps before which the others were killed."""
+        """The step at which each earlier master process was killed."""
         return [master_exit.killed_before for master_exit in self.master_exits[:-1]]
 
 
@@ -112,19 +112,19 @@ class Campaign:
         try:
             for starter in self._starters:
                 starter.boot()
-            self._program_in_copy = program.copy_with_surroundings(self._pristine_copy)
+            self._program_in_copy = program.copy_with_dependencies(self._pristine_copy)
         except BaseException:  # also ^C: a large copy takes a while
             self.close()
             raise
 
     def fault_free_run(self, seed: int) -> Run:
-        """Return the run without faults, which is done at the first call."""
+        """Return the fault-free run, performing it on first use."""
         if self._fault_free is None:
             self._fault_free = self.run(OneFastComputer(), FaultPlan(seed=seed), first_starter=0)
         return self._fault_free
 
     def repeat_fault_free_run(self, seed: int) -> Run:
-        """Run the program without faults once more, with another hash seed."""
+        """Repeat the fault-free run with a different hash seed."""
         return self.run(OneFastComputer(), FaultPlan(seed=seed), first_starter=1)
 
     def run(
@@ -137,8 +137,9 @@ class Campaign:
     ) -> Run:
         """Run the program against *volunteers*, killing the master once at each of *kill_points*.
 
-        The two starters take turns, because they have different hash seeds; *first_starter* says
-        which of them begins.  *on_start* is called at each start of a master, with its number.
+        Masters are forked alternately from two :class:`Starter` processes with different hash
+        seeds, beginning with *first_starter*.  *on_start* receives each master's number as it
+        starts.
         """
         project = Project(self._slaves, faults, volunteers, self._max_output)
         with self._copied_program() as directory:
@@ -167,7 +168,7 @@ class Campaign:
     def _summarise(
         self, project: Project, master_exits: Sequence[MasterExit], files: Mapping[str, WrittenFile]
     ) -> Run:
-        """Return what came out of a run."""
+        """Collect the results of a finished run."""
         calls = tuple(
             Call(job.call.slave, job.call.limits, job.distinct_job.input) for job in project.jobs
         )
@@ -186,7 +187,7 @@ class Campaign:
 
     @contextmanager
     def _copied_program(self) -> Iterator[Path]:
-        """Let the body run the program in a directory that is as the user's was at first."""
+        """Yield a fresh, temporary copy of the program's directory."""
         self._run_count += 1
         new_copy = self._directory / f"run-{self._run_count}"
         try:
@@ -199,7 +200,7 @@ class Campaign:
 
     @contextmanager
     def in_a_fork(self) -> Iterator[None]:
-        """Let the body run programs in a fork of the process that this campaign was made in."""
+        """Give a forked child its own directory and helper processes within the context."""
         self._directory = self._directory / str(os.getpid())
         self._directory.mkdir()
         self._slaves.after_fork(self._directory)
@@ -211,7 +212,7 @@ class Campaign:
             self._end_processes()
 
     def _end_processes(self) -> None:
-        """End all processes that this one has started."""
+        """Stop the starters and workers that this process started."""
         for starter in self._starters:
             starter.close()
         self._slaves.close()
@@ -223,7 +224,7 @@ class Campaign:
 
 
 def _run_master(master: Master, project: Project) -> MasterExit:
-    """Let a master work with the *project* until it ends or is killed."""
+    """Serve a master's requests to *project* until the master exits or is killed."""
     project.add_to_trace("master started")
     try:
         last_message = project.serve(master.channel)
@@ -245,7 +246,7 @@ def _was_killed(master_exit: MasterExit, faults: FaultPlan) -> bool:
 
 
 def _master_flags(faults: FaultPlan) -> list[str]:
-    """Return the flags of the master.  Of all faults, only ``master_killed`` is its own."""
+    """Return the master's flags.  ``master_killed`` is the only fault that it injects itself."""
     master_faults: dict[FaultKind, float] = {
         kind: p for kind, p in faults.probabilities.items() if kind is FaultKind.MASTER_KILLED
     }
@@ -262,7 +263,7 @@ def _describe_changed_call(
 ) -> str | None:
     """Describe the first call that differs from the fault-free run; None if none does.
 
-    Calls of an executor are not compared, because their order and their number in a job may differ.
+    Executor calls are not compared: their order and their grouping into jobs may vary.
     """
     if fault_free is None or project.has_functions:
         return None
@@ -294,10 +295,10 @@ def _describe_difference(project: Project, expected: Call, call: Call) -> str | 
 
 @contextmanager
 def _temporary_modules(directory: Path) -> Iterator[None]:
-    """Let the body import the modules in *directory*, to read outputs; forget them afterwards.
+    """Isolate imports of the modules in *directory*, which are needed to decode outputs.
 
-    They are forgotten because another program, or a test in this process, may have modules with the
-    same names.
+    They are unloaded on exit, because another program or test in this process may use the same
+    module names.
     """
     names = {path.stem for path in directory.iterdir() if path.suffix == ".py" or path.is_dir()}
     names -= {"pyboinc", "pyboinc_simulator", *sys.stdlib_module_names}
@@ -312,7 +313,7 @@ def _temporary_modules(directory: Path) -> Iterator[None]:
 
 
 def _remove_modules(names: Set[str]) -> dict[str, ModuleType]:
-    """Remove the modules with these names from ``sys.modules``, unless they are installed ones."""
+    """Remove and return these modules from ``sys.modules``, except for installed packages."""
     imported = [name for name in sys.modules if name.partition(".")[0] in names]
     installed = [name for name in imported if "-packages" in str(sys.modules[name].__spec__)]
     return {name: sys.modules.pop(name) for name in imported if name not in installed}

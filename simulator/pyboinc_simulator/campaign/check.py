@@ -1,7 +1,7 @@
-"""``pyboinc simulate app_master.py``: chooses the runs, and compares each with one without faults.
+"""``pyboinc simulate app_master.py``: chooses runs and compares each with a fault-free run.
 
-A :class:`Case` is one run: a seed, and where the master is killed.  A :class:`Verdict` is what came
-out, with the command that repeats this run alone.
+The *master* is the user's program.  A :class:`Case` specifies one run: a seed, and the steps at
+which the master is killed.  A :class:`Verdict` holds its result and a command to reproduce it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
 from pyboinc_simulator.volunteers.availability import DAY
 
 MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include")
-"""The settings that are handed on to the master."""
+"""The settings that are passed on to the master."""
 
 SIMULATION_SETTINGS = (*MASTER_SETTINGS, "failure_rate", "fault", "workers", "isolation")
 """The settings that have an effect in a simulation."""
@@ -62,7 +62,7 @@ _ADVICE_FOR_ERRORS = {
         "type: PYTHONPATH=DIRECTORY pyboinc simulate ..."
     ),
 }
-"""What may help a program that has ended with one of these errors."""
+"""Advice for a program that crashed, keyed by the name of the exception."""
 
 PYBOINC_EXIT_CODES = range(1, 5)
 """PyBOINC's exit codes for a master that has failed.  Others are the program's own."""
@@ -70,7 +70,7 @@ PYBOINC_EXIT_CODES = range(1, 5)
 
 @dataclass(frozen=True)
 class Case:
-    """One run: its seed, and how often its master is killed, or at which steps."""
+    """The specification of a run: a seed, plus a number of random kills or explicit kill steps."""
 
     seed: int
     kills: int = 0
@@ -89,7 +89,7 @@ class Case:
 
 @dataclass(frozen=True)
 class Verdict:
-    """A run, and how it compares with the one without faults."""
+    """A finished run and its comparison with the fault-free run."""
 
     case: Case
     run: Run
@@ -97,9 +97,9 @@ class Verdict:
     repeat_command: str
 
     def __str__(self) -> str:
-        """Return the seed, and at which of the wanted steps the master was killed."""
+        """Return the seed and the requested steps at which the master was killed."""
         kills = [
-            "at its end" if step == "end" else f"at step {number}"  # it may have fewer steps
+            "at its end" if step == "end" else f"at step {number}"  # the run may be shorter
             for number, step in zip(self.case.kill_steps, self.run.killed_before, strict=False)
         ]
         killed = f", killed {', '.join(kills)}" if kills else ""
@@ -115,7 +115,7 @@ class Verdict:
         return [*self.differences, *kills, f"repeat:  {self.repeat_command}"]
 
     def as_dict(self) -> dict[str, Any]:
-        """Return what ``--json`` prints of this run."""
+        """Return the entry for this run in the ``--json`` output."""
         run = self.run
         return {
             "seed": self.case.seed,
@@ -136,9 +136,9 @@ class Verdict:
 
 @dataclass(frozen=True)
 class Options:
-    """The program to check, its volunteers, its settings, and the runs that are asked for.
+    """The program to check, its volunteers and settings, and the requested runs.
 
-    ``hosts`` are texts as for ``--hosts``.  ``flags`` are those that gave the settings.
+    ``hosts`` holds the ``--hosts`` values, ``flags`` the command-line form of ``settings``.
     """
 
     program: Path
@@ -165,7 +165,7 @@ class Options:
 
     @property
     def master_program(self) -> Program:
-        """The program, with the flags of the settings that are handed on to it."""
+        """The program, together with the flags for its :data:`MASTER_SETTINGS`."""
         values = {name: getattr(self.settings, name) for name in MASTER_SETTINGS}
         flags = tuple(config.as_argv(values))
         return Program(self.program.absolute(), self.arguments, flags)
@@ -189,7 +189,7 @@ def make_campaign(options: Options) -> Campaign:
 
 
 class Check:
-    """The runs of one program in *campaign*."""
+    """Performs the runs that *options* request, using *campaign*, and judges each of them."""
 
     def __init__(self, options: Options, campaign: Campaign) -> None:
         self._options = options
@@ -198,7 +198,7 @@ class Check:
 
     @property
     def volunteers(self) -> int:
-        """How many volunteers there are."""
+        """The number of volunteer hosts."""
         return self._volunteers.number
 
     def job_sizes(self) -> list[float]:
@@ -207,7 +207,7 @@ class Check:
         return [call.limits.get("fpops", default) for call in self._fault_free.calls]
 
     def fault_free_run(self) -> Run:
-        """Return the fault-free run; raise if the program fails, or has no job done."""
+        """Return the fault-free run; raise if the program fails or submits no jobs."""
         self._fault_free = run = self._campaign.fault_free_run(self._options.seed)
         name, exit_code = self._options.program, run.last_exit.exit_code
         stderr_text = _describe_stderr(run.last_exit.stderr)
@@ -254,10 +254,10 @@ class Check:
         cases: Sequence[Case],
         on_start: Callable[[int, int], object] = lambda case, starts: None,
     ) -> Iterator[Verdict]:
-        """Run these cases, some at a time, and yield each verdict as soon as there is one.
+        """Run *cases* in parallel and yield each verdict as soon as it is ready.
 
-        Whenever a master is started, *on_start* is called with the number of the case, and how
-        many masters this case has had.
+        Each time a master starts, *on_start* receives the index of the case and the number of
+        masters started for it so far.
         """
         tasks = [partial(self._verdict, case) for case in cases]
         processes = self._options.processes
@@ -281,7 +281,7 @@ class Check:
         return compare(self._fault_free, run, repeat_fault_free)
 
     def _is_same_without_kills(self, case: Case) -> bool:
-        """Whether the program does as without faults if only volunteers have their faults."""
+        """Rerun *case* without killing the master; return whether it matches the fault-free run."""
         settings = self._options.settings
         kinds = {**settings.fault, FaultKind.MASTER_KILLED: 0.0}
         faults = FaultPlan(settings.failure_rate, kinds, case.seed)
@@ -304,7 +304,7 @@ def _describe_stderr(stderr: str) -> str:
 
 
 def settings_for(program: Path, flags: Sequence[str]) -> Settings:
-    """Return the settings for a program: flags, environment, its ``pyboinc.toml``."""
+    """Load a program's settings from *flags*, the environment and its ``pyboinc.toml``."""
     return config.load(program.absolute().parent, argv=flags)
 
 

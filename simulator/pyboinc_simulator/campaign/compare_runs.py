@@ -1,12 +1,11 @@
-"""Compares what a program printed and wrote with faults and without.
+"""Compares a program's behaviour in a simulated run with faults against a fault-free run.
 
-Three things are compared: how the program ended, what it printed, and the files that it wrote.  A
-difference is shown with what may explain it.  Some things may differ for good reasons: times and
-random numbers, which two runs without faults reveal; logs; and pictures, which only the user can
-compare.  These are listed as not compared.
+Exit codes, standard output and written files are compared, and each difference is reported with a
+likely cause.  Content that may legitimately differ is listed as not compared: logs, pictures, and
+anything that varies even between two fault-free runs, such as times and random numbers.
 
-There are three runs: the fault-free run has the *expected* content, the run with faults has the
-*actual* content, and another fault-free run has the *repeated* content.
+Throughout this module, *expected* comes from the fault-free run, *actual* from the run with faults,
+and *repeated* from a second fault-free run.
 """
 
 from __future__ import annotations
@@ -29,10 +28,8 @@ from pyboinc_simulator.campaign.files_written import REMOVED, WrittenFile
 from pyboinc_simulator.campaign.varying import LEFT_OUT, VaryingWords, is_left_out_entirely
 
 MAX_LINES_SHOWN = 12
-"""How many lines of a difference are shown."""
 
 STDERR_LINES_SHOWN = 40
-"""How many of the last lines of stderr are shown."""
 
 VARIES_WITHOUT_FAULTS = (
     "even without faults it does something else each time (the clock, random numbers without a "
@@ -66,7 +63,7 @@ _USELESS_ADVICE = re.compile(
     r"^  replay: .*\n| \(try it here: pyboinc replay .*?\)|^.*: pyboinc rerun .*(\nand then: .*)?",
     re.M,
 )
-"""Commands that a master recommends, but that need its job directory, which will be gone."""
+"""Matches commands suggested on stderr that need the job directory, which a run deletes."""
 
 _PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
 
@@ -75,8 +72,8 @@ _PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
 class Comparison:
     """What was compared, what differs, and what was not compared, with the reasons.
 
-    ``has_grown_file`` says that a file has more in it than expected, and all that was expected.
-    ``is_unexplained`` says that another answer was printed or written, and nothing here tells why.
+    ``has_grown_file`` is true if a file has extra content, a sign that results were handled twice.
+    ``is_unexplained`` is true if a printed or written value differs and no cause was identified.
     """
 
     differences: list[str] = field(default_factory=list)
@@ -89,7 +86,7 @@ class Comparison:
 def compare(fault_free: Run, run: Run, repeat_fault_free: Callable[[], Run]) -> Comparison:
     """Compare *run* with the fault-free run *fault_free*.
 
-    *repeat_fault_free* does another fault-free run; it is called if anything differs.
+    *repeat_fault_free* performs a second fault-free run; it is called only if the output differs.
     """
     comparison = Comparison()
     expected, actual = fault_free.last_exit, run.last_exit
@@ -116,7 +113,7 @@ def compare(fault_free: Run, run: Run, repeat_fault_free: Callable[[], Run]) -> 
     return comparison
 
 
-# ---------------------------------------------------------------- what it printed
+# ---------------------------------------------------------------- standard output
 
 
 def _compare_printed(comparison: Comparison, expected: str, actual: str, repeated: str) -> None:
@@ -126,23 +123,26 @@ def _compare_printed(comparison: Comparison, expected: str, actual: str, repeate
         return
     expected_lines, actual_lines = expected.splitlines(), actual.splitlines()
     varying = VaryingWords(expected_lines, repeated.splitlines(), ordered=True)
-    expected_rest, actual_rest = varying.leave_out(expected_lines), varying.leave_out(actual_lines)
-    # If words were left out of every line, and nothing else was compared, it proves nothing.
-    has_whole_line = any(line.strip() and LEFT_OUT not in line for line in expected_rest)
-    is_enough = has_whole_line or bool(comparison.compared or comparison.differences)
+    expected_masked, actual_masked = (
+        varying.leave_out(expected_lines),
+        varying.leave_out(actual_lines),
+    )
+    # A match proves nothing if every line had words masked and no file was compared either.
+    has_whole_line = any(line.strip() and LEFT_OUT not in line for line in expected_masked)
+    is_conclusive = has_whole_line or bool(comparison.compared or comparison.differences)
     comparison.compared.insert(0, _PRINTED_OUTPUT)
-    if is_enough and expected_rest == actual_rest:
-        comparison.not_compared.update(_words_left_out(_PRINTED_OUTPUT, expected_rest))
+    if is_conclusive and expected_masked == actual_masked:
+        comparison.not_compared.update(_words_left_out(_PRINTED_OUTPUT, expected_masked))
         return
     differences = comparison.differences
     differences.append("it printed something else (- without faults, + with them):")
-    if expected_rest == actual_rest:
+    if expected_masked == actual_masked:
         differences += [*_indented(_diff(expected_lines, actual_lines)), VARIES_WITHOUT_FAULTS]
         return
-    differences += _indented(_diff(expected_rest, actual_rest))
-    if Counter(expected_rest) == Counter(actual_rest):
+    differences += _indented(_diff(expected_masked, actual_masked))
+    if Counter(expected_masked) == Counter(actual_masked):
         differences.append(f"the same lines in another order: {_ORDER_REASON}")
-    elif _differ_in_last_digits(expected_rest, actual_rest):
+    elif _differ_in_last_digits(expected_masked, actual_masked):
         differences.append(_ROUNDING_NOTE)
     elif expected.count("\n") == actual.count("\n"):
         comparison.is_unexplained = True
@@ -151,7 +151,7 @@ def _compare_printed(comparison: Comparison, expected: str, actual: str, repeate
 
 
 def _differ_in_last_digits(lines: list[str], others: list[str]) -> bool:
-    """Whether these are the same lines but for rounding errors in their numbers."""
+    """Return whether two texts differ only by rounding errors in their numbers."""
     first_text, second_text = "\n".join(lines), "\n".join(others)
     if _NUMBER.sub("#", first_text) != _NUMBER.sub("#", second_text):
         return False
@@ -160,13 +160,13 @@ def _differ_in_last_digits(lines: list[str], others: list[str]) -> bool:
 
 
 def _is_close(first: str, second: str) -> bool:
-    """Whether these are fractions that rounding may have made different."""
+    """Return whether two numbers are equal up to rounding.  Two integers never qualify."""
     close = math.isclose(float(first), float(second), rel_tol=1e-9, abs_tol=1e-12)
     return close and not (first.isdigit() and second.isdigit())
 
 
 def _words_left_out(where: str, lines: Iterable[str]) -> Iterator[tuple[str, str]]:
-    """Yield what is told of words that were left out of these lines, and the reason."""
+    """Yield a ``not_compared`` entry for the masked words in *lines*, if there are any."""
     example = next((line for line in lines if LEFT_OUT in line), None)
     if example is not None:
         yield f'"{LEFT_OUT}" in {where}, as in "{excerpt_line(example)}"', _VARIES_REASON
@@ -178,11 +178,11 @@ def _diff(expected: list[str], actual: list[str]) -> Iterator[str]:
         if number >= 2 + MAX_LINES_SHOWN:
             yield "..."
             return
-        if number >= 2:  # the first two lines would name files
+        if number >= 2:  # skip the two header lines
             yield excerpt(line)
 
 
-# ---------------------------------------------------------------- the files that it wrote
+# ---------------------------------------------------------------- written files
 
 
 def _compare_files(comparison: Comparison, fault_free: Run, run: Run, repeated: Run) -> None:
@@ -212,12 +212,12 @@ def _compare_files(comparison: Comparison, fault_free: Run, run: Run, repeated: 
 
 
 def _folder_and_suffix(name: str) -> tuple[str, str]:
-    """Return what a file with another name in each run keeps: its folder and its ending."""
+    """Return the folder and suffix, by which files with generated names are recognised."""
     return os.path.dirname(name), Path(name).suffix
 
 
 def _why_it_may_differ(name: str) -> str | None:
-    """Return why nobody expects this file to be the same, or None."""
+    """Return why this kind of file may differ between runs, or None if it should match."""
     if LOG_FILE_NAME.search(name):
         return "a log tells what happened, and that is another thing in each run"
     if (guess_type(name)[0] or "").startswith(_PICTURE_TYPES):
@@ -226,11 +226,11 @@ def _why_it_may_differ(name: str) -> str | None:
 
 
 _Files = tuple[WrittenFile, WrittenFile, WrittenFile]
-"""A file as it was without faults, with faults, and in a second run without faults."""
+"""The expected, actual and repeated versions of a file."""
 
 
 def _compare_contents(comparison: Comparison, name: str, files: _Files) -> None:
-    """Compare two files that differ: line by line, if they are texts."""
+    """Compare the differing versions of a file: by line if they are text, otherwise as bytes."""
     expected_lines, actual_lines, repeated_lines = map(_lines_of_text, files)
     if expected_lines is None or actual_lines is None or repeated_lines is None:
         _compare_bytes(comparison, name, files)
@@ -288,7 +288,7 @@ def _compare_bytes(comparison: Comparison, name: str, files: _Files) -> None:
 
 
 def _lines_of_text(file: WrittenFile) -> list[str] | None:
-    """Return the lines of a text file; None if it is not a text, or too big."""
+    """Return the lines of a text file, or None if it is binary or too large."""
     with suppress(UnicodeDecodeError):
         return None if file.content is None else file.content.decode().splitlines()
     return None
@@ -309,7 +309,7 @@ def _files_outside(run: Run) -> Iterator[str]:
             yield excerpt_line(name)
 
 
-# ---------------------------------------------------------------- showing
+# ---------------------------------------------------------------- formatting
 
 
 def _indented(lines: Iterable[str]) -> list[str]:
@@ -321,6 +321,6 @@ def _exit_text(code: int) -> str:
 
 
 def end_of_stderr(stderr: str) -> str:
-    """Return the end of what a program wrote to stderr, without advice that is useless here."""
+    """Return the last lines of *stderr*, without advice that does not apply to a simulation."""
     lines = _USELESS_ADVICE.sub("", stderr).rstrip().splitlines()
     return "\n".join(lines[-STDERR_LINES_SHOWN:])

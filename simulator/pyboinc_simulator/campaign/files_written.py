@@ -1,7 +1,7 @@
 """Reads the files that a simulated program has written, so that two runs can be compared.
 
-The bytes of SQLite's databases, of archives and of compressed files depend on when they were
-written, and in how many steps.  So these are unpacked, and their contents are compared.
+The raw bytes of SQLite databases, archives and compressed files depend on when and how they were
+written, so such files are unpacked and compared by content.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from pathlib import Path
 from pyboinc.jobdir.ownership import OUTCOME_FOLDERS, OWN_NAMES, known_batches, names_of_outcomes
 
 MAX_KEPT_BYTES = 4 << 20
-"""The most bytes of a content that is kept, so that a difference can be shown."""
+"""Contents up to this size are kept in memory, so that a difference can be shown."""
 
 MAX_UNPACKED_BYTES = 64 << 20
-"""The most bytes of a file that is unpacked, and of what is in it."""
+"""The size limit for unpacking, applied to both the file and its unpacked content."""
 
 Stamps = Mapping[str, tuple[int, int]]
-"""The size of each file, and when the file was last changed (ns)."""
+"""The size and modification time (ns) of each file, by name."""
 
 
 @dataclass(frozen=True)
 class WrittenFile:
-    """A file as a program has left it: its content's sha256, and the content if that is small."""
+    """A file's final state: the SHA-256 and size of its content, and the content if small."""
 
     digest: str
     size: int
@@ -41,7 +41,7 @@ class WrittenFile:
 
 
 REMOVED = WrittenFile("", 0)
-"""Stands for a file that the program has removed."""
+"""The placeholder for a file that the program removed."""
 
 
 def files_written(directory: Path, stamps_before: Stamps) -> dict[str, WrittenFile]:
@@ -58,7 +58,7 @@ def files_written(directory: Path, stamps_before: Stamps) -> dict[str, WrittenFi
 
 
 def read_stamps(directory: Path) -> dict[str, tuple[int, int]]:
-    """Return size and time of the files in and beside *directory*, without PyBOINC's own."""
+    """Return the stamps of all files in and beside *directory*, except PyBOINC's own."""
     sizes_and_times = {}
     for path in _find_files(directory):
         status = path.lstat()
@@ -78,12 +78,12 @@ def _find_files(directory: Path) -> Iterator[Path]:
         subfolders[:] = [name for name in subfolders if name not in OWN_NAMES]
         paths = (Path(folder, name) for name in names if name not in OWN_NAMES)
         yield from (
-            path for path in paths if path not in own_files and not _is_beside_database(path)
+            path for path in paths if path not in own_files and not _is_sqlite_sidecar(path)
         )
 
 
-def _is_beside_database(path: Path) -> bool:
-    """Whether this is a file that SQLite keeps beside a database, and reads together with it."""
+def _is_sqlite_sidecar(path: Path) -> bool:
+    """Return whether *path* is one of SQLite's auxiliary files for a database next to it."""
     name, _, ending = path.name.rpartition("-")
     return ending in ("wal", "shm", "journal") and (path.parent / name).is_file()
 
@@ -105,7 +105,7 @@ def _with_content(content: bytes) -> WrittenFile:
 
 
 def _unpack(data: bytes, path: Path) -> bytes:
-    """Return what is packed in the *data* of a file, or *data* itself if nothing is."""
+    """Return the content of a SQLite, ZIP or gzip file; return any other *data* unchanged."""
     try:
         if data.startswith(b"SQLite format 3\0"):
             with closing(sqlite3.connect(path)) as database:
@@ -117,7 +117,7 @@ def _unpack(data: bytes, path: Path) -> bytes:
                 content = file.read(MAX_UNPACKED_BYTES + 1)
             return content if len(content) <= MAX_UNPACKED_BYTES else data
     except (sqlite3.Error, zipfile.BadZipFile, OSError, EOFError, zlib.error, ValueError):
-        pass  # it only begins like one of these
+        pass  # the magic number matched, but the file is not in that format
     except (NotImplementedError, RuntimeError):
         pass  # encrypted, or compressed in an uncommon way
     return data

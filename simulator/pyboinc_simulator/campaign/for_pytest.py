@@ -1,4 +1,4 @@
-"""Simulates programs for test suites, and keeps the started processes between two simulations."""
+"""The pytest plugin's interface to the simulator.  Reuses processes between simulations."""
 
 from __future__ import annotations
 
@@ -24,18 +24,17 @@ from pyboinc_simulator.campaign.check import (
 from pyboinc_simulator.volunteers.availability import DAY
 
 DEFAULT_HOSTS = 50
-"""How many volunteers there are if a simulation does not say."""
 
 _OTHER_KEYWORDS = ("hosts", "master_crashes", "crash_at", "every_crash_point", "arguments")
 
 
 @dataclass(frozen=True)
 class Simulated:
-    """A simulation whose program did the same as without faults.
+    """The summary of a simulation in which the program behaved as it does without faults.
 
-    ``stdout`` and ``exit_code`` are those of the program; ``days`` is virtual time; ``jobs``,
-    ``failed`` and ``retries`` are numbers; ``killed_before`` has the steps before which the master
-    was killed; ``not_compared`` has what was not compared with the fault-free run, and why.
+    ``stdout`` and ``exit_code`` are the program's.  ``days`` is virtual time.  ``jobs``, ``failed``
+    and ``retries`` are counts.  ``killed_before`` lists the steps at which the program was killed.
+    ``not_compared`` maps each item excluded from the comparison to the reason.
     """
 
     stdout: str
@@ -50,11 +49,11 @@ class Simulated:
 
 
 class SimulationMismatch(AssertionError):
-    """A program printed, wrote or returned something else than without faults."""
+    """A program's output, files or exit code differed from those of its fault-free run."""
 
 
 class Simulations:
-    """Simulates programs; has to be closed at the end."""
+    """A callable that simulates programs.  Call :meth:`close` when done."""
 
     def __init__(self) -> None:
         self._campaign: Campaign | None = None
@@ -72,9 +71,9 @@ class Simulations:
         arguments: str | Sequence[object] = (),
         **settings: Any,
     ) -> Simulated:
-        """Do what ``pyboinc simulate`` does, whose flags the keywords are; return the last run.
+        """Run ``pyboinc simulate``, with keywords in place of flags, and return the last run.
 
-        Raises :class:`SimulationMismatch` if a run is not as the one without faults.
+        Raises :class:`SimulationMismatch` if a run differs from the fault-free run.
         """
         words = config.as_argv(_read_settings(settings))
         options = Options(
@@ -143,7 +142,7 @@ def _read_settings(settings: dict[str, Any]) -> dict[str, Any]:
 
 
 def _read(name: str, reader: Reader, value: object) -> Any:
-    """Return the *value* as its *reader* gives it; an error says which keyword it was."""
+    """Parse *value* with *reader*; report an invalid value as an error in the keyword *name*."""
     try:
         return reader(value)
     except ValueError as error:
@@ -151,7 +150,7 @@ def _read(name: str, reader: Reader, value: object) -> Any:
 
 
 def _as_list(value: object) -> list[Any]:
-    """Return the items of a list; a single value counts as a list of it, and None as empty."""
+    """Return *value* as a list: wrap a single value, and turn None into an empty list."""
     if value is None:
         return []
     return list(value) if isinstance(value, Iterable) and not isinstance(value, str) else [value]

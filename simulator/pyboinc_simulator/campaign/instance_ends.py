@@ -1,7 +1,7 @@
-"""The jobs of a user's program, and how their instances end in virtual time.
+"""Decides how each *instance* (one attempt at a job, on one host) ends in a simulation.
 
-As on the local emulator, the seed, the job's number and the instance's number decide which faults
-strike.  If none does, the instance ends as its slave did when it was run.
+As in the local emulator, the injected faults depend only on the seed and the job and instance
+numbers.  Without a fault, an instance ends as the real run of the job's script (its *slave*) did.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
+from signal import SIGKILL, SIGSEGV
 from typing import NamedTuple
 
 from pyboinc.backends.causes import FirstErrors, last_line
@@ -35,14 +36,14 @@ _UNREPORTED_FAULTS = frozenset({FaultKind.HANG, FaultKind.VANISH})
 """The faults after which a host never reports the instance."""
 
 _OUTPUT_FAULTS = frozenset({FaultKind.WRONG, FaultKind.GARBAGE, FaultKind.LOST_UPLOAD})
-"""The faults that change or lose an output.  A slave without an output does not show them."""
+"""The faults that change or lose an output.  They have no effect if the slave produces none."""
 
 
 class InstanceEnd(NamedTuple):
-    """How one instance will end: its faults, its exit status and its output, and how it ran.
+    """How one instance will end: its faults, exit status, output and execution details.
 
-    *label* stands for the output.  Equal outputs have equal labels, and RIGHT is the label of the
-    output that the slave itself makes.  It is None if no output arrives that a validator accepts.
+    *label* identifies the output.  Outputs that agree share a label, and the fault-free output is
+    labelled ``RIGHT_OUTPUT``.  The label is None if no valid output arrives.
     """
 
     execution: Execution
@@ -53,7 +54,7 @@ class InstanceEnd(NamedTuple):
 
     @property
     def event(self) -> int:
-        """What the host reports, if anything."""
+        """The :class:`Event` that the host reports, or ``NEVER_REPORTED``."""
         if not _UNREPORTED_FAULTS.isdisjoint(self.faults):
             return NEVER_REPORTED
         if self.upload_failed:
@@ -79,9 +80,8 @@ class SentInstance:
 class ProgramJob:
     """A job of the user's program, and what has happened to it so far.
 
-    ``sent_instances`` has the instances that were sent, by their numbers.  ``wrong_outputs`` has
-    each output but the right one, by its label.  ``is_wrong`` says that the master was given one of
-    these.
+    ``sent_instances`` is keyed by instance number.  ``wrong_outputs`` maps labels to incorrect
+    outputs, and ``is_wrong`` is true if the user's program received one of them.
     """
 
     batch: int
@@ -89,7 +89,7 @@ class ProgramJob:
     distinct_job: DistinctJob
     limits: Limits
     workunit: Job = field(init=False)
-    """Set as soon as the slaves of all jobs that were submitted together have been started."""
+    """Set once the slaves of all jobs in the same submission have been started."""
     finished: bool = False
     failed: bool = False
     is_wrong: bool = False
@@ -101,7 +101,7 @@ class ProgramJob:
         return f"{self.batch}_{self.call.sequence}"
 
     def database_rows(self) -> StoredJob:
-        """Return the rows that the local emulator's database would have for it now."""
+        """Return the job's current state as rows of the local emulator's database."""
         workunit, state = self.workunit, self.workunit.state
         row = state.workunit.copy()
         row.id, row.name, row.priority = workunit.sequence, self.name, workunit.template.priority
@@ -118,7 +118,7 @@ class ProgramJob:
         return StoredJob(row, results, details, executions)
 
     def _database_row(self, result_without_times: Result) -> Result:
-        """Return the row of an instance with its times and its host, which the simulator omits."""
+        """Return a copy of an instance's row with the times and host that the simulator omits."""
         row = result_without_times.copy()
         row.workunit, row.workunit_name = self.workunit.sequence, self.name
         sent = self.sent_instances.get(row.instance)
@@ -137,10 +137,10 @@ class ProgramJob:
 
 
 class InstanceEnds:
-    """Draws how instances end."""
+    """Determines how instances end, by drawing their faults and running their slaves."""
 
     validator: Validator
-    """Set as soon as a master has said where its program is."""
+    """Set once the user's program has reported its directory."""
 
     def __init__(self, slaves: Slaves, faults: FaultPlan) -> None:
         self._slaves = slaves
@@ -154,7 +154,7 @@ class InstanceEnds:
         salt = self._faults.salt(sequence, instance)
         execution = Execution(python=PYTHON_VERSION, platform=PLATFORM_NAME)
         if FaultKind.CRASH in faults:
-            signal = 11 if salt & 1 else 9  # as worker/slave_faults.py does it
+            signal = int(SIGSEGV if salt & 1 else SIGKILL)  # as in worker/slave_faults.py
             execution.signal, execution.stderr = 1, f"ended by signal {signal}\n"
             return InstanceEnd(execution, faults, signal, None)
         if FaultKind.ERROR in faults:
@@ -172,7 +172,7 @@ class InstanceEnds:
     def end_on_host(
         self, job: ProgramJob, instance: int, end: InstanceEnd, seconds: float
     ) -> EndOnHost:
-        """Return what a host does that needs so many *seconds* for an instance with this end."""
+        """Translate *end* into the host's behaviour, given a fault-free run time of *seconds*."""
         min_report_delay = (
             LATE_DELAY_BOUNDS * job.limits.delay_bound if FaultKind.LATE in end.faults else 0.0
         )
@@ -186,7 +186,7 @@ class InstanceEnds:
     def _run_slave(
         self, job: ProgramJob, instance: int, distinct_job: DistinctJob, end: InstanceEnd
     ) -> InstanceEnd:
-        """Return how an instance ends whose slave is run; *end* has the faults of its output."""
+        """Run the slave and combine its exit with the faults already drawn in *end*."""
         faults, execution = end.faults, end.execution
         slave_exit = self._slaves.run(distinct_job)
         execution.signal, execution.stderr = int(slave_exit.by_signal), slave_exit.stderr
@@ -239,12 +239,12 @@ class InstanceEnds:
         return label
 
     def _note_error(self, job: ProgramJob, instance: int, stderr: str) -> None:
-        """Let the display show an error that was not injected."""
+        """Record a real (not injected) error for the progress display."""
         cause = last_line(stderr) or "failed without a word"
         self.first_errors.note(f"{job.name}_{instance}", cause)
 
     def output(self, job: ProgramJob, label: str) -> bytes:
-        """Return the bytes of the output that *label* stands for."""
+        """Return the output identified by *label*."""
         if label == RIGHT_OUTPUT:
             return self._slaves.read_output(self._slaves.run(job.distinct_job))
         return job.wrong_outputs[label]

@@ -1,10 +1,9 @@
-"""Starts the masters of a simulation: the user's own program, as a child process.
+"""Starts the *masters* of a simulation: child processes that run the user's program.
 
-Each master runs in a copy of the user's directory, and in the user's environment, but without
-PyBOINC's settings.  A starter is a process that has imported the program's modules and forks
-masters, so that a restart is quick.  All its forks have the same hash seed, which would hide that a
-program depends on the order of a set.  So there are two starters with different hash seeds, which
-take turns.  The same seed of the simulation still gives the same run.
+Each master runs in a copy of the user's directory, with the user's environment minus PyBOINC's
+settings.  To make restarts fast, masters are forked from a *starter* process that has already
+imported the program's dependencies.  Forks share their parent's hash seed, which would hide a
+dependence on set order, so two starters with different (but fixed) hash seeds take turns.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from pyboinc_simulator.campaign.program_copy import Program
 class Starter:
     """A process that starts masters, one at a time.
 
-    Each *number* gives another hash seed.  The process imports the modules *preload* beforehand.
+    *number* determines its hash seed.  It imports the modules in *preload* at startup.
     """
 
     def __init__(self, number: int, preload: Sequence[str]) -> None:
@@ -39,14 +38,14 @@ class Starter:
     def boot(self) -> Channel:
         """Start the process if there is none, and return the channel to it.
 
-        The process needs a while to import the modules, and nobody waits for that here.
+        Returns immediately, without waiting for the imports to finish.
         """
         if self._channel is None:
             module = "pyboinc_simulator.campaign.simulated_master"
             channel, child_channel = open_channel()
             try:
                 with child_channel:
-                    # It has its own session, so that ^C reaches only the command, which ends it.
+                    # It gets its own session: ^C reaches only this process, which then stops it.
                     self._process = processes.start_python(
                         "a master",
                         *("-m", module, *self._preload),
@@ -60,12 +59,12 @@ class Starter:
         return self._channel
 
     def start(self, order: dict[str, Any], descriptors: Sequence[int]) -> int:
-        """Start a master with its stdout, stderr and channel; return its process number."""
+        """Start a master with *descriptors* as its stdout, stderr and channel; return its PID."""
         self.boot().send(order, descriptors=descriptors)
         return self._receive_number()
 
     def wait(self) -> int:
-        """Wait until the master has ended; return its exit code, or minus a signal's number."""
+        """Wait for the master to end and return its exit code (-N for signal N)."""
         return self._receive_number()
 
     def _receive_number(self) -> int:
@@ -78,14 +77,14 @@ class Starter:
         return int(answer)
 
     def after_fork(self) -> None:
-        """Forget the parent's process in a fork, which starts its own process."""
+        """Drop the inherited starter after a fork, so that the child boots its own."""
         if self._channel is not None:
             self._channel.close()
             self._process.returncode = 0  # not this process's child, and not to be waited for
             self._channel = None
 
     def close(self) -> None:
-        """End the process.  Its master ends, too, because nobody answers it any more."""
+        """Stop the starter.  A running master exits too, once its requests go unanswered."""
         if self._channel is not None:
             self._channel.end()
             self._process.wait()
@@ -102,9 +101,9 @@ def _environment(number: int) -> dict[str, str]:
 
 
 class Master:
-    """One process of the master *program*, which runs in the copy *directory*.
+    """One process running *program* in *directory*, a copy of the user's directory.
 
-    Its stdout and stderr go into files beside that directory.  It is killed at *point*, if any.
+    Its stdout and stderr go to files beside *directory*.  It is killed at *point*, if given.
     """
 
     def __init__(
@@ -118,7 +117,7 @@ class Master:
         self._starter = starter
         self._copy, self._original = str(directory), str(program.path.parent)
         names = ("stdout", "stderr")
-        self._files = [open(directory.parent / name, "w+b") for name in names]  # noqa: SIM115  # till the end
+        self._files = [open(directory.parent / name, "w+b") for name in names]  # noqa: SIM115  # closed in end() or kill()
         order = {
             "program": program.path.name,
             "arguments": program.arguments,
@@ -134,9 +133,9 @@ class Master:
         self._has_ended = False
 
     def end(self) -> tuple[int, str, str]:
-        """Wait for the end; return the exit code (or minus a signal's number), stdout, stderr.
+        """Wait for the process to end; return its exit code (-N for signal N), stdout and stderr.
 
-        In both texts the copy's path is replaced by the user's directory, as the copy will be gone.
+        Paths into the temporary copy are rewritten to point to the user's directory.
         """
         code = self._starter.wait()
         self._has_ended = True
@@ -146,7 +145,7 @@ class Master:
         return code, stdout.replace(copy, original), stderr.replace(copy, original)
 
     def kill(self) -> None:
-        """Kill the process, unless :meth:`end` has seen its end."""
+        """Kill the process, unless :meth:`end` has already reaped it."""
         if not self._has_ended:
             with suppress(ProcessLookupError):
                 os.kill(self._process_id, signal.SIGKILL)

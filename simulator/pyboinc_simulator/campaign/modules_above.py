@@ -1,7 +1,7 @@
-"""Lets a simulated master import the modules beside and above its directory.
+"""An import hook that lets a simulated program import modules from outside its own directory.
 
-The master runs in a copy of its directory.  A program that imports from the folder above, by
-``sys.path.append("..")``, would look above the copy, where none of the user's modules are.
+The program runs in a copy of its directory.  Without this hook, ``sys.path.append("..")`` would
+point to the parent of the copy, which contains none of the user's modules.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from types import ModuleType
 
 
 class ModulesAbove:
-    """Finds modules in the original folders beside and above a copy, if there are no others.
+    """A last-resort finder that maps a copy's ancestor and sibling folders to the originals.
 
     *directory* is the copy, *original* the user's directory.
     """
@@ -29,33 +29,32 @@ class ModulesAbove:
         """Find the module *name*, which the other finders have not found."""
         for folder in map(self._original_of, list(sys.path if path is None else path)):
             if folder is not None and (spec := PathFinder.find_spec(name, [folder])):
-                if path is None and not self._has_package(folder):
-                    sys.path.append(folder)  # an executor looks there for its functions' imports
+                if path is None and not self._contains_own_package(folder):
+                    sys.path.append(folder)  # executors search sys.path for their imports
                 return spec
         return None
 
-    def _has_package(self, folder: str) -> bool:
-        """Whether the user's directory is in a package, or is one, that lies in *folder*.
+    def _contains_own_package(self, folder: str) -> bool:
+        """Return whether *folder* contains a package that is, or encloses, the user's directory.
 
-        With *folder* on ``sys.path``, Python would import the original and not the copy.  It would
-        take that for an installed package, which does not travel with slaves.
+        With such a folder on ``sys.path``, Python would import the original instead of the copy.
+        PyBOINC would then treat it as an installed package and not send it along with jobs.
         """
         first_folder = os.path.relpath(self._original, folder).partition(os.sep)[0]
         return os.path.isfile(os.path.join(folder, first_folder, "__init__.py"))
 
     def _original_of(self, folder: object) -> str | None:
-        """Return the user's folder in the place of *folder*; None unless it is beside or above."""
+        """Map an ancestor or sibling *folder* of the copy to its original; otherwise None."""
         if not isinstance(folder, str):
             return None
         real_path = os.path.realpath(folder)
-        is_above = _is_in(self._directory, real_path) and real_path != os.sep
-        is_beside = _is_in(real_path, os.path.dirname(self._directory))
-        if is_above or (is_beside and not _is_in(real_path, self._directory)):
+        is_above = _is_below(self._directory, real_path) and real_path != os.sep
+        is_beside = _is_below(real_path, os.path.dirname(self._directory))
+        if is_above or (is_beside and not _is_below(real_path, self._directory)):
             relative = os.path.relpath(real_path, self._directory)
             return os.path.normpath(os.path.join(self._original, relative))
         return None
 
 
-def _is_in(path: str, directory: str) -> bool:
-    """Whether *path* is below *directory*."""
+def _is_below(path: str, directory: str) -> bool:
     return path.startswith(os.path.join(directory, ""))

@@ -1,4 +1,4 @@
-"""The user's program, and the copies of its directory that a simulation runs it in."""
+"""Copies a user's program and its data, so that simulated runs leave the originals untouched."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _NEVER_COPIED = frozenset(
 
 @dataclass(frozen=True)
 class Program:
-    """The master program that is simulated, its own arguments, and PyBOINC's flags for it."""
+    """The program to simulate, with its own *arguments* and PyBOINC's *flags* for it."""
 
     path: Path
     arguments: tuple[str, ...] = ()
@@ -36,10 +36,10 @@ class Program:
         try:
             return Discovery(self.path.parent, self.path.name).preload
         except PyboincError:
-            return []  # the program will say what is wrong when it runs
+            return []  # running the program reports the error
 
     def files(self) -> Iterator[tuple[str, os.stat_result]]:
-        """Yield the names of all files that :meth:`copy_directory` copies, and their status."""
+        """Yield the path and ``stat`` result of each file to copy from the program's directory."""
         for folder, subfolders, names in os.walk(self.path.parent):
             not_copied = _names_not_copied(folder, [*subfolders, *names])
             subfolders[:] = [name for name in subfolders if name not in not_copied]
@@ -47,17 +47,17 @@ class Program:
                 yield path, os.stat(path)
 
     def size(self) -> int:
-        """Return how many bytes all these files have."""
+        """Return the total size of :meth:`files` in bytes."""
         return sum(status.st_size for _, status in self.files())
 
-    def copy_with_surroundings(self, target: Path) -> Path:
-        """Copy the program's directory into *target*, with all that the program needs around it.
+    def copy_with_dependencies(self, target: Path) -> Path:
+        """Copy the program's directory into *target*; return the copy's path relative to it.
 
-        If the directory is a package in other packages, these are there, too.  Returns where in
-        *target* the directory is.
+        Also copies the ``__init__.py`` of each enclosing package, and data files that the program
+        refers to in the parent directory.
         """
         directory = self.path.parent.resolve()
-        # The directory's own name is cut off first, because it may have dots, as study-1.2 has.
+        # Strip the directory's own name before splitting: it may contain dots, as in study-1.2.
         packages_around = package_name_at(directory).removesuffix(directory.name).split(".")[:-1]
         parent = target.joinpath(*packages_around)
         self.copy_directory(parent / directory.name)
@@ -68,17 +68,17 @@ class Program:
         return (parent / directory.name).relative_to(target)
 
     def _find_data_files(self, start: Path) -> DataFiles:
-        """Return the files that the program's text names, where relative names begin in *start*."""
+        """Find the data files named in the program's source, resolving paths against *start*."""
         data = DataFiles(start, [start])
-        with suppress(SyntaxError, ValueError):  # the program will say what is wrong when it runs
+        with suppress(SyntaxError, ValueError):  # running the program reports the error
             data.add_from_module(ast.parse(self.path.read_bytes()), self.path)
         return data
 
     def _data_in_current_directory(self) -> dict[str, Path]:
-        """Return the files that the program opens from the current directory, by their names.
+        """Return the files that the program reads from the current directory, by relative name.
 
-        The names are in its text, or among its arguments.  Many projects have the folders
-        ``scripts`` and ``data``, and their users type ``python scripts/fit.py`` above both.
+        The names come from its source and its arguments.  This supports the common layout in which
+        users run ``python scripts/fit.py`` from the parent of ``scripts`` and ``data``.
         """
         current, original = Path.cwd(), self.path.parent.resolve()
         if current == original:
@@ -94,7 +94,7 @@ class Program:
         return {name: path for name, path in files.items() if not (original / name).exists()}
 
     def _data_above(self) -> dict[str, Path]:
-        """Return the files in the folder above that the program names, as ``../data.csv``."""
+        """Return the files in the parent folder that the program names, such as ``../data.csv``."""
         data = self._find_data_files(self.path.parent)
         data_files = {
             os.path.normpath(name): path for name, path in data.files_read_outside().items()
@@ -107,9 +107,9 @@ class Program:
         }
 
     def copy_directory(self, target: Path) -> None:
-        """Copy the program's directory to *target*, without what PyBOINC has put into it.
+        """Copy the program's directory to *target*, excluding PyBOINC's own files.
 
-        The copy can be written to, also if the original is read-only, as sources in CI may be.
+        The copy is writable even if the original is read-only, as a CI checkout may be.
         """
         copy_program_files(self.path.parent, target, shutil.copy2)
         _make_writable(target)
@@ -118,7 +118,7 @@ class Program:
 
 
 def _copy_files(files: Mapping[str, Path], target: Path) -> None:
-    """Copy *files* to *target*, by their names there."""
+    """Copy *files*, which maps destination names to source paths, into *target*."""
     for name, file in files.items():
         (target / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(file, target / name)
@@ -127,7 +127,7 @@ def _copy_files(files: Mapping[str, Path], target: Path) -> None:
 def copy_program_files(
     directory: Path, target: Path, copy_file: Callable[[str, str], object]
 ) -> None:
-    """Copy a program's *directory* to *target*, without what PyBOINC, Python and git have made."""
+    """Copy a program's *directory* to *target*, skipping files made by PyBOINC, Python or git."""
     try:
         shutil.copytree(
             directory, target, symlinks=True, ignore=_names_not_copied, copy_function=copy_file
@@ -140,7 +140,7 @@ def copy_program_files(
 
 
 def _make_writable(target: Path) -> None:
-    """Let this user write to *target* and to all that is in it."""
+    """Give the owner write access to *target*, recursively."""
     target.chmod(target.stat().st_mode | 0o700)
     for folder, subfolders, names in os.walk(target):
         for path in (Path(folder, name) for name in (*subfolders, *names)):
@@ -149,7 +149,7 @@ def _make_writable(target: Path) -> None:
 
 
 def _redirect_links(original: Path, copy: Path) -> None:
-    """Let symbolic links that lead into the *original* directory lead into its *copy*."""
+    """Retarget the symlinks in *copy*: links into *original* now point into *copy*."""
     root = os.path.realpath(original)
     for folder, subfolders, names in os.walk(copy):
         for path in (Path(folder, name) for name in (*subfolders, *names)):
@@ -162,7 +162,7 @@ def _redirect_links(original: Path, copy: Path) -> None:
 
 
 def link_if_large(source: str, target: str) -> None:
-    """Copy a file; a large one becomes a hard link, which is copied when it is written."""
+    """Copy a file, or hard-link it if large; ``write_watch.py`` copies links before a write."""
     if os.path.getsize(source) > LARGE_FILE_BYTES:
         os.link(source, target)
     else:
@@ -170,7 +170,7 @@ def link_if_large(source: str, target: str) -> None:
 
 
 def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
-    """Return which names a copy leaves out: PyBOINC's, Python's, git's, sockets, broken links."""
+    """Return the *names* to skip: PyBOINC's, Python's and git's files, sockets, broken links."""
     left_out = _NEVER_COPIED | _find_outcomes(Path(directory))
     paths = {name: Path(directory, name) for name in names}
     return [
@@ -181,7 +181,7 @@ def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
 
 
 def _find_outcomes(folder: Path) -> set[str]:
-    """Return the names of PyBOINC's outcomes in *folder*; only ``new/`` and ``old/`` have any."""
+    """Return the names of job result files in *folder*, if it is ``new/`` or ``old/``."""
     if folder.name not in OUTCOME_FOLDERS:
         return set()
     return set(names_of_outcomes(folder, known_batches(folder.parent)))

@@ -1,7 +1,7 @@
-"""The directory that a simulation writes to, which is removed when the command ends.
+"""The temporary directory of a simulation, removed when the command exits.
 
-It is locked as long as a process of the command lives.  A directory that is not locked was left by
-a command that SIGKILL ended, and the next command removes it.
+The directory stays locked while any of the command's processes is alive.  An unlocked directory was
+therefore left by a killed command, and the next simulation removes it.
 """
 
 from __future__ import annotations
@@ -18,31 +18,31 @@ from pyboinc.errors import ConfigurationError, JobDirectoryError
 from pyboinc.jobdir.locks import take_lock
 
 MEMORY_DIRECTORY = Path("/dev/shm")
-"""A file system in memory, used where there is one: nothing here has to survive a power cut."""
+"""An in-memory file system, preferred because scratch files need not survive a power cut."""
 
 MIN_FREE_MEMORY_BYTES = 1 << 30
-"""How many bytes must be free there at least."""
+"""The free space required to use :data:`MEMORY_DIRECTORY`."""
 
 _NAME_PREFIX, _LOCK_NAME = "pyboinc-simulate-", "lock"
 
 
 class ScratchDirectory:
-    """A new directory ``path`` for copies of a program that has *size* bytes.
+    """A new directory, ``path``, for copies of a program of *size* bytes.
 
-    It is in TMPDIR if that is set, else in memory if there is room for many copies.
+    It is created in memory if TMPDIR is unset and there is room for many copies.
     """
 
     def __init__(self, size: int) -> None:
         parent = _choose_parent(size)
         remove_abandoned(parent)
-        # It gets its final name after it is locked, or another command would take it for abandoned.
+        # Lock it before giving it its final name, or another command could remove it as abandoned.
         new_directory = Path(tempfile.mkdtemp(prefix=f"{_NAME_PREFIX[:-1]}.", dir=parent)).resolve()
         self._lock = take_lock(new_directory / _LOCK_NAME)
         self.path = new_directory.with_name(_NAME_PREFIX + new_directory.name[len(_NAME_PREFIX) :])
         new_directory.rename(self.path)
 
     def close(self) -> None:
-        # First it is renamed, so that a process that is just ending can't write to it any more.
+        # Rename it first, so that a process that is still exiting can't write to it.
         renamed_path = self.path.with_name(f"{self.path.name}.over")
         with suppress(OSError):
             self.path.rename(renamed_path)
@@ -72,7 +72,7 @@ def _free_bytes(directory: Path) -> int:
 
 
 def remove_abandoned(parent: Path) -> None:
-    """Remove the directories in *parent* that killed commands of this user have left."""
+    """Remove this user's scratch directories in *parent* that killed commands left behind."""
     for path in parent.glob(f"{_NAME_PREFIX}*"):
         with suppress(OSError, JobDirectoryError):  # somebody else's, or still in use
             status = path.lstat()

@@ -1,16 +1,15 @@
-"""The process in which ``pyboinc simulate`` runs a user's master program.
+"""A fork server that runs a user's program (the *master*) for ``pyboinc simulate``.
 
     python -m pyboinc_simulator.campaign.simulated_master MODULE ...
 
-It imports the modules and waits for orders, which come through its standard input.  For each order
-it forks a master.  An order is a message with the program, its directory and arguments, PyBOINC's
-flags for it, and the point at which it is to be killed.  Three descriptors come with the message:
-stdout, stderr, and the channel to the project.  There are two answers: first the process number of
-the master, and when the master has ended, its exit code.
+It imports the modules, then forks one master for each *order* received on standard input.  An order
+gives the program, its directory, arguments and flags, and the point at which to kill it.  It
+carries three descriptors: stdout, stderr and the channel to the simulated project.  The server
+replies with the master's PID, and later with its exit code.
 
-A point is a step of the protocol (tests/steps.md), or a call of ``pyboinc_call``, which counts as a
-step here.  A program that never comes to its point is killed at its very end.  Its last message to
-the command has the steps that it took.
+A master can be killed before any *step*: an operation listed in tests/steps.md, or a call of
+``pyboinc_call``.  A master that never reaches its kill point is killed just before it exits.  Its
+last message lists the steps it took.
 """
 
 from __future__ import annotations
@@ -42,17 +41,17 @@ from pyboinc_simulator.campaign.modules_above import ModulesAbove
 from pyboinc_simulator.campaign.write_watch import WriteWatch
 
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
-"""Where these are 1, libraries start no threads while they are imported."""
+"""Setting these to 1 stops numerical libraries from starting threads on import."""
 
 END_STEP = "end"
-"""The name of the last step: the program has ended, its process has not."""
+"""The final step, taken after the program finishes and before its process exits."""
 
 _NUMBERS_AND_DIGESTS = re.compile(r"[0-9]+_[0-9]+(?=\.(out|error)|$)|[0-9a-f]{64}|^[0-9]+$")
-"""What differs from job to job in names: steps that differ only in that are counted together."""
+"""Matches the job-specific parts of names, which are masked so that similar steps count as one."""
 
 
 class Steps:
-    """Counts the steps of this process, whose directory is *root*, and kills it at *kill_point*."""
+    """Counts the steps of the master running in *root*, and kills it at *kill_point*."""
 
     def __init__(
         self, root: Path, kill_point: KillPoint | None, channel: Channel, writes: WriteWatch
@@ -61,8 +60,8 @@ class Steps:
         self._writes = writes
         self._root = os.path.join(os.path.realpath(root), "")
         self._kill_point = kill_point
-        self._step_number = 0  # of steps so far
-        self._matching_steps = 0  # of these, steps that the point describes
+        self._step_number = 0
+        self._matching_steps = 0  # steps so far that match the kill point's patterns
         self._step_counts: Counter[tuple[str, str]] = Counter()
 
     def __call__(self, step: str, path: str) -> None:
@@ -76,7 +75,7 @@ class Steps:
         self._step_counts[step, _NUMBERS_AND_DIGESTS.sub("*", subject)] += 1
         self._step_number += 1
         if self._kill_point is not None:
-            if _is_at_kill_point(self._kill_point, step, subject):
+            if _matches_patterns(self._kill_point, step, subject):
                 self._matching_steps += 1
             is_latest = self._step_number == self._kill_point.get("latest")
             if self._matching_steps == self._kill_point["number"] or is_latest:
@@ -87,19 +86,19 @@ class Steps:
         os.kill(os.getpid(), signal.SIGKILL)
 
     def end(self) -> None:
-        """Count the last step, and tell the command all; kill the process if that is still due."""
+        """Count the final step and send the last message.  Die now if a kill is still pending."""
         self(END_STEP, "")
         if self._kill_point is not None:
             self._kill(END_STEP, "")
         self._send_last_message(killed_before="")
 
     def _send_last_message(self, killed_before: str) -> None:
-        """Tell the command before which step the process is killed, and which steps it took."""
+        """Send the simulator the step at which this process dies, if any, and the steps taken."""
         steps = [[*step, times] for step, times in self._step_counts.items()]
         self._channel.send(["over", killed_before, steps, list(self._writes.files_outside)])
 
 
-def _is_at_kill_point(kill_point: KillPoint, step: str, subject: str) -> bool:
+def _matches_patterns(kill_point: KillPoint, step: str, subject: str) -> bool:
     return fnmatchcase(step, kill_point.get("step", "*")) and fnmatchcase(
         subject, kill_point.get("subject", "*")
     )
@@ -117,7 +116,7 @@ def _count_calls() -> None:
 
 
 def run_program(order: dict[str, Any], channel: Channel) -> None:
-    """Run the program as *order* says, and send the command the steps that it took."""
+    """Run the program described by *order*, and report its steps on *channel*."""
     writes = WriteWatch(order["directory"], order["original"])
     steps = disk.before_step = Steps(Path.cwd(), order["point"], channel, writes)
     _count_calls()
@@ -126,37 +125,38 @@ def run_program(order: dict[str, Any], channel: Channel) -> None:
     try:
         run(Path(order["program"]), order["arguments"], order["flags"])
         if pools := sys.modules.get("pyboinc.executor.session"):
-            pools.finish_all()  # before the last step, as Python waits for threads at its end
+            pools.finish_all()  # Python would also wait for these threads at exit
     finally:
         sys.stdout.flush()
         steps.end()
 
 
 def _preload(modules: Sequence[str], orders: Channel) -> None:
-    """Import what masters need, so that their forks have it.
+    """Import the modules that masters need, so that every fork inherits them.
 
-    If that starts threads, this process begins again without the *modules*: a process with threads
-    can't be forked safely.
+    If the imports start threads, re-execute this process without *modules*, because forking a
+    multi-threaded process is unsafe.
     """
     gc.disable()
     added = [name for name in _THREAD_VARIABLES if name not in os.environ]
     os.environ.update(dict.fromkeys(added, "1"))
     for name in ("pyboinc.master.functions", "pyboinc.backends.simulated", *modules):
-        with suppress(Exception):  # the program's own import will raise it
+        with suppress(Exception):  # the program's own import will report the error
             importlib.import_module(name)
-    for name in added:  # masters do not see them
+    for name in added:  # restore the user's environment
         del os.environ[name]
     if modules and processes.count_threads() > 1:
         os.dup2(orders.fileno(), 0)
         os.execv(sys.executable, sys.orig_argv[: -len(modules)])
-    gc.freeze()  # in a fork the garbage collector would touch, and so copy, all this memory
+    gc.freeze()  # otherwise garbage collection in a fork would touch, and so copy, every page
     sys.dont_write_bytecode = True  # the user's modules are in a copy that will be removed
 
 
 def serve(orders: Channel) -> tuple[dict[str, Any], Channel] | None:
     """Fork a master for each order, until there are no more.
 
-    In a master it returns the order and the channel to the project, in this process None.
+    Like ``fork``, this returns in both processes: the order and the project channel in each master,
+    and finally None in the server.
     """
     while True:
         order, descriptors = orders.wait_for_message_with(3)
@@ -173,7 +173,7 @@ def serve(orders: Channel) -> tuple[dict[str, Any], Channel] | None:
 
 
 def _become_master(order: dict[str, Any], descriptors: list[int]) -> Channel:
-    """Give this fork the descriptors and the directory of a master; return its channel."""
+    """Set up this fork's standard streams, directory and environment; return its channel."""
     stdout, stderr, channel = descriptors
     gc.enable()
     for descriptor, standard in ((stdout, 1), (stderr, 2)):
@@ -183,17 +183,17 @@ def _become_master(order: dict[str, Any], descriptors: list[int]) -> Channel:
     os.environ["PWD"] = order["directory"]
     os.environ[SOCKET_VARIABLE] = str(channel)
     if "numpy.random" in sys.modules:
-        sys.modules["numpy.random"].seed()  # Python does the same for the module random
+        sys.modules["numpy.random"].seed()  # reseed, as Python does for `random` after a fork
     return Channel(socket.socket(fileno=os.dup(channel)))
 
 
 def main(modules: Sequence[str]) -> None:
-    """Start masters as forks of this process; in such a fork, run the program."""
+    """Run the fork server and, in each forked child, the program."""
     orders = channel_to_parent()
     _preload(modules, orders)
-    ordered = serve(orders)
-    if ordered is not None:
-        run_program(*ordered)
+    order_and_channel = serve(orders)
+    if order_and_channel is not None:
+        run_program(*order_and_channel)
 
 
 if __name__ == "__main__":

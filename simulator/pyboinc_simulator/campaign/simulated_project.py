@@ -1,7 +1,9 @@
-"""The project that simulated masters talk to: it makes their jobs, and delivers outcomes.
+"""The simulated BOINC project: accepts jobs from a *master* (the user's program), returns outcomes.
 
-It lives in the command's process, so it outlives the masters.  Volunteers do the jobs in virtual
-time (:mod:`pyboinc_simulator.world`), and ``instance_ends.py`` decides how each instance ends.
+The project runs in the simulator's main process, so it survives when a master is killed.  Hosts
+compute *instances* (attempts at a job) in virtual time (:mod:`pyboinc_simulator.world`), and
+``instance_ends.py`` decides how each ends.  An *outcome* is a job's output or failure report.  A
+job's *sequence* is its number within its batch.
 """
 
 from __future__ import annotations
@@ -40,32 +42,32 @@ from pyboinc_simulator.world.state_table import RIGHT_OUTPUT
 from pyboinc_simulator.world.world import World
 
 MAX_PAUSE_SECONDS = 3600.0
-"""The longest time from an outcome until the master sees it."""
+"""The longest delay before the master notices an outcome."""
 
 OUTAGE_SECONDS = 4 * 3600.0
-"""How long an outage of the server lasts, in which it sends no work."""
+"""The duration of a server outage, during which no work is sent."""
 
 _GOOD_OUTCOMES = ("success", "in progress")
-"""The outcomes of instances after which no other instance is needed."""
+"""The instance statuses that do not call for a retry."""
 
 
 class LastMessage(NamedTuple):
-    """What a master says at its end; a process that has died says nothing."""
+    """A master's final report.  The defaults apply if it died without sending one."""
 
     killed_before: str = ""
     """The step before which the simulation kills the master; "" if it does not."""
     steps: Sequence[tuple[str, str, int]] = ()
-    """The steps that the master came to, as in crashes.StepCount."""
+    """The steps that the master reached, in the format of ``crashes.StepCount``."""
     files_outside: Sequence[str] = ()
-    """The files that it opened to write outside of its directory."""
+    """The files that the master opened for writing outside its directory."""
 
 
 class Project:
-    """The project of one run, for all its masters; *volunteers* do the jobs.
+    """The project of one run, shared by its successive masters.  *volunteers* compute the jobs.
 
-    ``has_been_asked`` says whether a master has ever sent a message.  ``jobs_at_first_wait`` is how
-    many jobs there were when a master first waited.  ``refusal`` is the last error that a master
-    was sent.
+    ``has_been_asked`` is true once a master has sent a request.  ``jobs_at_first_wait`` is the
+    number of jobs at the time a master first waited.  ``refusal`` is the last error sent to a
+    master.
     """
 
     def __init__(
@@ -79,7 +81,7 @@ class Project:
         self._number_of_hosts = volunteers.number
         self._max_output = max_output
         self._faults = faults
-        self._pauses = self._reports = 0  # how many there were: each draws its own numbers
+        self._pauses = self._reports = 0  # counters, used to index random draws
         self._instance_ends = InstanceEnds(slaves, faults)
         self._directory = Path()
         self._batches: dict[str, int] = {}  # by the master's token
@@ -88,10 +90,10 @@ class Project:
         self._current_jobs: dict[tuple[int, int], ProgramJob] = {}  # by batch and sequence
         self._tallies: defaultdict[int, Tally] = defaultdict(Tally)  # by batch
         self._classes: Classes | None = None
-        self._newer_archives: dict[str, str] = {}  # which archive now does the jobs of another
+        self._newer_archives: dict[str, str] = {}  # the replacement for each old code archive
         hosts = Population(volunteers.groups, faults.seed)
         self.world = World(hosts, volunteers.policies, decide_end=self._decide_end)
-        self.world.server.on_event = self._record_return
+        self.world.server.on_event = self._record_report
         self._handlers: dict[str, Callable[..., Any]] = {
             "directory": self._set_directory,
             "batch": self._open_batch,
@@ -104,24 +106,24 @@ class Project:
             "withdraw": self._cancel,
             "cancel": self._cancel,
         }
-        """What answers each kind of message from a master (pyboinc/backends/simulated.py)."""
+        """The handler for each kind of request from a master (pyboinc/backends/simulated.py)."""
 
     @property
     def _has_unfinished_jobs(self) -> bool:
         return any(_unfinished(tally) > 0 for tally in self._tallies.values())
 
     def add_to_trace(self, text: str) -> None:
-        """Add a line to the trace: the virtual time (s), and what happens then."""
+        """Append *text* to the trace, prefixed with the virtual time in seconds."""
         self.trace.append(f"{self.world.now:.3f} {text}")
 
     @property
     def has_functions(self) -> bool:
-        """Whether the calls are an executor's."""
+        """Whether the jobs come from a ``pyboinc.Executor``."""
         return any(job.call.slave.endswith(FUNCTION_SUFFIX) for job in self.jobs[:1])
 
     @property
     def retries(self) -> int:
-        """How many instances were made beyond the first ones."""
+        """The number of instances sent beyond the quorums of their jobs."""
         return sum(tally.retries for tally in self._tallies.values())
 
     @property
@@ -130,7 +132,7 @@ class Project:
 
     @property
     def wrong(self) -> int:
-        """How many jobs have a wrong output that was taken for the right one."""
+        """The number of jobs for which a wrong output was accepted."""
         return sum(job.is_wrong and not job.failed for job in self.jobs)
 
     # Serving a master.
@@ -158,14 +160,14 @@ class Project:
         return last_message
 
     def _set_directory(self, path: str) -> None:
-        """Use the job directory at *path*, which is the master's."""
+        """Record the path of the master's job directory."""
         self._directory = directory = Path(path)
         if self._classes is None:
             self._classes = Classes(directory)
             self._instance_ends.validator = Validator(directory, self._classes, self._max_output)
 
     def _open_batch(self, token: str) -> int:
-        """Make the batch of *token* the present one, and return its number; it may be new."""
+        """Select the batch identified by *token*, creating it if needed, and return its number."""
         if token not in self._batches:
             taken = {*self._batches.values(), *ownership.batch_numbers_in_names(self._directory)}
             self._batches[token] = next(number for number in count(1) if number not in taken)
@@ -213,12 +215,12 @@ class Project:
                     self._replace(earlier_job)
         finally:
             log.close()
-        # First all slaves are started, because to create a job may mean to wait for its slave.
+        # Creating a job may wait for its script to finish, so all scripts were started first.
         for job in jobs:
             self._create(job)
 
     def _replace(self, job: ProgramJob) -> None:
-        """Cancel a job, because it will be made again with other limits."""
+        """Cancel a job that is about to be recreated with different limits."""
         job.finished = job.failed = True
         self._tallies[job.batch].total -= 1
         self.world.cancel(job.workunit)
@@ -231,14 +233,14 @@ class Project:
         job.workunit = self.world.create_job(number, JobTemplate.from_limits(job.limits))
 
     def _keep_archive(self, digest: str) -> str:
-        """Return the place of a slave's archive that all runs share."""
+        """Copy a code archive to the cache shared by all runs, and return its path there."""
         path = self._directory / ".pyboinc" / "bundles" / f"{digest}.zip"
         return self._slaves.keep_archive(path)
 
     # Instances and outcomes.
 
     def _decide_end(self, workunit: Job, instance: int, record: HostRecord) -> EndOnHost:
-        """Decide how an instance will end that is being sent to a host."""
+        """Decide how an instance will end, at the moment it is sent to a host."""
         job, host = self.jobs[workunit.sequence], f"host-{record.number + 1}"
         if instance >= job.limits.quorum:
             self._tallies[job.batch].retries += 1
@@ -248,7 +250,7 @@ class Project:
         self.add_to_trace(" ".join([f"sent {job.name}_{instance} to {host}", *end.faults]) + status)
         return self._instance_ends.end_on_host(job, instance, end, workunit.flops / record.flops)
 
-    def _record_return(
+    def _record_report(
         self, event: str, workunit: Job, instance: int | None, _: HostRecord | None
     ) -> None:
         """Record when an instance is reported; an outage of the server may follow."""
@@ -261,7 +263,7 @@ class Project:
             self.world.server.outage_until = self.world.now + OUTAGE_SECONDS
 
     def _wait(self) -> None:
-        """Let time pass until an outcome has come, and then until the master sees it."""
+        """Advance time to the next outcome, plus a random delay until the master notices it."""
         tally = self._tallies[self._batch]
         if not self.jobs_at_first_wait:
             self.jobs_at_first_wait = tally.total
@@ -282,7 +284,7 @@ class Project:
         self.pass_time(0.0 if pause_draw < 0.5 else MAX_PAUSE_SECONDS * length_draw**3)
 
     def pass_time(self, seconds: float) -> None:
-        """Let virtual time pass, and deliver the outcomes that come."""
+        """Advance virtual time by up to *seconds*, delivering outcomes as they arrive."""
         end = self.world.now + seconds
         while (
             self._has_unfinished_jobs
@@ -320,7 +322,7 @@ class Project:
             tally.done += change
 
     def _reissue(self, sequences: Sequence[int], unless_there: bool) -> None:
-        """Do finished jobs again; with *unless_there* only those whose outcome is gone."""
+        """Rerun finished jobs; with *unless_there*, only those whose outcome file is missing."""
         for sequence in sequences:
             job = self._current_jobs[self._batch, sequence]
             if not job.finished or (unless_there and self._has_outcome_file(job)):
@@ -335,7 +337,7 @@ class Project:
         return any((self._directory / place / name).exists() for place in ("new", "old"))
 
     def _cancel(self, sequences: Sequence[int] | None = None) -> int:
-        """Cancel these jobs, or all, unless they are finished; return how many were cancelled."""
+        """Cancel the unfinished jobs among *sequences* (default: all) and return their number."""
         wanted_sequences = None if sequences is None else set(sequences)
         unfinished = [
             job
@@ -351,7 +353,7 @@ class Project:
     # Descriptions.
 
     def difference(self, expected: bytes, actual: bytes) -> str | None:
-        """Return where one input differs from another, or None if they are equal."""
+        """Describe how two encoded inputs differ, or return None if they are equal."""
         assert self._classes is not None
         if self._classes.same(expected, actual):
             return None
@@ -360,7 +362,7 @@ class Project:
         return difference or "its input has another value"
 
     def _describe_job_named(self, name: str) -> list[dict[str, Any]]:
-        """Describe the job of this name; there may be none."""
+        """Describe the attempts of the job called *name*; empty if there is no such job."""
         batch, _, sequence = name.partition("_")
         if not (batch.isdecimal() and sequence.isdecimal()):
             return []

@@ -1,8 +1,8 @@
-"""Runs the slaves of a simulation: each distinct job once, for real, however many instances it has.
+"""Runs and caches a simulation's *slaves*, the user's scripts that compute jobs.
 
-Two jobs are the same if they have the same slave, input and limits.  Their slave runs once, and its
-exit is used for all instances, seeds and restarts of the master.  The simulated hosts only decide
-when an instance is reported, and which faults strike it.
+Jobs with the same slave, input and limits count as one distinct job.  Each distinct job runs once
+in a real process, and its exit is reused for all attempts, seeds and restarts.  The simulated hosts
+only decide when an attempt is reported and which faults affect it.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Isolation, Worker
 
 _MAX_SLAVES_PER_WORKER = 8
-"""How many slaves a worker is sent at a time.  It runs them one after the other."""
+"""The most slaves assigned to one worker process at a time.  It runs them sequentially."""
 
 _BUSY_SECONDS_BEFORE_NEW_WORKER = 0.3
 """How long all workers must have been busy before another one is started."""
 
 _MAX_RETRIES = 3
-"""How often a slave is run again because its worker died.  After that, the slave has failed."""
+"""How often a slave is rerun after its worker died, before it counts as failed."""
 
 
 class DistinctJob(NamedTuple):
@@ -55,7 +55,7 @@ class DistinctJob(NamedTuple):
 class SlaveExit:
     """How a slave ended: with an output, or with an exit status.
 
-    ``by_signal``: the exit status is the number of the signal that ended the slave.
+    If ``by_signal`` is true, the exit status is the number of the signal that killed the slave.
     """
 
     output_file: str | None
@@ -67,7 +67,7 @@ class SlaveExit:
 
 
 class _RunningSlave(NamedTuple):
-    """A slave that a worker has been sent."""
+    """A slave that has been assigned to a worker."""
 
     job: DistinctJob
     request: RunRequest
@@ -75,7 +75,7 @@ class _RunningSlave(NamedTuple):
 
 
 class Slaves:
-    """Runs each distinct slave once, in *directory*, with up to *workers* at a time."""
+    """Runs each distinct job once, in *directory*, using up to *workers* processes."""
 
     def __init__(
         self, directory: Path, workers: int, isolation: Isolation, max_output: int
@@ -105,7 +105,7 @@ class Slaves:
             (self._directory / name).mkdir(parents=True, exist_ok=True)
 
     def boot(self, preload: Sequence[str]) -> None:
-        """Start a worker that imports the modules *preload*, and do not wait until it is ready."""
+        """Ensure that a worker exists, preloading the modules in *preload*.  Does not block."""
         missing = [name for name in preload if name not in self._preload]
         self._preload = [*self._preload, *missing]
         if missing and not self._running:
@@ -118,7 +118,7 @@ class Slaves:
         self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
 
     def keep_archive(self, path: Path) -> str:
-        """Copy a slave's archive to a place that all runs share, and return that place."""
+        """Copy a slave's archive to the cache shared by all runs, and return its path there."""
         shared_path = self._archives / path.name
         if not shared_path.exists():
             check_archive(path, path.stem)
@@ -128,14 +128,14 @@ class Slaves:
         return str(shared_path)
 
     def start(self, job: DistinctJob) -> None:
-        """Let a slave run, unless it has run before; do not wait for its end."""
+        """Queue *job* unless it is already queued, running or cached.  Does not block."""
         if job not in self._exits and job not in self._unfinished:
             self._unfinished[job] = None
             self._queue.append(job)
             self._send_queued()
 
     def run(self, job: DistinctJob) -> SlaveExit:
-        """Let a slave run, unless it has run before; return how it ended."""
+        """Return how *job* ended, running it first if the result is not cached."""
         self.start(job)
         while job not in self._exits:
             self._collect_reports()
@@ -147,7 +147,7 @@ class Slaves:
         return disk.read_bounded(slave_exit.output_file, self._max_output)
 
     def _send_queued(self) -> None:
-        """Send queued slaves to workers, until the workers have enough to do."""
+        """Assign queued jobs to workers until all workers are at capacity."""
         self.boot(())
         if not self._running:
             self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
@@ -158,7 +158,7 @@ class Slaves:
             self._send(worker, self._queue.popleft())
 
     def _free_worker(self) -> Worker | None:
-        """Return a worker that can be sent another slave, perhaps a new worker; or None."""
+        """Return a worker with spare capacity, starting one if allowed; None if there is none."""
         slaves_sent = Counter(id(running.worker) for running in self._running.values())
         worker = min(self._workers, key=lambda worker: slaves_sent[id(worker)])
         if slaves_sent[id(worker)] < _MAX_SLAVES_PER_WORKER:
@@ -169,7 +169,7 @@ class Slaves:
         return self._workers[-1]
 
     def _send(self, worker: Worker, job: DistinctJob) -> None:
-        # If no slot is free, the running slaves have the slots 0, 1, 2...
+        # With no free slot, slots 0 to n-1 are all in use, so n is the next number.
         slot = self._free_slots.pop() if self._free_slots else len(self._running)
         directory = str(self._directory / "slots" / str(slot))
         request = RunRequest(str(slot), directory, max_output=self._max_output, **job._asdict())
@@ -177,7 +177,7 @@ class Slaves:
         worker.start(request)
 
     def _collect_reports(self) -> None:
-        """Wait until some slaves have ended, and handle the reports about them."""
+        """Block until a worker reports, process the reports, and replace dead workers."""
         ready, _, _ = select.select(self._workers, [], [])
         for worker in ready:
             stderr_of_last = ""
@@ -192,7 +192,7 @@ class Slaves:
         self._send_queued()
 
     def _handle_report(self, report: EndedInstance) -> None:
-        """Keep how a slave ended, or queue the slave again."""
+        """Cache a slave's exit, or requeue the job if it must run again."""
         job, request, _ = self._running.pop(report.name)
         self._free_slots.append(int(report.name))
         if report.reason == "worker died":
@@ -204,10 +204,9 @@ class Slaves:
             self._exits[job] = self._slave_exit(request, report)
 
     def _must_run_again(self, job: DistinctJob, report: EndedInstance) -> bool:
-        """Whether a slave did not begin, or ended because its worker died.
+        """Return whether a job needs a rerun because it never started or its worker died.
 
-        The system may have killed the worker.  But if workers die again and again while they run
-        this slave, it is the slave that kills them.
+        A single death may be the system's doing.  Repeated deaths are blamed on the slave.
         """
         if report.reason != "worker died":
             return report.reason == "taken back"
@@ -236,7 +235,7 @@ class Slaves:
         return SlaveExit(self._keep_output(request), 0, stderr=stderr)
 
     def _keep_output(self, request: RunRequest) -> str | None:
-        """Copy the output out of a slot and return its new place; None if there is no output."""
+        """Copy a slave's output out of its slot directory; return the new path, or None."""
         try:
             data = disk.read_bounded(f"{request.slot}/out", self._max_output)
         except (FileNotFoundError, RejectedResult):
@@ -246,7 +245,7 @@ class Slaves:
         return str(path)
 
     def after_fork(self, directory: Path) -> None:
-        """Forget the parent's workers in a fork, which starts its own workers in *directory*."""
+        """Drop the inherited workers after a fork; the child starts its own in *directory*."""
         for worker in self._workers:
             worker.release_in_fork()
         self._workers, self._running, self._free_slots = [], {}, []

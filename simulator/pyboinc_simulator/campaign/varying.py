@@ -1,8 +1,8 @@
 """Finds words that differ between runs even without faults, such as times and random numbers.
 
-They are left out before texts are compared.  Two fault-free runs tell where these words are.  In
-what a program prints, that is a place in a line.  In a file it is a column, because the lines of a
-file may come in any order.
+Such words are masked before texts are compared, and are located by comparing two fault-free runs.
+In standard output, a word is identified by its line number and position.  In a file, it is
+identified by its column, because lines may be written in any order.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Hashable, Sequence
 from itertools import count, zip_longest
 
 LEFT_OUT = "..."
-"""What stands in the place of a word that was left out."""
+"""The replacement for a masked word."""
 
 Lines = Sequence[str]
 
@@ -20,28 +20,29 @@ _WORD = re.compile(r"[^\s,;|]+")
 
 
 class VaryingWords:
-    """The places of the words in which two texts differ, both written without faults.
+    """The positions of the words that differ between two texts from fault-free runs.
 
-    If the lines of the texts are *ordered*, a place belongs to the line with this number.  If not,
-    it belongs to all lines with the same pattern.
+    If *ordered*, a position applies to one line number; otherwise to all lines of the same pattern.
     """
 
     def __init__(self, fault_free: Lines, repeated: Lines, *, ordered: bool) -> None:
         self._ordered = ordered
-        self._places: set[tuple[Hashable, int]] = set()
+        self._positions: set[tuple[Hashable, int]] = set()
         for number, (line, other) in enumerate(zip_longest(fault_free, repeated, fillvalue="")):
             words = zip_longest(_WORD.findall(line), _WORD.findall(other))
-            varying = [place for place, (first, second) in enumerate(words) if first != second]
+            varying = [
+                position for position, (first, second) in enumerate(words) if first != second
+            ]
             if varying:
                 for line_key in (self._line_key(number, line), self._line_key(number, other)):
-                    self._places.update((line_key, place) for place in varying)
+                    self._positions.update((line_key, position) for position in varying)
 
     def _line_key(self, number: int, line: str) -> Hashable:
         return number if self._ordered else _row_pattern(line)
 
     def leave_out(self, lines: Lines) -> list[str]:
-        """Return the *lines* of any text with LEFT_OUT in each of the places."""
-        if not self._places:
+        """Return *lines* with the word at each varying position replaced by :data:`LEFT_OUT`."""
+        if not self._positions:
             return list(lines)
         return [
             self._leave_out_of_line(self._line_key(number, line), line)
@@ -49,18 +50,19 @@ class VaryingWords:
         ]
 
     def _leave_out_of_line(self, line_key: Hashable, line: str) -> str:
-        places = count()
+        positions = count()
         return _WORD.sub(
-            lambda word: LEFT_OUT if (line_key, next(places)) in self._places else word[0], line
+            lambda word: LEFT_OUT if (line_key, next(positions)) in self._positions else word[0],
+            line,
         )
 
 
 def _row_pattern(line: str) -> Hashable:
-    """Return what the rows of a table have in common: their words, with 0 for each number."""
+    """Return a key shared by the rows of a table: the line's words, with numbers replaced by 0."""
     words = _WORD.findall(line)
     return tuple(0 if any(map(str.isdigit, word)) else word for word in words)
 
 
 def is_left_out_entirely(line: str) -> bool:
-    """Whether nothing is left of a line after words were left out."""
+    """Return whether every word of *line* is masked."""
     return all(word == LEFT_OUT for word in _WORD.findall(line))

@@ -1,4 +1,4 @@
-"""The volunteers who do the jobs of a user's program, and the policies of their project."""
+"""The simulated hosts that compute a program's jobs, and their project's policies."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyboinc_simulator.world.policies import Policies
 
 
 class Volunteers:
-    """Hosts, described as by ``--hosts``, whose clients and server keep to BOINC's defaults."""
+    """The hosts described by ``--hosts``, with BOINC's default client and server policies."""
 
     def __init__(self, hosts: Sequence[str]) -> None:
         self.groups = read_hosts(hosts)
@@ -20,9 +20,9 @@ class Volunteers:
 
 
 class OneFastComputer(Volunteers):
-    """A computer that does every job at once, for the run without faults.
+    """A single, practically instant computer for the fault-free run.
 
-    It may have all instances of a job, as if it were many hosts.
+    It counts as many hosts, so that it can satisfy any reasonable quorum on its own.
     """
 
     def __init__(self) -> None:

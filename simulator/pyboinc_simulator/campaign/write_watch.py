@@ -1,7 +1,7 @@
-"""Watches which files a simulated program writes, as far as Python's audit events tell.
+"""Tracks the files that a simulated program writes, using Python's audit events.
 
-The program runs in a copy of its directory.  It may write files elsewhere; they stay there, and the
-user is told.  It may not write into the original directory, which only full names lead to.
+The program runs in a copy of its directory.  Writes elsewhere are allowed and reported to the user.
+Writes into the original directory, which only absolute paths can reach, are refused.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Any
 from pyboinc.errors import ConfigurationError
 
 LARGE_FILE_BYTES = 1 << 20
-"""Files with more bytes are copied only when they are written, because most are only read."""
+"""Larger files are hard-linked and copied only on write, because most are only read."""
 
 _PATH_ARGUMENTS = {"open": 0, "sqlite3.connect": 0, "os.rename": 1}
-"""The audit events of writing a file, and which argument of each is the path."""
+"""The audit events that can write a file, each with the index of its path argument."""
 
 
 class WriteWatch:
-    """Records the files that this process opens to write, from :meth:`listen` on.
+    """Records the files that this process opens for writing after :meth:`listen` is called.
 
     *directory* is the copy in which it runs, *original* the user's directory.
     """
@@ -31,10 +31,10 @@ class WriteWatch:
         self._directory_above = os.path.join(os.path.dirname(os.path.realpath(directory)), "")
         self._original = os.path.join(os.path.realpath(original), "")
         self.files_outside: dict[str, None] = {}
-        """Files that were written outside of the copy, by their full names."""
+        """The absolute paths of the files written outside the copy, as an ordered set."""
 
     def listen(self) -> None:
-        """Begin to record; an audit hook can't be removed again."""
+        """Start recording.  This is permanent, because audit hooks can't be removed."""
         sys.addaudithook(self._on_event)
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -68,7 +68,7 @@ def _is_for_writing(flags: object) -> bool:
 
 
 def _copy_if_linked(path: str) -> None:
-    """Replace a large file, which is a link that all runs share, by a copy of this run's own."""
+    """If *path* is a hard link shared between runs, replace it with a private copy."""
     try:
         status = os.stat(path)
     except OSError:

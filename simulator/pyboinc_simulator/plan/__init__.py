@@ -1,1 +1,1 @@
-"""How long a batch will take: simulations with many seeds, and their report."""
+"""Estimates how long a batch of jobs will take by simulating it with many seeds."""

@@ -1,7 +1,7 @@
-"""Charts as SVG text: lines, stacked areas, steps, bars, points, and the times of some hosts.
+"""Draws SVG charts: lines, stacked areas, steps, bars, scatter plots and host timelines.
 
-Every ``draw_`` function returns one ``<svg>`` element without a reference to anything outside it.
-Names and values are in ``<title>``, which browsers show under the mouse.
+Every ``draw_`` function returns a self-contained ``<svg>`` element as a string.  Names and values
+go into ``<title>`` elements, which browsers show as tooltips.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from html import escape
 from pyboinc_simulator.plan.figures import HOST_ON, HostActivity
 from pyboinc_simulator.volunteers.availability import DAY
 
-# Okabe and Ito's colours, which can be told apart by (nearly) all eyes.
+# Okabe and Ito's colour-blind-safe palette.
 BLUE, ORANGE, GREEN, RED = "#0072b2", "#e69f00", "#009e73", "#d55e00"
 PURPLE, SKY, GREY, LIGHT_GREY = "#cc79a7", "#56b4e9", "#8a8f98", "#e3e6ea"
 COLOURS = (BLUE, ORANGE, GREEN, RED, PURPLE, SKY, GREY)
 
 WIDTH, HEIGHT = 760, 280
-_LEFT, _RIGHT, _TOP, _BOTTOM = 88, 16, 26, 44
+_LEFT, _RIGHT, _TOP, _BOTTOM = 88, 16, 26, 44  # margins around the plot area
 
 Point = tuple[float, float]
 
 
 @dataclass(frozen=True)
 class Series:
-    """Named points in order of x."""
+    """A named sequence of points, sorted by x."""
 
     name: str
     points: Sequence[Point]
@@ -35,7 +35,7 @@ class Series:
 
 
 def choose_ticks(low: float, high: float, wanted_count: int = 6) -> list[float]:
-    """Round numbers from *low* to *high*, about as many as *wanted_count*."""
+    """Return about *wanted_count* evenly spaced round numbers between *low* and *high*."""
     if high <= low:
         return [low]
     rough = (high - low) / wanted_count
@@ -47,7 +47,7 @@ def choose_ticks(low: float, high: float, wanted_count: int = 6) -> list[float]:
 
 
 def format_number(value: float) -> str:
-    """*value* as people write it: 1,200, 0.35, 12.5, 3.2M."""
+    """Format *value* compactly, as in 1,200, 0.35, 12.5 or 3.2M."""
     if abs(value) >= 1e6:
         return f"{value / 1e6:.3g}M"
     if abs(value) >= 1000 or value == int(value):
@@ -56,7 +56,7 @@ def format_number(value: float) -> str:
 
 
 def _label_ticks(values: Sequence[float]) -> list[tuple[float, str]]:
-    """Ticks with their labels, which have as many digits as needed to tell them apart."""
+    """Pair each tick with a label that has just enough digits to distinguish it."""
     step = values[1] - values[0] if len(values) > 1 else 1.0
     digits = max(0, -math.floor(math.log10(step) + 1e-9))
     if max(map(abs, values), default=0) >= 1e6 or (len(values) == 1 and values[0] % 1):
@@ -65,7 +65,7 @@ def _label_ticks(values: Sequence[float]) -> list[tuple[float, str]]:
 
 
 class _Axes:
-    """The axes of a chart, which turn values into coordinates of the picture."""
+    """The axes of a chart.  ``x()`` and ``y()`` convert data values to SVG coordinates."""
 
     def __init__(
         self,
@@ -126,7 +126,7 @@ def _text(x: float, y: float, text: str, anchor: str = "start", kind: str = "tic
 
 
 def _legend(names: Sequence[tuple[str, str]]) -> str:
-    """Names with their colours, in the upper left corner; one name needs none."""
+    """Draw a legend of ``(name, colour)`` pairs at the top left, unless there is only one."""
     parts, x = [], float(_LEFT + 8)
     for name, colour in names if len(names) > 1 else ():
         parts.append(f'<rect x="{x}" y="{_TOP - 18}" width="10" height="10" fill="{colour}"/>')
@@ -145,7 +145,7 @@ def _axis_end(values: Iterable[float]) -> float:
 
 
 def draw_lines(series: Sequence[Series], labels: tuple[str, str], title: str) -> str:
-    """Each series as a line, from 0 upward."""
+    """Draw each series as a line, with the y axis starting at 0."""
     points = [point for line in series for point in line.points]
     axes = _Axes(_x_range(points), (0.0, _axis_end(y for _, y in points)), labels)
     polylines = (
@@ -157,7 +157,7 @@ def draw_lines(series: Sequence[Series], labels: tuple[str, str], title: str) ->
 
 
 def draw_stacked_areas(series: Sequence[Series], labels: tuple[str, str], title: str) -> str:
-    """Each series as an area on top of those before it; all have the same x."""
+    """Draw the series as stacked areas.  All series must have the same x values."""
     xs = [x for x, _ in series[0].points]
     bottoms = [0.0] * len(xs)
     layers = []
@@ -183,36 +183,36 @@ def draw_steps(
     labels: tuple[str, str],
     title: str,
 ) -> str:
-    """The share of *values* that are at most x, with a line at each of *marks*."""
+    """Draw the cumulative distribution of *values*, with a vertical line at each of *marks*."""
     ordered = sorted(value for value in values if math.isfinite(value))
-    marked: dict[float, list[str]] = {}
+    names_at: dict[float, list[str]] = {}
     for name, value in marks:
         if math.isfinite(value):
-            marked.setdefault(value, []).append(name)
-    edge = max([*ordered, *marked], default=1.0)
+            names_at.setdefault(value, []).append(name)
+    high = max([*ordered, *names_at], default=1.0)
     low = min(ordered, default=0.0)
-    margin = (edge - low) * 0.08 or max(edge * 0.05, 0.01)
-    axes = _Axes((max(0.0, low - margin), edge + margin), (0.0, 1.0), labels)
+    margin = (high - low) * 0.08 or max(high * 0.05, 0.01)
+    axes = _Axes((max(0.0, low - margin), high + margin), (0.0, 1.0), labels)
     points = [(axes.x_min, 0.0)]
     for i, value in enumerate(ordered):
         points += [(value, i / len(values)), (value, (i + 1) / len(values))]
     points.append((axes.x_max, len(ordered) / len(values)))
     line = axes.svg_points(points)
-    drawn = [f'<polyline points="{line}" fill="none" stroke="{BLUE}" stroke-width="2"/>']
-    drawn += [
+    parts = [f'<polyline points="{line}" fill="none" stroke="{BLUE}" stroke-width="2"/>']
+    parts += [
         _dot(axes, (v, (i + 1) / len(values)), BLUE, format_number(v))
         for i, v in enumerate(ordered)
     ]
-    for i, (value, names) in enumerate(marked.items()):
+    for i, (value, names) in enumerate(names_at.items()):
         x, top = axes.x(value), axes.y(1.0)
-        drawn.append(
+        parts.append(
             f'<line x1="{x}" y1="{top}" x2="{x}" y2="{axes.y(0)}" stroke="{RED}" '
             f'stroke-dasharray="4 3"/>'
         )
-        drawn.append(
+        parts.append(
             _text(x - 4, top + 24 + 16 * i, f"{', '.join(names)}: {format_number(value)}", "end")
         )
-    return axes.svg(*drawn, title=title)
+    return axes.svg(*parts, title=title)
 
 
 def _dot(axes: _Axes, point: Point, colour: str, title: str, radius: float = 3) -> str:
@@ -224,16 +224,16 @@ def _dot(axes: _Axes, point: Point, colour: str, title: str, radius: float = 3) 
 
 
 def draw_bars(values: Sequence[tuple[str, float]], title: str, unit: str = "") -> str:
-    """A bar across for each named value, with its number."""
-    left, row = 200, 26
-    height = row * max(len(values), 1) + 12
+    """Draw a labelled horizontal bar for each ``(name, value)`` pair."""
+    left, row_height = 200, 26
+    height = row_height * max(len(values), 1) + 12
     max_value = max([value for _, value in values], default=0.0) or 1.0
     parts = []
     for i, (name, value) in enumerate(values):
-        y, width = 6 + i * row, round((WIDTH - left - 150) * value / max_value, 1)
+        y, width = 6 + i * row_height, round((WIDTH - left - 150) * value / max_value, 1)
         parts.append(_text(left - 8, y + 15, name, "end", "label"))
         parts.append(
-            f'<rect x="{left}" y="{y}" width="{max(width, 1)}" height="{row - 7}" '
+            f'<rect x="{left}" y="{y}" width="{max(width, 1)}" height="{row_height - 7}" '
             f'fill="{COLOURS[i % len(COLOURS)]}" fill-opacity="0.85"/>'
         )
         parts.append(_text(left + width + 8, y + 15, f"{format_number(value)}{unit}", kind="label"))
@@ -243,7 +243,7 @@ def draw_bars(values: Sequence[tuple[str, float]], title: str, unit: str = "") -
 def draw_points(
     named_points: Sequence[tuple[str, Point]], labels: tuple[str, str], title: str
 ) -> str:
-    """A numbered dot for each of *named_points*, which has its x and y."""
+    """Draw a scatter plot with a numbered dot for each ``(name, (x, y))`` pair."""
     finite_points = [
         (i, name, point)
         for i, (name, point) in enumerate(named_points, 1)
@@ -253,28 +253,30 @@ def draw_points(
     margin = (high - low) * 0.12 or max(high * 0.1, 0.1)
     top = _axis_end(y for *_, (_, y) in finite_points)
     axes = _Axes((max(0.0, low - margin), high + margin), (0.0, top), labels, HEIGHT + 60)
-    drawn = []
+    parts = []
     for i, name, point in finite_points:
-        drawn.append(_dot(axes, point, COLOURS[(i - 1) % len(COLOURS)], name, 5))
-        drawn.append(_text(axes.x(point[0]) + 8, axes.y(point[1]) - 5, str(i)))
-    return axes.svg(*drawn, title=title)
+        parts.append(_dot(axes, point, COLOURS[(i - 1) % len(COLOURS)], name, 5))
+        parts.append(_text(axes.x(point[0]) + 8, axes.y(point[1]) - 5, str(i)))
+    return axes.svg(*parts, title=title)
 
 
 def draw_timeline(
     rows: Mapping[str, Sequence[HostActivity]], colours: Mapping[str, str], end: float, title: str
 ) -> str:
-    """A row for each host until *end* (s): a light line while it is on, its instances on top."""
-    row = 18
-    height = row * max(len(rows), 1) + _TOP + _BOTTOM
+    """Draw a row per host up to *end* seconds, showing its uptime with its jobs on top."""
+    row_height = 18
+    height = row_height * max(len(rows), 1) + _TOP + _BOTTOM
     axes = _Axes((0.0, end / DAY), (0.0, 1.0), ("days", ""), height)
     parts = []
     for i, (name, activities) in enumerate(rows.items()):
-        y = _TOP + i * row
+        y = _TOP + i * row_height
         parts.append(_text(_LEFT - 7, y + 12, name, "end"))
         for activity in activities:
             x = axes.x(activity.start / DAY)
             width = max(round(axes.x(min(activity.end, end) / DAY) - x, 1), 0.4)
-            top, bar_height = (y + 1, row - 3) if activity.kind == HOST_ON else (y + 4, row - 9)
+            top, bar_height = (
+                (y + 1, row_height - 3) if activity.kind == HOST_ON else (y + 4, row_height - 9)
+            )
             parts.append(
                 f'<rect x="{x}" y="{top}" width="{width}" height="{bar_height}" '
                 f'fill="{colours[activity.kind]}"><title>{escape(activity.description)}</title></rect>'

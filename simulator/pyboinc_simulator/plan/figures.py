@@ -1,7 +1,8 @@
-"""The figures of simulated runs, their percentiles over many seeds, and conditions on them.
+"""Metrics of simulated runs, their percentiles across seeds, and ``--fail-if`` conditions.
 
-A figure is a number with a name: ``days``, ``jobs_per_day``, ``wasted``, ...  A condition names a
-percentile, as in ``p95_days>7``, or means the mean, as in ``wasted>0.5``.
+A *figure* is a named metric, such as ``days`` or ``wasted``.  A condition tests a percentile of a
+figure (``p95_days>7``) or, without a prefix, its mean (``wasted>0.5``).  A *plan* is the batch and
+hosts being simulated, and a *sweep* is a set of plans that differ in some parameters.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import DAYS, SHARE, Units, parse_number
 from pyboinc.typed.spelling import suggest_name
 
-#: Each figure of a run, and what it says.
+#: The figures of a run, with the explanations shown to users.
 FIGURES: dict[str, str] = {
     "days": "until the last job was done or had failed; infinite if some were left",
     "tail_days": "of these, after 90 % of the jobs",
@@ -56,25 +57,25 @@ SERVER_JOBS_PER_DAY = 8.8e6
 
 @dataclass(frozen=True)
 class JobCounts:
-    """The numbers of jobs in each state at one time of a run (s)."""
+    """The number of jobs in each state at ``time`` seconds into a run."""
 
     time: float
     waiting: int
-    """Jobs of which nothing has been sent yet."""
+    """Jobs that have not been sent to any host yet."""
     running: int
     done: int
     failed: int
 
 
 HOST_ON = "on"
-"""The kind of the times at which a recorded host is on."""
+"""The :class:`HostActivity` kind for a period in which the host is switched on."""
 
 
 @dataclass(frozen=True)
 class HostActivity:
-    """A time in the life of a recorded host (s): it is on, or works on an instance.
+    """A period (in seconds) in which a host is switched on or holds a job instance.
 
-    ``kind`` is HOST_ON, or how the instance ended; ``description`` says more to people.
+    ``kind`` is HOST_ON or how the instance ended.  ``description`` is its tooltip.
     """
 
     start: float
@@ -95,16 +96,16 @@ class Run:
     samples: tuple[JobCounts, ...] = field(repr=False)
     events: int = 0
     host_activities: Mapping[int, Sequence[HostActivity]] = field(default_factory=dict, repr=False)
-    """What some hosts did, by their numbers."""
+    """The activities of a sample of hosts, by host number."""
 
 
 def _rank(percent: float, runs: int) -> int:
-    """The number of the run at a percentile of *runs*, where the quickest run has the number 1."""
+    """Return the 1-based rank of the given percentile among *runs* sorted values."""
     return max(math.ceil(percent / 100 * runs - 1e-9), 1)
 
 
 def percentile_name(percent: int, runs: int) -> str:
-    """The name of a percentile of *runs*: P99 of 4 runs is the slowest of them."""
+    """Return a label for a percentile; P99 of 4 runs is called "slowest of 4 runs"."""
     if runs == 1:
         return "only run"
     if _rank(percent, runs) == runs:
@@ -113,7 +114,7 @@ def percentile_name(percent: int, runs: int) -> str:
 
 
 SweepValues = tuple[tuple[str, str], ...]
-"""The names and values that tell a plan from the others of its sweep, as they were typed."""
+"""The ``(name, value)`` pairs, as typed, that distinguish a plan within its sweep."""
 
 
 def sweep_name(values: SweepValues) -> str:
@@ -123,7 +124,7 @@ def sweep_name(values: SweepValues) -> str:
 
 @dataclass(frozen=True)
 class Summary:
-    """The runs of one plan, with different seeds; ``sweep_values`` tells the plan from others."""
+    """The runs of one plan with different seeds, and statistics over them."""
 
     runs: tuple[Run, ...]
     sweep_values: SweepValues = ()
@@ -133,20 +134,20 @@ class Summary:
         return sweep_name(self.sweep_values)
 
     def values(self, name: str) -> list[float]:
-        """The values of a figure, from the smallest to the largest."""
+        """Return the figure's value in every run, in ascending order."""
         return sorted(run.figures[name] for run in self.runs)
 
     def percentile(self, name: str, percent: float) -> float:
-        """The smallest value that at least *percent* of the runs do not exceed.
+        """Return the smallest value that at least *percent* % of the runs do not exceed.
 
-        With fewer than 100 runs the 99th is the largest: there is no interpolation.
+        There is no interpolation, so with fewer than 100 runs the 99th is the maximum.
         """
         return self.values(name)[_rank(percent, len(self.runs)) - 1]
 
     def percentiles(self, name: str) -> dict[str, float]:
-        """The median of a figure, its 90th and its 99th percentile, by their names.
+        """Return the median, 90th and 99th percentile of a figure, keyed by label.
 
-        With four runs the last two have the same name, and are one entry.
+        With few runs, labels coincide and the result has fewer entries.
         """
         return {
             percentile_name(percent, len(self.runs)): self.percentile(name, percent)
@@ -176,7 +177,7 @@ _COMPARISONS: dict[str, Callable[[float, float], bool]] = {
 
 @dataclass(frozen=True)
 class Condition:
-    """A condition that fails a plan: a figure, a comparison and a number."""
+    """A ``--fail-if`` condition: a figure's mean or percentile, compared with a threshold."""
 
     text: str
     figure: str
@@ -186,12 +187,12 @@ class Condition:
 
     @classmethod
     def parse(cls, text: str) -> Condition:
-        """Read a condition; ``ConfigurationError`` if *text* is none."""
-        parts = re.fullmatch(r"\s*(?:p(\d+(?:\.\d+)?)_)?(\w+)\s*(>=|<=|>|<)\s*(\S.*?)\s*", text)
+        """Parse a condition; raise ``ConfigurationError`` if *text* is invalid."""
+        match = re.fullmatch(r"\s*(?:p(\d+(?:\.\d+)?)_)?(\w+)\s*(>=|<=|>|<)\s*(\S.*?)\s*", text)
         try:
-            if parts is None:
+            if match is None:
                 raise ValueError
-            percent, name, comparison, number = parts.groups()
+            percent, name, comparison, number = match.groups()
             threshold = parse_number(number, _UNITS.get(name, {}), whole=True)
             if threshold is None:
                 raise ValueError
@@ -220,7 +221,7 @@ class Condition:
 
 
 def find_failures(conditions: Sequence[Condition], summaries: Sequence[Summary]) -> list[str]:
-    """A line for each condition that holds of a summary, with the value at fault."""
+    """Return a message, with the offending value, for each condition that a summary meets."""
     return [
         f"{condition.text}: it is {condition.value(summary):.6g}"
         + (f" with {summary.name}" if summary.name else "")

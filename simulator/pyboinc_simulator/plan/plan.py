@@ -1,8 +1,8 @@
-"""A planned batch of jobs on simulated hosts, and sweeps that try several values of it.
+"""Describes a batch of jobs to simulate (a *plan*), and expands parameter sweeps.
 
-A :class:`Plan` is all that a simulation needs beside a seed.  ``NAME=V1,V2`` (``--sweep``) gives
-the plans with each of some values; the names are the plan's own (``quorum``,
-``delay_bound_days``, ...) and those of ``world/policies.py`` (``adaptive_target``, ...).
+A :class:`Plan` and a seed fully determine a simulation.  ``--sweep NAME=V1,V2`` produces one plan
+per value.  NAME is a field of the plan (``quorum``, ``delay_bound_days``, ...) or a policy from
+``world/policies.py`` (``adaptive_target``, ...).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _POLICIES = tuple(policy.name for policy in fields(Policies))
 
 _GFLOP = {name: (factor, 10**9) for name, (factor, _) in OPERATIONS.items() if "flop" in name}
 
-_NUMBERS: dict[str, tuple[float, float, Units]] = {
+_NUMERIC_FIELDS: dict[str, tuple[float, float, Units]] = {
     "jobs": (1, MAX_JOBS, COUNT),
     "job_gflop": (1e-9, 1e15, _GFLOP),
     "days": (1e-6, MAX_DAYS, DAYS),
@@ -48,18 +48,19 @@ _NUMBERS: dict[str, tuple[float, float, Units]] = {
     "input_bytes": (0, 1e15, BYTES),
     "output_bytes": (0, 1e15, BYTES),
 }
-"""The smallest and the largest value of each number of a plan, and its units; counts are whole."""
+"""The minimum, maximum and accepted units of each numeric field.  Counts must be integers."""
 
 
 @dataclass(frozen=True)
 class Plan:
-    """A batch and its volunteers; ``ConfigurationError`` for values that are not possible.
+    """A batch of jobs and the hosts that run it.  Invalid values raise ``ConfigurationError``.
 
-    * ``hosts``: texts as for ``--hosts`` (:mod:`pyboinc_simulator.volunteers.hosts_flag`);
+    * ``hosts``: values of ``--hosts`` (:mod:`pyboinc_simulator.volunteers.hosts_flag`);
     * ``jobs`` of ``job_gflop`` (billions of floating-point operations) each;
     * ``days``: how long to simulate at most;
-    * ``quorum``: how many instances must agree; ``redundancy``: how many are made at first, if
-      more than the quorum; ``delay_bound_days`` and ``max_errors``: as of a job's limits;
+    * ``quorum``: how many of a job's results must agree;
+    * ``redundancy``: how many copies of a job are sent initially, if more than the quorum;
+    * ``delay_bound_days`` and ``max_errors``: each job's deadline and error limit;
     * ``policies``: pairs of a policy's name and its value.
     """
 
@@ -76,9 +77,9 @@ class Plan:
     policies: tuple[tuple[str, float], ...] = ()
 
     def __post_init__(self) -> None:
-        for name, (min_value, max_value, units) in _NUMBERS.items():
+        for name, (min_value, max_value, units) in _NUMERIC_FIELDS.items():
             value = getattr(self, name)
-            is_possible = min_value <= value <= max_value  # never true of NaN
+            is_possible = min_value <= value <= max_value  # false for NaN
             if not is_possible or (units is COUNT and value % 1):
                 kind = "a whole number" if units is COUNT else "a number"
                 raise ConfigurationError(
@@ -102,31 +103,31 @@ class Plan:
         )
 
     def all_policies(self) -> Policies:
-        """All policies: BOINC's defaults, and those that the plan changes."""
+        """Return BOINC's default policies with this plan's overrides applied."""
         return Policies().with_values(**dict(self.policies))
 
     def with_value(self, name: str, text: str | float) -> Plan:
-        """This plan with another value of *name*, which is the plan's or a policy's."""
+        """Return a copy in which the field or policy *name* is set to the parsed *text*."""
         if name == "hosts":
             return dataclasses.replace(self, hosts=(str(text),))
-        _, _, units = _NUMBERS.get(name, (0, 0, COUNT))
+        _, _, units = _NUMERIC_FIELDS.get(name, (0, 0, COUNT))
         try:
-            value = parse_number(text, units, whole=name in _NUMBERS)
+            value = parse_number(text, units, whole=name in _NUMERIC_FIELDS)
         except ValueError as error:
             raise ConfigurationError(f"{name}: {text!r} {error}") from None
         if value is None:
             raise ConfigurationError(f"{name}: {text!r} is not a number")
-        if name in _NUMBERS:
+        if name in _NUMERIC_FIELDS:
             change: dict[str, Any] = {name: value if units is COUNT else float(value)}
             return dataclasses.replace(self, **change)
         if name not in _POLICIES:
-            possible = [*_NUMBERS, "hosts", *_POLICIES]
+            possible = [*_NUMERIC_FIELDS, "hosts", *_POLICIES]
             raise ConfigurationError(
                 f"there is nothing named {name!r}; {suggest_name(name, possible)}"
             )
         changed = {**dict(self.policies), name: value}
         plan = dataclasses.replace(self, policies=tuple(sorted(changed.items())))
-        plan.all_policies()  # raises if the value is not possible
+        plan.all_policies()  # raises if the value is invalid
         return plan
 
     def draw_population(self, seed: int) -> Population:
@@ -137,7 +138,7 @@ class Plan:
 
 
 def read_sweep(text: str) -> tuple[str, tuple[str, ...]]:
-    """The name and the values of ``NAME=V1,V2``."""
+    """Parse ``NAME=V1,V2`` into the name and its values."""
     name, equals, rest = text.partition("=")
     values = tuple(value.strip() for value in rest.split(";" if ";" in rest else ","))
     if any(re.fullmatch(r"0\d\d", value) for value in values):
@@ -153,7 +154,7 @@ def read_sweep(text: str) -> tuple[str, tuple[str, ...]]:
 
 
 def plans_of_sweeps(plan: Plan, texts: Iterable[str]) -> list[tuple[SweepValues, Plan]]:
-    """Each combination of the values in *texts*, with its plan; without texts only *plan*."""
+    """Return a variant of *plan* for each combination of the ``--sweep`` values in *texts*."""
     sweeps = [read_sweep(text) for text in texts]
     names = [name for name, _ in sweeps]
     for name in names:
@@ -180,7 +181,7 @@ def plans_of_sweeps(plan: Plan, texts: Iterable[str]) -> list[tuple[SweepValues,
 def check_hosts(plan: Plan, population: Population) -> str | None:
     """Return a warning if many hosts can't do a job in time, or None.
 
-    Raises ``ConfigurationError`` if so few can that no job would ever be done.
+    Raises ``ConfigurationError`` if too few hosts can for any job to complete.
     """
     needed = plan.quorum if plan.all_policies().one_result_per_host else 1
     if needed > population.size:
@@ -191,11 +192,11 @@ def check_hosts(plan: Plan, population: Population) -> str | None:
     seconds = plan.job_gflop * GIGA / population.flops
     stay_seconds = population.leaves_at - population.joins_at
     is_able = (seconds <= plan.delay_bound_days * DAY) & (seconds <= stay_seconds)
-    number = int(np.count_nonzero(is_able))
-    if number < needed:
-        raise ConfigurationError(_too_few_hosts(plan, population, seconds, number, needed))
-    unable = population.size - number
-    if unable * 20 < population.size:
+    able_hosts = int(np.count_nonzero(is_able))
+    if able_hosts < needed:
+        raise ConfigurationError(_too_few_hosts(plan, population, seconds, able_hosts, needed))
+    unable = population.size - able_hosts
+    if unable * 20 < population.size:  # under 5 %
         return None
     return (
         f"{unable} of {population.size} hosts can not do a job of {plan.job_gflop:,.15g} GFLOP"
@@ -222,7 +223,7 @@ def _too_few_hosts(
 
 
 def days_text(days: float) -> str:
-    """Return a length of time for people: 1,750,000 days, 9 min 4 s, or "not in time"."""
+    """Format a duration, as in "1,750,000 days" or "9 min 4 s"; infinity is "not in time"."""
     if days == math.inf:
         return "not in time"
     if days < 1:
@@ -231,9 +232,9 @@ def days_text(days: float) -> str:
 
 
 def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[str] = ()) -> str:
-    """The plan in one line, without the values of *swept_names*.
+    """Describe the plan in one line, omitting the values of *swept_names*.
 
-    *host_counts* has how many hosts each plan of the sweep has.
+    *host_counts* holds the number of hosts in each plan of the sweep.
     """
     low, high = min(host_counts), max(host_counts)
     hosts = f"{low:,}" if low == high else f"{low:,} to {high:,}"

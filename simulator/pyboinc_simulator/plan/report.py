@@ -1,7 +1,7 @@
-"""Writes the report on planned batches: one HTML file that loads nothing else.
+"""Renders the results of simulated batches as a single, self-contained HTML page.
 
-It has no script, font or address, so it can be sent by mail and opened years later.  Figures are
-tables, charts are SVG in the page (:mod:`pyboinc_simulator.plan.charts`).
+The page uses no scripts, fonts or external links, so it can be emailed and opened years later.  A
+*plan* is one simulated configuration, run with several seeds; a *sweep* compares several plans.
 """
 
 from __future__ import annotations
@@ -37,10 +37,10 @@ from pyboinc_simulator.plan.plan import days_text
 from pyboinc_simulator.volunteers.availability import DAY
 
 THROUGHPUT_INTERVALS = 60
-"""In how many equal parts a run is divided to draw its throughput."""
+"""The number of equal intervals over which a run's throughput is plotted."""
 
 MAX_THROUGHPUT_LINES = 20
-"""Of how many runs the throughput is drawn, at most."""
+"""The most runs shown in the throughput chart."""
 
 _STYLE = """
 body{font:16px/1.5 system-ui,sans-serif;color:#1d2329;background:#fff;max-width:860px;
@@ -71,9 +71,9 @@ _COLOUR_OF_END = {
 
 
 def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str:
-    """The page about the plans of a sweep, or about one plan.
+    """Return the HTML report on one plan, or on all plans of a sweep.
 
-    *command* is the one that writes the page again.
+    *command* is the command line that reproduces the report.
     """
     body = [f"<h1>{escape(title)}</h1>", f"<p>Repeat: <code>{escape(command)}</code></p>"]
     if len(summaries) == 1:
@@ -133,11 +133,11 @@ def _colour_key() -> str:
 
 
 def _headline_figures(summary: Summary) -> str:
-    days_of = [
+    finish_times = [
         (days_text(value), f"to finish: {name}")
         for name, value in summary.percentiles("days").items()
     ]
-    rest = [
+    other_figures = [
         (days_text(summary.percentile("tail_days", 50)), "of it for the last 10 % (median)"),
         (charts.format_number(summary.mean("jobs_per_day")), "jobs done a day"),
         (
@@ -151,7 +151,7 @@ def _headline_figures(summary: Summary) -> str:
     ]
     tiles = "".join(
         f'<div class="tile"><b>{escape(value)}</b><span>{escape(explanation)}</span></div>'
-        for value, explanation in [*days_of, *rest]
+        for value, explanation in [*finish_times, *other_figures]
     )
     return f'<div class="tiles">{tiles}</div>'
 
@@ -165,7 +165,7 @@ def _throughput_chart(summary: Summary) -> str:
 
 
 def _jobs_per_day(run: Run) -> list[tuple[float, float]]:
-    """Jobs done per day in equal parts of the run, read between its samples."""
+    """Return the run's throughput as ``(day, jobs per day)``, interpolated from its samples."""
     times = [sample.time / DAY for sample in run.samples]
     done = [float(sample.done) for sample in run.samples]
     end = times[-1] or 1.0
@@ -198,7 +198,7 @@ def _job_states_chart(run: Run) -> str:
 def _finish_chart(summary: Summary) -> str:
     finished = [value for value in summary.values("days") if math.isfinite(value)]
     text = f"<p>{len(finished)} of {len(summary.runs)} seeds were finished in time.</p>"
-    if len(finished) < 2:  # a distribution of one value is no picture
+    if len(finished) < 2:  # a single value is not worth a chart
         return text
     marks = list(summary.percentiles("days").items())
     return text + charts.draw_steps(
@@ -263,7 +263,7 @@ def _sweep_section(summaries: Sequence[Summary]) -> str:
         ("results_per_job", "instances sent per job"),
         ("wrong", "wrong outputs accepted"),
     ]
-    drawn = [
+    scatter_plots = [
         charts.draw_points(
             [(plan.name, (plan.percentile("days", 90), plan.mean(figure))) for plan in summaries],
             (f"days to finish, {percentile_name(90, len(summaries[0].runs))}", label),
@@ -271,7 +271,7 @@ def _sweep_section(summaries: Sequence[Summary]) -> str:
         )
         for figure, label in compared_figures
     ]
-    return "<h2>Trade-off</h2>" + _table(head, rows) + "".join(drawn)
+    return "<h2>Trade-off</h2>" + _table(head, rows) + "".join(scatter_plots)
 
 
 def _glossary() -> str:

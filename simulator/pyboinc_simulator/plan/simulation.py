@@ -1,8 +1,8 @@
-"""Simulates planned batches, without a master: each with many seeds, in several processes.
+"""Simulates a *plan* (a batch of identical jobs on given hosts) and measures the result.
 
-One run is one :class:`pyboinc_simulator.world.world.World` from the first job to the last, or until
-the plan's days are over.  Runs are independent, so the results do not depend on the number of
-processes.
+No user program is involved.  Each run drives its own :class:`~pyboinc_simulator.world.world.World`
+until all jobs are finished or the plan's time limit is reached.  A run depends only on its plan and
+seed, so runs can be spread over any number of processes.
 """
 
 from __future__ import annotations
@@ -31,17 +31,17 @@ if TYPE_CHECKING:
     from pyboinc_simulator.world.jobs import HostRecord, Job
 
 MAX_SAMPLES = 400
-"""How many samples a run has at most.  If there are more, every second one is dropped."""
+"""The most job-count samples per run.  Beyond this, every other sample is dropped."""
 
 MAX_RECORDED_HOSTS = 12
-"""For how many hosts it is recorded what they did, if that is wanted."""
+"""The most hosts whose activity is recorded for the report."""
 
 PROGRESS_SECONDS = 0.2
-"""How often a run tells how far it is, in real time."""
+"""The real time between progress reports."""
 
 
 class Progress(NamedTuple):
-    """How far a run is: the share of its jobs (or of its days), its events and its time (s)."""
+    """A run's progress: the fraction completed, the event count and the virtual time (s)."""
 
     share: float
     events: int
@@ -55,7 +55,7 @@ def simulate(
     *,
     record_hosts: bool = False,
 ) -> Run:
-    """Simulate *plan*; with *record_hosts* it is recorded what some hosts did."""
+    """Simulate *plan*.  With *record_hosts*, also record the activity of a sample of hosts."""
     with gc_paused():
         return _Simulation(plan, seed, record_hosts).run(on_progress)
 
@@ -70,16 +70,18 @@ class _Simulation:
         self.has_begun = bytearray(plan.jobs)  # for each job: 1 if an instance was sent, else 0
         self.jobs_begun = 0
         self.host_recorder = _HostRecorder(self.population, self.world) if record_hosts else None
-        self.world.server.on_event = self._record
+        self.world.server.on_event = self._record_event
         self.world.server.on_outcome = self._record_outcome
-        self.finished: dict[int, float] = {}  # when each job was first done or had failed, in order
+        self.finished: dict[int, float] = {}  # each job's first finish time, in time order
         self.failed: set[int] = set()
         self.samples: list[JobCounts] = []
         template = plan.template
         for number in range(plan.jobs):
             self.world.create_job(number, template)
 
-    def _record(self, event: str, job: Job, instance: int | None, host: HostRecord | None) -> None:
+    def _record_event(
+        self, event: str, job: Job, instance: int | None, host: HostRecord | None
+    ) -> None:
         if event == "send" and not self.has_begun[job.sequence]:
             self.has_begun[job.sequence] = 1
             self.jobs_begun += 1
@@ -112,7 +114,9 @@ class _Simulation:
             waste=self._waste(),
             samples=tuple(self.samples),
             events=self.world.clock.event_count,
-            host_activities={} if self.host_recorder is None else self.host_recorder.until(end),
+            host_activities={}
+            if self.host_recorder is None
+            else self.host_recorder.activities_until(end),
         )
 
     def _record_outcome(self, job: Job, assimilation: Assimilation) -> None:
@@ -163,25 +167,25 @@ class _Simulation:
         return {cause: flops / total if total else 0.0 for cause, flops in waste.items()}
 
 
-_HOW_IT_ENDED = {
+_END_LABELS = {
     "wrong": "wrong",
     "error": "error",
     "expire": "deadline missed",
     "abort": "aborted",
 }
-"""How an instance ended, by the event of the server's trace; all others are successes."""
+"""The label for each server event that ends a job instance.  Other events mean success."""
 
 
 class _HostRecorder:
-    """Records what some hosts do, for a picture."""
+    """Records the activity of a sample of hosts for the report's timeline."""
 
     def __init__(self, population: Population, world: World) -> None:
         self.population, self.world = population, world
         step = max(population.size // MAX_RECORDED_HOSTS, 1)
-        self.instances: dict[int, list[HostActivity]] = {  # by the number of the host
+        self.instances: dict[int, list[HostActivity]] = {  # by host number
             host: [] for host in range(0, population.size, step)[:MAX_RECORDED_HOSTS]
         }
-        self.sent_at: dict[tuple[int, int], float] = {}  # by the numbers of job and instance
+        self.sent_at: dict[tuple[int, int], float] = {}  # by job and instance number
 
     def record(self, event: str, job: Job, instance: int | None, host: HostRecord) -> None:
         activities = self.instances.get(host.number)
@@ -191,24 +195,24 @@ class _HostRecorder:
         if event == "send":
             self.sent_at[key] = now
         elif key in self.sent_at:
-            end = _HOW_IT_ENDED.get(event, "success")
+            end = _END_LABELS.get(event, "success")
             description = f"job_{job.sequence}, instance {instance}: {end}"
             activities.append(HostActivity(self.sent_at.pop(key), now, end, description))
 
-    def until(self, end: float) -> dict[int, list[HostActivity]]:
-        """What each host did until *end*: when it was on, and its instances."""
+    def activities_until(self, end: float) -> dict[int, list[HostActivity]]:
+        """Return each host's uptime periods up to *end*, followed by its job instances."""
         return {
             host: [*self._times_on(host, end), *activities]
             for host, activities in self.instances.items()
         }
 
     def _times_on(self, host: int, end: float) -> Iterator[HostActivity]:
-        """The times until *end* at which the host was on."""
-        # A new object is needed, because the simulated host's own object can not go back in time.
+        """Yield the periods up to *end* in which the host was on."""
+        # Use a fresh Availability, because the simulated host's own can't go back in time.
         availability = self.population.availability(host)
         description = f"on ({self.population.flops[host] / GIGA:.3g} GFLOPS a core)"
         start = availability.next_up_time()
-        for _ in range(2_000):  # more could not be told apart in a picture
+        for _ in range(2_000):  # a chart can't resolve more periods
             if start >= end:
                 return
             availability.advance_to(start)

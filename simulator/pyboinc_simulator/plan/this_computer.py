@@ -1,4 +1,4 @@
-"""How fast this computer is, and how long it would take for a batch."""
+"""Benchmarks this computer, to estimate how long it would take to run a batch by itself."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ _ADDITIONS_PER_ROUND = 100_000
 _ROUNDS = 30
 
 _OPERATIONS_PER_ADDITION = 14.5
-"""How many operations BOINC's benchmark (Whetstone) counts in the time of one addition here.
+"""The operations that BOINC's Whetstone benchmark performs in the time of one timed addition.
 
-On an Intel Xeon at 2.6 GHz the benchmark gives 4.5 GFLOPS, and a core does 0.31 billion such
-additions a second.
+Calibrated on a 2.6 GHz Intel Xeon, where the benchmark gives 4.5 GFLOPS and a core does 0.31
+billion such additions per second.
 """
 
 
 def describe_time_alone(*batches: tuple[float, float]) -> str:
-    """Say how long this computer would need for any of *batches*, each job done once.
+    """Describe the range of times that this computer would need for *batches*, without retries.
 
-    A batch is the size of all its jobs together, and that of the largest one (GFLOP).
+    Each batch is a pair: the total size of its jobs and the size of the largest, in GFLOP.
     """
     days = [
         max(total / count_cores(), largest) / measure_gflops() / DAY for total, largest in batches
@@ -37,11 +37,10 @@ def describe_time_alone(*batches: tuple[float, float]) -> str:
 
 @cache
 def measure_gflops() -> float:
-    """The speed of a core of this computer, to two digits, as BOINC measures it at volunteers.
+    """Estimate the GFLOPS that BOINC's benchmark would report for one core, to two digits.
 
-    It is estimated from additions, each of which has to wait for the sum before it, as operations
-    do in BOINC's benchmark.  The quickest of many short rounds counts, because other programs can
-    only make a round slower.
+    This times a chain of dependent additions, like the operations in BOINC's benchmark.  It uses
+    the fastest of many short rounds, because other programs can only slow a round down.
     """
     numbers, sums = np.ones(_ADDITIONS_PER_ROUND), np.empty(_ADDITIONS_PER_ROUND)
     quickest = min(_time_additions(numbers, sums) for _ in range(_ROUNDS))

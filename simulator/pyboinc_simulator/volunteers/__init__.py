@@ -1,1 +1,1 @@
-"""Who does the jobs: hosts, when they are on, and how fast they are."""
+"""Models of volunteer computers (hosts): their speed, reliability and availability."""

@@ -1,15 +1,15 @@
-"""When a host is up: its times up and down, computed only as far as they are needed.
+"""Models when a simulated host is up (switched on) and down, computed lazily.
 
-A host's life is a row of cycles: it is up until ``up_until``, and then down until ``down_until``,
-when the next cycle begins.  A model, such as :class:`RandomUpTimes`, gives these two times of the
-n-th cycle from its start.  It draws by number, so that the same cycle always has the same times.
-None of these times is an event, which saves much time.
+A host's life is a sequence of *cycles*: it is up until ``up_until``, then down until
+``down_until``, when the next cycle begins.  A model such as :class:`RandomUpTimes` computes both
+times for the n-th cycle.  Its random numbers are indexed by n, so a cycle can be recomputed at any
+time.  Going up or down is not a simulation event, which saves a lot of run time.
 
-A host is up when it joins and begins a new up-time then, unless the model says otherwise.
-With long-tailed down-times that matters: see ``presets.seti_all_iid()``.
+Unless the model says otherwise, a host starts a fresh up-time when it joins.  This matters with
+long-tailed down-times: see ``presets.seti_all_iid()``.
 
-All times of cycles are multiples of 2**-20 s (about a microsecond), so that sums of them are
-exact and the last bit of a machine's logarithm makes no difference.
+Cycle times are multiples of a *tick*, 2**-20 s (about a microsecond).  This keeps their sums exact
+and hides last-bit differences between platforms' logarithms.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ DAY = 86_400.0
 HOUR = 3_600.0
 
 FOREVER = 2.0**30
-"""Seconds (34 years) that no simulation lasts: later times count as never."""
+"""A time (34 years) beyond any simulation.  Later times are treated as never."""
 
-_MAX_REMEMBERED_CYCLES = 16
-"""How many of the cycles after the present one a host remembers, at most."""
+_MAX_CACHED_CYCLES = 16
+"""The most future cycles that a host caches."""
 
 TICKS_PER_SECOND = 2.0**20
 _TICKS_PER_HOUR = HOUR * TICKS_PER_SECOND
@@ -39,20 +39,19 @@ _MAX_HOURS = FOREVER / HOUR
 
 
 class AvailabilityModel(Protocol):
-    """How cycles follow one another; shared by many hosts."""
+    """A stateless generator of up/down cycles, shared by many hosts."""
 
     def cycle(self, stream: int, n: int, start: float) -> tuple[float, float]:
-        """Until when a host is up, and then down, in its *n*-th cycle, which begins at *start*."""
+        """Return ``(up_until, down_until)`` of the *n*-th cycle, which begins at *start*."""
         ...
 
 
 class Availability:
-    """The times up and down of one host, from its joining on.
+    """A forward-only cursor over one host's up- and down-times, starting when the host joins.
 
-    :meth:`advance_to` moves it on, never back.  :attr:`uptime`, :attr:`is_up` and
-    :meth:`next_up_time` are about the time that it was moved to.  After *leaves_at* the host is
-    down for ever.  Until ``up_until`` its uptime is the time plus ``uptime_offset``, which is
-    quicker than to call :attr:`uptime`.
+    :attr:`uptime`, :attr:`is_up` and :meth:`next_up_time` refer to the time last passed to
+    :meth:`advance_to`.  After *leaves_at* the host is down for ever.  Before ``up_until``, hot
+    paths can compute the uptime as ``time + uptime_offset`` instead of calling :attr:`uptime`.
     """
 
     __slots__ = (
@@ -77,7 +76,7 @@ class Availability:
         self._model, self._stream, self._leaves_at = model, stream, leaves_at
         self._cycle_number = 0
         self._next_cycles: list[tuple[float, float]] = []
-        """The cycles after the present one, as far as they have been asked for."""
+        """The cached cycles that follow the current one."""
         joins_at = _round_to_tick(joins_at)
         self._now = joins_at
         self.uptime_offset = -joins_at
@@ -91,16 +90,16 @@ class Availability:
         return up_until, (down_until if down_until < FOREVER else math.inf)
 
     def _later_cycle(self, index: int, start: float) -> tuple[float, float]:
-        """The *index*-th cycle after the present one, counted from 0, which begins at *start*."""
+        """Return the future cycle that begins at *start*; *index* 0 is the next cycle."""
         if index < len(self._next_cycles):
             return self._next_cycles[index]
         cycle = self._cycle(self._cycle_number + 1 + index, start)
-        if index < _MAX_REMEMBERED_CYCLES:
+        if index < _MAX_CACHED_CYCLES:
             self._next_cycles.append(cycle)
         return cycle
 
     def advance_to(self, time: float) -> None:
-        """Move to *time*, which is never before the one moved to last."""
+        """Move the cursor to *time*, which must not be earlier than its current position."""
         self._now = time
         while time >= self.down_until:
             start = self.down_until
@@ -121,7 +120,7 @@ class Availability:
         return self._now < self.up_until
 
     def next_up_time(self) -> float:
-        """The earliest time from now on at which the host is up; inf: never again."""
+        """Return the earliest time from now on at which the host is up, or infinity."""
         if self._now < self.up_until:
             return self._now
         index, start = 0, self.down_until
@@ -133,7 +132,7 @@ class Availability:
         return start
 
     def time_of_uptime(self, uptime: float) -> float:
-        """The time, not before now, at which *uptime* will be reached; inf: never."""
+        """Return the time, now or later, at which the host reaches *uptime*, or infinity."""
         offset, up_until, down_until = self.uptime_offset, self.up_until, self.down_until
         index = 0
         while uptime - offset > up_until:
@@ -158,13 +157,13 @@ class AlwaysUp:
 
 @dataclass(frozen=True)
 class RandomUpTimes:
-    """Up- and down-times that are drawn one after the other, independent of one another (hours)."""
+    """Up- and down-times drawn independently from two distributions, in hours."""
 
     up: Distribution
     down: Distribution
 
     def cycle(self, stream: int, n: int, start: float) -> tuple[float, float]:
-        """Draw an up-time and a down-time; each is at least one tick, so that time goes on."""
+        """Draw an up-time and a down-time, each at least one tick so that time advances."""
         up = self.up.quantile(uniform(stream, 2 * n))
         down = self.down.quantile(uniform(stream, 2 * n + 1))
         up = up if up < _MAX_HOURS else _MAX_HOURS
@@ -175,10 +174,10 @@ class RandomUpTimes:
 
 @dataclass(frozen=True)
 class DailyWindow:
-    """Up in a window of each day (or of some days of the week), at the host's own time of day.
+    """Up for *hours* a day on *days* days of the week, at a time of day that varies by host.
 
-    A host that joins outside its window is down until the next one.  The window begins up to an
-    hour later on one day than on another.
+    A host that joins outside its window is down until the next one.  Each day's window starts with
+    a random delay of up to an hour.
     """
 
     hours: float
@@ -192,12 +191,12 @@ class DailyWindow:
             )
 
     def cycle(self, stream: int, n: int, start: float) -> tuple[float, float]:
-        """The end of the window that *start* lies in, and the start of the next window.
+        """Return the end of the window that contains *start*, and the start of the next one.
 
-        If *start* lies in no window, the up-time ends at once.
+        If *start* is outside every window, the cycle's up-time is empty.
         """
-        week_start = uniform(stream, 0) * 7 * DAY  # so that its days off differ as well
-        # A window may begin late: look at the day before, too.
+        week_start = uniform(stream, 0) * 7 * DAY  # varies both time of day and days off
+        # Start a day early, because the previous day's window may still be open.
         day = math.floor((start - week_start) / DAY) - 1
         while True:
             window_start, window_end = self._window(stream, week_start, day)
@@ -226,8 +225,8 @@ class DailyWindow:
 class HostTrace:
     """Recorded up-times of one host (s), repeated after *period* seconds.
 
-    If it is *shifted*, it begins at a time of the record that the host draws, so that hosts with
-    the same record are not up and down together.
+    If *shifted*, each host starts at a random offset into the record, so that hosts sharing a
+    record do not go up and down together.
     """
 
     starts: tuple[float, ...]
@@ -236,15 +235,15 @@ class HostTrace:
     shifted: bool = False
 
     def __post_init__(self) -> None:
-        # In ticks, or a cycle could begin a rounding error before its up-time.
+        # Round to ticks, or a cycle could begin a rounding error before its up-time.
         for name in ("starts", "stops"):
             object.__setattr__(self, name, tuple(map(_round_to_tick, getattr(self, name))))
         object.__setattr__(self, "period", _round_to_tick(self.period))
 
     def cycle(self, stream: int, n: int, start: float) -> tuple[float, float]:
-        """The end of the recorded up-time that *start* lies in, and the start of the next one.
+        """Return the end of the up-time that contains *start*, and the start of the next one.
 
-        If *start* lies in no up-time, the up-time ends at once.
+        If the host is down at *start*, the cycle's up-time is empty.
         """
         shift = _round_to_tick(uniform(stream, 0) * self.period) if self.shifted else 0.0
         repeats, record_time = divmod(start + shift, self.period)
@@ -268,14 +267,11 @@ class HostTraces:
         return tuple(replace(trace, shifted=True) for trace in self.traces)
 
     def of_host(self, number: int) -> HostTrace:
-        """The up-times of the *number*-th host.
-
-        If there are more hosts than traces, the traces are used again, but shifted.
-        """
+        """Return the trace for host *number*.  Traces are reused, shifted, if they run out."""
         repeats, index = divmod(number, len(self.traces))
         return self._shifted[index] if repeats else self.traces[index]
 
 
 def _round_to_tick(time: float) -> float:
-    """*time* as a multiple of the tick."""
+    """Round *time* down to a whole number of ticks."""
     return math.floor(time * TICKS_PER_SECOND) / TICKS_PER_SECOND

@@ -1,10 +1,10 @@
-"""Numbers that look random and depend on nothing but (seed, host, what, n).
+"""Stateless pseudorandom numbers, determined entirely by (seed, host, purpose, n).
 
-What a host draws must not depend on the order in which events are handled, so no generator here has
-a state.  A number is a hash of its place::
+A simulated host's random numbers must not depend on the order in which events are handled, so each
+number is a hash of its coordinates::
 
-    stream(seed, host, what) = mix(mix(mix(seed) + host) + what)
-    uniform(stream, n)       = upper 53 bits of mix(stream + (n + 1) * GOLDEN), / 2**53: in [0, 1)
+    stream(seed, host, purpose) = mix(mix(mix(seed) + host) + purpose)
+    uniform(stream, n)          = (upper 53 bits of mix(stream + (n + 1) * GOLDEN)) / 2**53
 
 with 64-bit integers throughout.  ``mix`` and ``GOLDEN`` are SplitMix64's (Steele, Lea and Flood,
 "Fast splittable pseudorandom number generators", OOPSLA 2014), whose n-th number is by
@@ -26,7 +26,7 @@ _FIRST_FACTOR: Final = 0xBF58476D1CE4E5B9
 _SECOND_FACTOR: Final = 0x94D049BB133111EB
 _UNIT_SCALE: Final = 2.0**-53
 
-# What is drawn: never renumber these, or recorded seeds would mean something else.
+# The purposes of draws.  Never renumber them: existing seeds would give different results.
 SPEED, CORES, UP, DOWN, LIFETIME, JOINING, ERROR, WRONG, BACKOFF, TRUST, NETWORK = range(11)
 RELIABILITY, CONNECTION = range(11, 13)
 
@@ -41,12 +41,12 @@ def _mix(word: int) -> int:
 
 
 def stream(seed: int, host: int, purpose: int) -> int:
-    """The key of the numbers that *host* draws for *purpose* (one of this module's constants)."""
+    """Return the key of *host*'s random stream for *purpose*, one of this module's constants."""
     return _mix((_mix((_mix(seed & _MASK) + host) & _MASK) + purpose) & _MASK)
 
 
 def uniform(stream: int, n: int) -> float:
-    """The *n*-th number of *stream*, in [0, 1); n counts from 0."""
+    """Return the *n*-th number of *stream* (counting from 0), uniform in [0, 1)."""
     word = (stream + (n + 1) * GOLDEN) & _MASK
     word = ((word ^ (word >> 30)) * _FIRST_FACTOR) & _MASK
     word = ((word ^ (word >> 27)) * _SECOND_FACTOR) & _MASK
@@ -60,12 +60,12 @@ def _mix_array(words: WordArray) -> WordArray:
 
 
 def streams(seed: int, hosts: NDArray[np.integer], purpose: int) -> WordArray:
-    """The keys of many hosts: element i is ``stream(seed, hosts[i], what)``."""
+    """Vectorised :func:`stream`: element i is ``stream(seed, hosts[i], purpose)``."""
     first = np.uint64(_mix(seed & _MASK))
     return _mix_array(_mix_array(hosts.astype(np.uint64) + first) + np.uint64(purpose))
 
 
 def uniforms(streams: WordArray, n: int | NDArray[np.integer]) -> FloatArray:
-    """:func:`uniform` for arrays, which are broadcast against each other."""
+    """Vectorised :func:`uniform`; *streams* and *n* are broadcast against each other."""
     steps = (np.array(n, np.uint64, ndmin=1) + np.uint64(1)) * np.uint64(GOLDEN)
     return (_mix_array(streams + steps) >> np.uint64(11)).astype(np.float64) * _UNIT_SCALE

@@ -1,16 +1,16 @@
-"""Reads ``--hosts``: a number, presets, or a TOML file that describes groups of hosts.
+"""Parses the simulator's ``--hosts`` option: a count, presets, or a TOML file of host groups.
 
 ::
 
-    200                                          so many of the usual volunteers
-    einstein-2016:500                            a preset and how many
+    200                                          200 hosts of the default preset
+    einstein-2016:500                            a preset and a count
     einstein-2016/daily:500                      ... with another availability
     einstein-2016/seti-all-iid@24h:500           ... with no down-time longer than a day
     lhc-2024/0.7:20                              ... up 70 % of the time
-    seti-2016-all:900+lhc-2024/always:10         some groups, joined by + or given one by one
+    seti-2016-all:900+lhc-2024/always:10         several groups (or repeat the option)
     hosts.toml                                   groups described in a file
 
-A file has a table for each group; what a table leaves out is the preset's::
+A file has one table per group.  Omitted keys default to the preset's values::
 
     [[hosts]]
     count = 900
@@ -19,7 +19,7 @@ A file has a table for each group; what a table leaves out is the preset's::
     lifetime_days = "weibull:0.58,135"
     error_rate = "uniform:0,0.1"
 
-Numbers may be distributions, as texts (:mod:`pyboinc.faults.distributions`).
+A host property may be a distribution, written as a string (:mod:`pyboinc.faults.distributions`).
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _EXAMPLES = (
 
 
 def read_hosts(texts: Iterable[str]) -> tuple[HostGroup, ...]:
-    """The groups of hosts that *texts* describe; ``ConfigurationError`` if one does not."""
+    """Parse ``--hosts`` values into host groups; raise ``ConfigurationError`` if invalid."""
     groups = [group for text in texts for group in _read_groups(text.strip())]
     if not sum(group.count for group in groups):
         raise ConfigurationError(f"--hosts: there are no hosts; {_EXAMPLES}")
@@ -70,7 +70,7 @@ def read_hosts(texts: Iterable[str]) -> tuple[HostGroup, ...]:
 
 
 def name_default_preset(text: str) -> str:
-    """*text* with the preset that a number alone stands for."""
+    """Prefix a bare count with the default preset's name; return other *text* unchanged."""
     return f"{presets.DEFAULT_HOSTS}:{text}" if _is_number(text) else text
 
 
@@ -94,7 +94,7 @@ def _read_group(text: str) -> HostGroup:
 
 
 def find_preset(name: str) -> HostGroup:
-    """The group of hosts of this name, without a count."""
+    """Return the preset called *name*, with a count of zero."""
     if name not in presets.HOSTS:
         raise ConfigurationError(
             f"there is no preset of hosts {name!r}; {suggest_name(name, presets.HOSTS)}"
@@ -103,7 +103,7 @@ def find_preset(name: str) -> HostGroup:
 
 
 def read_availability(text: str) -> AvailabilityModel:
-    """The model that *text* names: a preset, perhaps with ``@24h``, or a share of time up."""
+    """Parse an availability: a preset or a fraction of time up, with an optional ``@24h`` cap."""
     name, at, max_down = text.partition("@")
     share = _number_or_none(name)
     if share is not None:
@@ -142,7 +142,7 @@ def _limit_down_times(
 
 
 def _number_or_none(value: object, units: Units = COUNT) -> float | None:
-    """*value* as a number, or None if it is something else, such as True or NaN."""
+    """Return *value* as a float, or None if it is not a number (True and NaN are not)."""
     try:
         number = parse_number(value, units)
         return None if number is None else float(number)
@@ -153,7 +153,7 @@ def _number_or_none(value: object, units: Units = COUNT) -> float | None:
 
 
 def _is_number(text: str, units: Units = COUNT) -> bool:
-    """Whether *text* is a number, even one that can be read in two ways."""
+    """Return whether *text* looks like a number, even an ambiguous one."""
     try:
         return parse_number(text, units) is not None
     except ValueError:
@@ -176,7 +176,7 @@ def _read_count(place: str, value: object) -> int:
 
 
 class _Property(NamedTuple):
-    """The possible values of a property of hosts, and the units that may follow a number."""
+    """The valid range of a host property, its unit for messages, and the accepted suffixes."""
 
     min_value: float
     max_value: float
@@ -202,13 +202,13 @@ _AVAILABILITY_KEYS = {
     "daily_hours": {"days_a_week"},
     "trace": {"trace_period_days"},
 }
-"""The keys that say when hosts are up, and the keys that may go with each; a table has one."""
+"""The mutually exclusive keys that define availability, each with its allowed companion keys."""
 _COMPANION_KEYS = sorted(set().union(*_AVAILABILITY_KEYS.values()))
 _KEYS = ("count", "preset", *_PROPERTIES, *_AVAILABILITY_KEYS, *_COMPANION_KEYS)
 
 
 def read_file(path: Path) -> list[HostGroup]:
-    """The groups of a TOML file; ``ConfigurationError`` names the file, the table and the key."""
+    """Read host groups from a TOML file.  Errors name the file, the table and the key."""
     try:
         path = find_spelling_on_disk(path)
         data = parse_toml(path.read_bytes(), path)
@@ -224,7 +224,7 @@ def read_file(path: Path) -> list[HostGroup]:
 
 
 def _read_table(path: Path, number: int, table: object) -> HostGroup:
-    """The group that a *table* describes; an error gets the place in the file."""
+    """Parse one ``[[hosts]]`` table, prefixing errors with its position in the file."""
     place = f"{path}, [[hosts]] number {number}"
     try:
         if not isinstance(table, dict):
@@ -236,14 +236,14 @@ def _read_table(path: Path, number: int, table: object) -> HostGroup:
 
 
 class _HostTable:
-    """One table ``[[hosts]]`` of a file in *folder*."""
+    """The parser for one ``[[hosts]]`` table.  Trace files are found relative to *folder*."""
 
     def __init__(self, folder: Path, table: dict[str, Any]) -> None:
         self.folder = folder
         self.table = table
 
     def read_group(self) -> HostGroup:
-        """The group, without its count."""
+        """Return the group that the table describes; the caller sets its count."""
         for key in self.table:
             if key not in _KEYS:
                 raise ConfigurationError(f"there is no key {key!r}; {suggest_name(key, _KEYS)}")
@@ -267,7 +267,7 @@ class _HostTable:
                 f"{key} is {value!r}, neither a number nor a distribution as a text"
             )
         distribution = constant(number) if number is not None else parse(str(value), units)
-        # Nearly all values must be possible, not all, because a normal distribution has no ends.
+        # Check the 1st and 99th percentiles only, because a normal distribution is unbounded.
         ends = [distribution.quantile(u) for u in (0.01, 0.99)]
         if not all(min_value <= end <= max_value for end in ends):
             raise ConfigurationError(
@@ -277,16 +277,16 @@ class _HostTable:
 
     def _read_core_counts(self, value: dict[str, Any]) -> Distribution:
         parts = {_number_or_none(cores): _number_or_none(share) for cores, share in value.items()}
-        numbers = {
+        shares = {
             int(cores): share
             for cores, share in parts.items()
             if cores and share and 1 <= cores <= 4096 and share > 0
         }
-        if not numbers or len(numbers) < len(value):
+        if not shares or len(shares) < len(value):
             raise ConfigurationError(
                 f"cores = {value!r} can not be; write for example {{4 = 0.6, 8 = 0.4}}"
             )
-        return presets.weighted_values(numbers)
+        return presets.weighted_values(shares)
 
     def _read_availability(
         self, preset_model: AvailabilityModel | HostTraces
@@ -306,7 +306,7 @@ class _HostTable:
     def _read_model(
         self, key: str, preset_model: AvailabilityModel | HostTraces
     ) -> AvailabilityModel | HostTraces:
-        """The model that *key* and its companions describe; the preset's if *key* is not there."""
+        """Build the model that *key* and its companions describe, or return *preset_model*."""
         value = self.table.get(key)
         if key == "up_hours":
             if "down_hours" not in self.table:

@@ -1,8 +1,8 @@
-"""A population of hosts, with a numpy column for each of their properties.
+"""A population of simulated hosts, stored as one numpy array (column) per property.
 
-:class:`HostGroup` describes a group of similar hosts by distributions; :class:`Population` draws
-the columns of some groups from a seed, a million hosts in a second or two.  The properties of a
-host depend on the seed, its number and its own group alone.
+A :class:`HostGroup` describes similar hosts by distributions.  :class:`Population` samples groups
+from a seed, at a million hosts in a second or two.  A host's properties depend only on the seed,
+its number and its own group.
 """
 
 from __future__ import annotations
@@ -32,16 +32,16 @@ ZERO, ONE, FIVE, INFINITE = map(constant, (0.0, 1.0, 5.0, math.inf))
 ALWAYS = AlwaysUp()
 
 MAX_HOSTS = 10_000_000
-"""Hosts of a population: more than BOINC has ever had, and about 1 GB of columns."""
+"""The largest population: more hosts than BOINC has ever had, and about 1 GB of arrays."""
 
 
 @dataclass(frozen=True)
 class HostGroup:
     """A group of hosts: how many, and the distributions of their properties.
 
-    * ``speed_gflops``: of one core; ``cores``: how many, rounded to a whole number;
-    * ``availability``: when they are up; ``joining_days`` from the start of the simulation,
-      ``lifetime_days`` from joining to leaving for ever;
+    * ``speed_gflops``: the speed of one core; ``cores``: their number, rounded to an integer;
+    * ``availability``: when the hosts are switched on;
+    * ``joining_days``: when a host joins; ``lifetime_days``: how long it stays after that;
     * ``error_rate``: the probability that an instance ends in a client error; ``wrong_rate``: that
       the output of an instance without an error is wrong.  Both are drawn once for each host, so
       some hosts are good and some are bad;
@@ -62,11 +62,11 @@ class HostGroup:
 
 
 class Population:
-    """The hosts of some groups, drawn from *seed*; ``ConfigurationError`` if there are none.
+    """The hosts of *groups*, sampled from *seed*.  Raises ``ConfigurationError`` if empty.
 
-    Each column is a numpy array with an element for each host: ``flops`` (of one core),
-    ``cores`` (int32), ``joins_at`` and ``leaves_at`` (s; inf), ``error_rate``, ``wrong_rate``,
-    ``downstream`` and ``upstream`` (bytes/s; inf), ``latency`` (s).
+    Each array has one element per host.  ``flops`` is per core.  ``joins_at``, ``leaves_at`` and
+    ``latency`` are in seconds, ``downstream`` and ``upstream`` in bytes per second.  ``leaves_at``
+    and the bandwidths may be infinite.
     """
 
     flops: FloatArray
@@ -99,7 +99,7 @@ class Population:
             setattr(self, name, np.concatenate([part[name] for part in columns]))
 
     def availability(self, host: int) -> Availability:
-        """The times up and down of *host*: a new object, which begins when it joins."""
+        """Return a new cursor over *host*'s up- and down-times, positioned at its join time."""
         group = 0
         if len(self._models) > 1:
             group = int(np.searchsorted(self._first_hosts, host, "right")) - 1
@@ -123,7 +123,7 @@ class _GroupDraws:
         joins_at = self._round_to_ticks(self._draw(group.joining_days, draws.JOINING) * DAY)
         lifetime = self._draw(group.lifetime_days, draws.LIFETIME) * DAY
         return {
-            # To a thousand FLOPS: the last bit of a machine's logarithm makes no difference.
+            # Round to 1,000 FLOPS, to hide last-bit differences between platforms' logarithms.
             "flops": np.maximum(np.rint(self._draw(group.speed_gflops, draws.SPEED) * 1e6), 1)
             * 1e3,
             "cores": np.maximum(np.rint(self._draw(group.cores, draws.CORES)), 1).astype(np.int32),
@@ -137,10 +137,10 @@ class _GroupDraws:
         }
 
     def _draw(self, distribution: Distribution, purpose: int, n: int = 0) -> FloatArray:
-        if distribution.family == "constant":  # as in most columns
+        if distribution.family == "constant":  # the common case
             return np.full(len(self.hosts), distribution.quantile(0.0))
         drawn = draws.uniforms(draws.streams(self.seed, self.hosts, purpose), n)
-        # Not by numpy, whose formulas differ in the last bit from machine to machine.
+        # Avoid numpy's functions here: their last bit differs from machine to machine.
         return np.fromiter(map(distribution.quantile, drawn.tolist()), np.float64, len(drawn))
 
     def _round_to_ticks(self, times: FloatArray) -> FloatArray:

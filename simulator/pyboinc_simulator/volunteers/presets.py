@@ -1,11 +1,11 @@
-"""Presets of hosts and of their availability, each with its source.
+"""Named presets for simulated hosts and their availability, each with its source.
 
-A mark says how far its numbers can be trusted: **[V]** read in a program's source or in
-published data, or computed from them; **[A]** in an abstract or an excerpt; **[M]** recalled
-and not verified, or an assumption of ours.  No test compares anything with an [M].
+Tags rate the evidence: **[V]** verified in source code or published data, or computed from them;
+**[A]** taken from an abstract or excerpt; **[M]** from memory and unverified, or our own
+assumption.  No test relies on an [M] value.  ComBoS and BoSS are other BOINC simulators.
 
-``HOSTS["seti-2016-all"]()`` is a group of hosts (without a count), ``AVAILABILITY["daily"]()``
-a model of their times up.  The names are those of the functions, with hyphens.
+``HOSTS["seti-2016-all"]()`` returns a host group (without a count) and ``AVAILABILITY["daily"]()``
+an availability model.  A preset's name is its function's name with hyphens.
 """
 
 from __future__ import annotations
@@ -25,29 +25,28 @@ from pyboinc_simulator.volunteers.population import ONE, HostGroup
 WEEK_HOURS = 168.0
 
 MEAN_CYCLE_HOURS = 24.0
-"""Mean hours of an up- and a down-time together where only the share of time up is known [M]."""
+"""The mean length of an up/down cycle, assumed where only the fraction up is known [M]."""
 
 
 # ---------------------------------------------------------------- availability
 
 
 def always() -> AlwaysUp:
-    """Up from joining to leaving: a cluster's node, and the yardstick of analytic checks."""
+    """Always up, like a cluster node; the baseline for analytic checks."""
     return AlwaysUp()
 
 
 def seti_all_iid() -> RandomUpTimes:
-    """SETI@home, hosts whose times are random: Weibull up, log-normal down (hours) [V].
+    """SETI@home's hosts with random availability: Weibull up, log-normal down (hours) [V].
 
     Parameters as ComBoS (parameters.xml @1078912) and BoSS (CLIENT_AVAILABILITY_ALL_RANDOM_HOSTS)
     use them [V]; originally Javadi, Kondo, Vincent, Anderson, "Discovering statistical models of
     availability in large distributed systems", TPDS 22(11), 2011, row "all iid hosts" [M].
 
-    Mean up 10.35 h (median 1.17), mean down 31.8 h (median 0.56): in the long run a host is
-    up 0.246 of the time.  But it begins up, so that the mean over a day is 0.616, over a
-    week 0.520, over 30 days 0.434, over a year 0.315.  For a long campaign cap the down-times
-    (``seti-all-iid@7d``: about 0.50 at any horizon) and describe who stays away longer by a
-    lifetime.
+    Mean up 10.35 h (median 1.17), mean down 31.8 h (median 0.56), so the long-run fraction up is
+    0.246.  Hosts are up at first, so it averages 0.616 over the first day, 0.520 over a week,
+    0.434 over 30 days and 0.315 over a year.  For long simulations, cap the down-times
+    (``seti-all-iid@7d`` gives about 0.50 at any horizon) and model longer absences as a lifetime.
     """
     return RandomUpTimes(parse("weibull:0.393,2.964"), parse("lognormal:-0.586,2.844"))
 
@@ -56,7 +55,7 @@ def seti_cluster_x() -> RandomUpTimes:
     """The well-behaved hosts of SETI@home: up 0.567 of the time [V the values].
 
     Gamma up (mean 15.58 h), hyper-exponential down with three phases (mean 11.92 h), as in
-    rolan018/combos, parameters.xml [V]; one of Javadi's clusters, which is not known [M].
+    rolan018/combos, parameters.xml [V]; one of Javadi's clusters, but which is unknown [M].
     """
     down = parse("hyperexponential:0.338,0.029,0.390,30.121,0.272,1.069")
     return RandomUpTimes(parse("gamma:0.357,43.652"), down)
@@ -82,10 +81,9 @@ def bce_onoff() -> RandomUpTimes:
 def on_fractions_2006() -> AvailabilityModel:
     """SETI@home, 4 to 10 February 2006, more than 330,000 hosts: up 0.612 of the time [A].
 
-    BOINC running 0.81 of the time, computing 0.84 of that, with a CPU efficiency of 0.90:
-    Anderson and Fedak, "The computational and storage potential of volunteer computing",
-    CCGrid 2006 (slides).  How long the single times are is not published: a cycle of a day is ours
-    [M].
+    BOINC runs 0.81 of the time and computes for 0.84 of that, at a CPU efficiency of 0.90 (Anderson
+    and Fedak, "The computational and storage potential of volunteer computing", CCGrid 2006,
+    slides).  Interval lengths are not published; we assume a one-day cycle [M].
     """
     return random_up_times(0.81 * 0.84 * 0.90)
 
@@ -93,27 +91,27 @@ def on_fractions_2006() -> AvailabilityModel:
 def einstein_2010() -> AvailabilityModel:
     """Einstein@Home's fact sheet of 2010: hosts are active about 0.35 of the time [A].
 
-    108,000 hosts a week gave more than 6 million CPU hours.  A cycle of a day is ours [M].
+    108,000 hosts a week gave more than 6 million CPU hours.  We assume a one-day cycle [M].
     """
     return random_up_times(0.35)
 
 
 def daily() -> DailyWindow:
-    """On for 8 hours a day at the host's own time, give or take an hour: ours [M].
+    """Up for 8 hours a day, at a time that depends on the host and varies by an hour [M].
 
-    Most hosts are not random: 21 % (TPDS 2011) to 34 % (MASCOTS 2009) of SETI@home's are [A].
-    No parameters are published; this is the simplest periodic host.
+    Only 21 % (TPDS 2011) to 34 % (MASCOTS 2009) of SETI@home's hosts have random availability [A].
+    No parameters are published for the rest; this is the simplest periodic model.
     """
     return DailyWindow(8.0)
 
 
 def office() -> DailyWindow:
-    """On for 9 hours on 5 days of 7, at the host's own time: ours [M]; see daily."""
+    """Like :func:`daily`, but up for 9 hours on 5 days of the week [M]."""
     return DailyWindow(9.0, days=5)
 
 
 def random_up_times(up_fraction: float) -> AvailabilityModel:
-    """Exponential up- and down-times with this share of time up, a day together [M]."""
+    """Exponential up- and down-times with the given fraction up and a one-day mean cycle [M]."""
     if up_fraction >= 1:
         return AlwaysUp()
     cycle = MEAN_CYCLE_HOURS
@@ -121,19 +119,19 @@ def random_up_times(up_fraction: float) -> AvailabilityModel:
 
 
 def limit_down_times(model: RandomUpTimes, hours: float) -> RandomUpTimes:
-    """*model* with no down-time longer than *hours*: a host that stays away longer has left."""
+    """Return *model* with its down-times capped at *hours*."""
     return RandomUpTimes(model.up, model.down.clipped(0.0, hours))
 
 
 # ---------------------------------------------------------------- hosts
 
-# What the tables of speeds do not tell.  Errors: "roughly 5 % of jobs fail or time out" (BOINC's
-# wiki, GSoC_13 [V]); wrong outputs: ours [M].
+# The published speed tables have no failure rates.  Errors: "roughly 5 % of jobs fail or time out"
+# (BOINC's wiki, GSoC_13 [V]).  Wrong outputs: our assumption [M].
 _ERROR_RATE, _WRONG_RATE = constant(0.05), constant(0.01)
 
 
 def _volunteers(speed: Distribution, cores: Distribution = ONE) -> HostGroup:
-    """Hosts of this speed, up as seti-all-iid with down-times of at most a week."""
+    """Return hosts of this speed, with seti-all-iid availability capped at a week down."""
     return HostGroup(
         speed_gflops=speed,
         cores=cores,
@@ -182,8 +180,8 @@ def seti_boss() -> HostGroup:
 def lhc_2024() -> HostGroup:
     """LHC@home, 2024, 2,272 hosts: 38.4 cores of 4.48 GFLOPS [V].
 
-    BoSS, traces/lhc/cpu_list.csv: the quantiles of the number of cores, of which the largest
-    is ours so that the mean is the table's; the correlation with the speed (-0.26) is left out.
+    From BoSS, traces/lhc/cpu_list.csv: quantiles of the core count, with the maximum chosen to
+    match the table's mean.  The correlation with speed (-0.26) is ignored.
     """
     cores = parse("empirical:0=1,0.05=4,0.25=8,0.5=18,0.75=48,0.95=128,1=192")
     return _volunteers(parse("normal:4.48,1.41").clipped(0.5, 12.0), cores)
@@ -212,18 +210,18 @@ def combos_2016() -> HostGroup:
 
 
 def reference() -> HostGroup:
-    """A host without a fault: one core of 5 GFLOPS, always up, never wrong; for checks [M]."""
+    """An ideal host for checks: one core of 5 GFLOPS, always up, never wrong [M]."""
     return HostGroup(speed_gflops=constant(5.0))
 
 
 def weighted_values(values: dict[int, float]) -> Distribution:
-    """The distribution of some whole numbers, each with its share; the sum need not be 1."""
+    """Return a discrete distribution from ``{value: weight}``.  Weights need not sum to 1."""
     total = sum(values.values())
     points: list[float] = []
     below = 0.0
     for value in sorted(values):
         upto = below + values[value] / total
-        # A hair apart: quantiles rise, and a number between two values is not drawn in practice.
+        # Quantiles must strictly increase, so leave a gap too small to be drawn in practice.
         points += [below, value, upto - 1e-12, value]
         below = upto
     points[-2] = 1.0

@@ -1,4 +1,4 @@
-"""Recorded availability from a CSV file: one line for each time that a host was up.
+"""Reads recorded host availability (*traces*) from a CSV file with one line per up-time.
 
 ::
 
@@ -7,11 +7,10 @@
     a,50000,90000
     b,1200,86400
 
-Times are seconds from the beginning of the record; with the columns ``start_hours,stop_hours``
-they are hours, with ``start_days,stop_days`` days.  They may as well be dates and times, or
-count from 1970: then the record begins with its first start.  The lines of one host stand in
-order of time, hosts may be mixed; other columns are ignored.  The record is repeated after
-its last stop (of all hosts), or after the period that is given.
+Times are seconds since the start of the record, or hours or days if the columns are named
+``start_hours,stop_hours`` or ``start_days,stop_days``.  Dates and Unix timestamps also work; the
+record then begins at the earliest start.  Each host's lines must be in time order, but hosts may be
+interleaved.  Other columns are ignored.  The record repeats after its last stop or a given period.
 
 Files from spreadsheets may have semicolons, decimal commas, titles above the header and empty rows.
 """
@@ -35,22 +34,22 @@ from pyboinc_simulator.volunteers.availability import DAY, FOREVER, HOUR, HostTr
 _UNITS = {"": 1.0, "_seconds": 1.0, "_minutes": 60.0, "_hours": HOUR, "_days": DAY}
 _DELIMITERS = ",;\t|"
 _MAX_TITLE_LINES = 50
-"""How many lines may stand above the header."""
+"""How many lines are searched for the header."""
 
 _MAX_START_SECONDS = 3_650 * DAY
-"""A record that begins later counts from a date, because no simulation is as long as this."""
+"""A first start later than this must be an absolute time, because no simulation runs so long."""
 
 _MAX_UNIX_SECONDS = 1e11
-"""A larger time since 1970 is in milliseconds or less, or it would be after the year 5000."""
+"""A larger Unix timestamp must be in milliseconds or finer; in seconds it is after year 5000."""
 
 _SPREADSHEET_DAYS = 36_526, 73_050
-"""The years 2000 to 2099 as spreadsheets count days."""
+"""The years 2000 to 2099 as spreadsheet serial day numbers."""
 
 _DATE = re.compile(r"(\d{1,4})([-./])(\d{1,2})\2(\d{1,4})(?:[T ,]+(\d.*))?")
 
 
 class _UpTime(NamedTuple):
-    """One line: when a host was up, in seconds and as it is ``written`` in the file."""
+    """One CSV row: a host's up-time in seconds, and as ``written`` in the file (for messages)."""
 
     line: int
     host: str
@@ -60,7 +59,7 @@ class _UpTime(NamedTuple):
 
 
 class _Header(NamedTuple):
-    """The line of the header, the numbers of its three columns, their unit, and the delimiter."""
+    """The parsed header.  ``columns`` indexes host, start and stop; ``unit`` is in seconds."""
 
     line: int
     names: list[str]
@@ -70,7 +69,7 @@ class _Header(NamedTuple):
 
 
 def read_traces(path: Path, period: float | None = None) -> HostTraces:
-    """The records of *path*; ``ConfigurationError`` names the file and the line at fault."""
+    """Read the traces in *path*.  A ``ConfigurationError`` names the file and the faulty line."""
     rows = list(_read_up_times(path))
     if rows and all(map(_has_spreadsheet_days, rows)):
         raise _error_at(
@@ -81,7 +80,7 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
         )
     up_times: dict[str, list[tuple[float, float]]] = {}
     for line, host, start, stop, written in _count_from_first_start(rows):
-        if not 0 <= start < stop <= FOREVER:  # nor if one of them is NaN
+        if not 0 <= start < stop <= FOREVER:  # also rejects NaN
             raise _error_at(
                 path,
                 line,
@@ -109,7 +108,7 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
 
 
 def _has_spreadsheet_days(up_time: _UpTime) -> bool:
-    """Whether this is a spreadsheet's dates: as seconds they would be near, and ten hours late."""
+    """Return whether the times look like spreadsheet dates less than a month apart."""
     first, last = _SPREADSHEET_DAYS
     return first <= up_time.start < up_time.stop < last and up_time.stop - up_time.start < 31
 
@@ -119,7 +118,7 @@ def _trace_of_host(spans: list[tuple[float, float]], period: float) -> HostTrace
 
 
 def _count_from_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
-    """Let the times count from the first start, if they are dates, or count from 1970."""
+    """Convert absolute times (dates or Unix timestamps) to seconds since the first start."""
     first = min((up_time.start for up_time in up_times), default=0.0)
     if not _MAX_START_SECONDS < first < float("inf"):
         return up_times
@@ -133,7 +132,7 @@ def _count_from_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
 
 
 def _read_up_times(path: Path) -> Iterator[_UpTime]:
-    """The up-time in each line that is not empty."""
+    """Yield the up-time from each non-empty row."""
     path = find_spelling_on_disk(path)
     try:
         text = decode_text(path.read_bytes(), path, any_letters=True)
@@ -199,7 +198,7 @@ def _parse_row(path: Path, line: int, row: list[str], header: _Header) -> _UpTim
 
 
 def _parse_time(text: str, header: _Header) -> float:
-    """The time in a cell; ``ValueError`` says what is wrong, if there is more to say."""
+    """Parse a cell as seconds.  A ``ValueError`` carries a suffix for the caller's message."""
     if header.delimiter == ",":
         try:
             return float(text) * header.unit
@@ -217,11 +216,11 @@ def _parse_time(text: str, header: _Header) -> float:
 
 
 def _parse_date(
-    text: str, first: str, mark: str, month: str, last: str, clock: str | None
+    text: str, first: str, separator: str, month: str, last: str, clock: str | None
 ) -> float:
-    """Seconds from the year 1 to a date and time, which are in UTC if they name no zone."""
+    """Return the seconds since year 1 of a date and time, assuming UTC if no zone is given."""
     year, day = (first, last) if len(first) == 4 else (last, first)
-    if len(year) != 4 or (len(first) != 4 and mark != "."):
+    if len(year) != 4 or (len(first) != 4 and separator != "."):
         raise ValueError(f": {text!r} can be two dates; write it as 2024-01-31 15:00")
     try:
         hour = re.sub(r"^(\d):", r"0\1:", (clock or "00:00").strip())

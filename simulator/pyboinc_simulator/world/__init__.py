@@ -1,8 +1,7 @@
-"""What happens in virtual time: a project's server, the hosts' clients, and one clock.
+"""A discrete-event simulation of a BOINC project: one server, many hosts and a virtual clock.
 
-``world.py`` makes them and lets the time pass (``clock.py``).  ``host.py`` is a computer with its
-client, which fetches and reports what ``jobs.py`` describes; how its instances end is drawn by
-``reliability.py``.  ``server.py`` answers: ``feeder.py`` has what it can send, ``daemons.py``
-wakes it, ``trust.py`` rates hosts, and ``state_table.py`` knows what an event does to a workunit.
-``policies.py`` has the settings of all.
+``world.py`` builds the simulation and runs it on ``clock.py``.  ``host.py`` models a computer and
+its client; ``reliability.py`` draws its errors.  ``server.py`` models the server, with its queue of
+unsent work (``feeder.py``), timers (``daemons.py``), host ratings (``trust.py``) and workunit rules
+(``state_table.py``).  ``jobs.py`` defines shared records and ``policies.py`` the settings.
 """

@@ -1,7 +1,7 @@
-"""Virtual time: SimPy's environment, with events at exact times.
+"""The simulator's virtual clock: a SimPy environment extended with events at exact times.
 
-Hosts, deadlines and daemons are alarms, which are cheaper than SimPy's processes.  Processes of
-SimPy can live on the same clock.
+Most of the simulation uses :class:`Alarm` objects and plain callbacks, which are cheaper than SimPy
+processes.  SimPy processes can still run on the same clock.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from simpy.events import URGENT
 __all__ = ["Alarm", "Clock", "gc_paused"]
 
 _Entry = tuple[float, int, int, Any]
-"""An entry of a queue, as SimPy has them: time, priority, event number and event."""
+"""A queue entry in SimPy's format: time, priority, event number and event."""
 
 
 @contextmanager
 def gc_paused() -> Iterator[None]:
-    """Pause the garbage collector, which takes long and finds nothing in a simulation."""
+    """Pause the garbage collector, which is slow and finds nothing to free in a simulation."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -35,52 +35,51 @@ def gc_paused() -> Iterator[None]:
 
 
 class Alarm:
-    """Something that happens again and again, such as all that a host does.
+    """A recurring event, such as the activity of one host.
 
-    It is queued like an event, but needs no new object for each time.
+    The same object is requeued for each occurrence, which avoids allocations.
     """
 
     __slots__ = ()
 
     def ring(self, now: float) -> float:
-        """Do what is due, and return when to ring next; infinity means not before it is set."""
+        """Do the work that is due; return the next time to ring, or infinity to stop until set."""
         raise NotImplementedError
 
 
 class Clock:
-    """Virtual time in seconds, from 0 on.
+    """Virtual time in seconds, starting at 0.
 
-    SimPy schedules by delays, and ``now + (time - now)`` differs from *time* in the last bit: a
-    task would not quite be finished when its event comes.  So the time itself is put into
-    the queue.  There are two queues, so that the many events of daemons, which are due within
-    seconds, need not pass those of all hosts on their way in and out.
+    SimPy schedules by delay, and ``now + (time - now)`` can differ from *time* in the last bit, so
+    a task could be woken just before it is finished.  This class queues absolute times instead.
+    Alarms have a separate heap, which keeps the heap of frequent, short-term daemon events small.
     """
 
     def __init__(self) -> None:
         self.environment = simpy.Environment()
         self.now = 0.0
-        self._simpy_queue: list[_Entry] = self.environment._queue  # type: ignore[assignment] # whose priorities are whole numbers
+        self._simpy_queue: list[_Entry] = self.environment._queue  # type: ignore[assignment] # priorities are ints
         self._alarms: list[_Entry] = []
         self._event_numbers = self.environment._eid
-        self._event_numbers_used = 0
+        self._counter_reads = 0
 
     def set(self, alarm: Alarm, time: float) -> None:
-        """Let *alarm* ring at *time*, or now if that is past; it must not be set already."""
+        """Schedule *alarm* for *time*, or for now if that is past.  It must not be set already."""
         heappush(self._alarms, (max(time, self.now), URGENT, next(self._event_numbers), alarm))
 
     def call_soon(self, callback: Callable[[], None], time: float) -> None:
-        """Call *callback* once at *time*, which is near and not past."""
+        """Call *callback* once at *time*, which must be now or in the near future."""
         heappush(self._simpy_queue, (time, URGENT, next(self._event_numbers), callback))
 
     def run_until(self, time: float, stop_when: Sized = ()) -> None:
         """Run all events up to *time*, or until *stop_when* is not empty.
 
-        The clock then stands at the last event; :meth:`advance_to` moves it on.
+        The clock stops at the last event processed; use :meth:`advance_to` to move it further.
         """
         alarms, simpy_queue = self._alarms, self._simpy_queue
         environment, numbers = self.environment, self._event_numbers
         with gc_paused():
-            while True:  # Python 3.11 does not optimise a loop with a condition in its first call
+            while True:  # Python 3.11 would not optimise `while condition` in the first call
                 if stop_when:
                     return
                 if simpy_queue and (not alarms or simpy_queue[0] < alarms[0]):
@@ -92,17 +91,17 @@ class Clock:
                         heappop(simpy_queue)
                         event()
                     else:
-                        environment.step()  # raises what a process has raised
+                        environment.step()  # propagates exceptions from processes
                     continue
                 if not alarms:
                     return
                 now, _, _, alarm = alarms[0]
                 if now > time:
                     return
-                # An alarm may wake a process of SimPy's, which then reads SimPy's own time.
+                # Keep SimPy's time in sync, because an alarm may wake a SimPy process.
                 self.now = environment._now = now
                 next_time = alarm.ring(now)
-                # It is still the first in the queue: whatever was set meanwhile comes after it.
+                # The alarm is still at the top of the heap: anything it scheduled sorts later.
                 if next_time == inf:
                     heappop(alarms)
                 else:
@@ -120,6 +119,6 @@ class Clock:
 
     @property
     def event_count(self) -> int:
-        """How many events there have been, with those that are still to come."""
-        self._event_numbers_used += 1  # reading the counter of numbers uses one up
-        return next(self._event_numbers) - self._event_numbers_used + 1
+        """The number of events scheduled so far, including pending ones."""
+        self._counter_reads += 1  # each read consumes one event number
+        return next(self._event_numbers) - self._counter_reads + 1

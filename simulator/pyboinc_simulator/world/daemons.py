@@ -1,7 +1,7 @@
-"""What wakes a server: its daemons, every few seconds, and deadlines that pass.
+"""The simulated server's timers: periodic passes of BOINC's daemons, and report deadlines.
 
-A daemon's next pass is an event only if its queue is not empty.  All instances with the same delay
-bound share one event, which is the next of their deadlines.
+To save events, a daemon's pass is scheduled only when its queue is not empty, and all instances
+(attempts at a workunit) with the same delay bound share one alarm, set to their next deadline.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from pyboinc_simulator.world.clock import Alarm, Clock
 from pyboinc_simulator.world.jobs import Job, Task
 from pyboinc_simulator.world.state_table import DAEMONS, Event, StateChange
 
-_DAEMON_PASS = int(Event.DAEMON_PASS)  # a plain number is quicker than a member of an enumeration
+_DAEMON_PASS = int(Event.DAEMON_PASS)  # an int is faster than an enum member
 
 
 class SimulatedDaemon:
-    """The transitioner, validator, assimilator or file deleter, by its *number* in DAEMONS.
+    """The transitioner, validator, assimilator or file deleter; *number* is its index in DAEMONS.
 
-    It wakes every *interval* seconds; if that is 0, it never sleeps.  *apply_change* is called with
-    each workunit that a pass changes, and with the change.
+    The daemon wakes every *interval* seconds, or immediately if that is 0.  It calls *apply_change*
+    with each workunit that it changes and the change.
     """
 
     def __init__(
@@ -34,16 +34,16 @@ class SimulatedDaemon:
         self._clock = clock
         self._interval = interval
         self._first_wakes_at = interval * number / len(DAEMONS)
-        """When it first wakes: not when the other daemons do."""
+        """The time of the first pass, staggered so that the daemons do not wake together."""
         self._apply_change = apply_change
         self._number = number
         self.queue: list[Job] = []
-        """The workunits that its next pass looks at; it does no harm if one is there twice."""
+        """The workunits for the next pass.  Duplicates are harmless."""
         self._wakes_at = -1.0
-        """When it wakes next; or when it last woke, if its queue has been empty since."""
+        """The time of the next pass, or of the last one if the queue has been empty since."""
 
     def schedule_pass(self) -> None:
-        """Set the next pass, because the first workunit is about to be queued."""
+        """Schedule the next pass.  Call this just before adding to an empty queue."""
         now = self._clock.now
         if self._wakes_at < now:
             interval, first = self._interval, self._first_wakes_at
@@ -52,7 +52,7 @@ class SimulatedDaemon:
         self._clock.call_soon(self._run_pass, self._wakes_at)
 
     def _run_pass(self) -> None:
-        """Do one pass over the queue; the next one is set when something is queued."""
+        """Process the queue once.  The next pass is scheduled when a workunit is queued."""
         number, queue, apply_change = self._number, self.queue, self._apply_change
         self.queue = []
         for job in queue:
@@ -63,9 +63,9 @@ class SimulatedDaemon:
 
 
 class Deadlines(Alarm):
-    """The deadlines of all instances with one *delay_bound*, which pass in the order of sending.
+    """The deadlines of all instances with one *delay_bound*; they expire in the order sent.
 
-    It is in *all_deadlines* as long as it is set.
+    The alarm removes itself from *all_deadlines* when no instance is left.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class Deadlines(Alarm):
         self.tasks: dict[Task, None] = {}
         """The instances that are awaited, as an ordered set."""
         self._oldest: deque[Task] = deque()
-        """An earlier copy of these: a dict is slow to find its first key after many deletions."""
+        """A snapshot of ``tasks``: a dict is slow to find its first key after many deletions."""
 
     def ring(self, now: float) -> float:
         """Call *on_missed* with each instance whose deadline has passed."""

@@ -1,9 +1,8 @@
-"""The results that wait to be sent, and the feeder that shows a few of them to the scheduler.
+"""Models BOINC's feeder, which offers the scheduler a window onto the queue of unsent instances.
 
-BOINC ``sched/feeder.cpp``: a piece of shared memory has room for about a hundred results.  The
-feeder fills it from the database.  It goes on while it finds something to add, and otherwise sleeps
-for some seconds.  Its passes are not events here: when a host asks for work, all passes since the
-last request are done at once.
+In BOINC (``sched/feeder.cpp``), the feeder fills about a hundred shared-memory slots from the
+database.  It keeps going while it finds something to add, and otherwise sleeps for a few seconds.
+The simulator does not schedule these passes: it catches up on them when a host requests work.
 """
 
 from __future__ import annotations
@@ -19,20 +18,20 @@ _PASS_SECONDS: Final = 0.05
 
 
 class Feeder:
-    """Unsent results: *size* slots that hosts are served from, and a queue for each priority."""
+    """The unsent instances: *size* slots that hosts are served from, and a queue per priority."""
 
     def __init__(self, size: int, interval: float) -> None:
         self.slots: deque[Task] = deque()
         """The instances that the scheduler sees."""
         self.make_workunit: Callable[[], None] | None = None
-        """Adds a workunit when there is nothing to send, for work without end."""
+        """An optional callback that creates a workunit on demand, for an endless supply of work."""
         self.sleeps_from = self.sleeps_until = 0.0
-        """When it sleeps next; at any other time its slots are as full as can be."""
+        """The feeder's next sleep.  Outside this interval, it keeps the slots as full as it can."""
         self._size = size
         self._interval = interval
         self._queue_of_priority: dict[int, deque[Task]] = {}
         self._queues: list[deque[Task]] = []
-        """The same queues, beginning with the highest priority."""
+        """The same queues, highest priority first."""
 
     def add(self, job: Job, instances: tuple[int, ...]) -> None:
         """Queue new instances of a workunit."""
@@ -46,10 +45,10 @@ class Feeder:
             queue.append(Task(job, instance))
 
     def fill_slots(self, now: float) -> None:
-        """Do the passes that the feeder would have done until *now*, when it does not sleep."""
+        """Catch up on the feeder's passes up to *now*, which must be outside its known sleep."""
         last_pass = now
         if now >= self.sleeps_until and self._interval:
-            # It filled the slots when it last woke; if nothing was sent soon, it slept again.
+            # The feeder has been cycling between a pass and a sleep; find when it last woke.
             period = self._interval + _PASS_SECONDS
             woke = self.sleeps_until + int((now - self.sleeps_until) / period) * period
             last_pass = now if now - woke <= _PASS_SECONDS else woke

@@ -1,11 +1,11 @@
 """A volunteer's computer and its BOINC client, in virtual time.
 
-A client keeps a buffer of work, computes on each of its processors while the computer is on,
-uploads what is done, and reports it with its next request.  It calls the server, never the other
-way round: the server knows a host by its :class:`~pyboinc_simulator.world.jobs.HostRecord`.
+The client keeps a buffer of *tasks* (job instances), computes them while the computer is on,
+uploads their outputs, and reports them with its next request.  Only the client initiates contact;
+the server sees a host only through its :class:`~pyboinc_simulator.world.jobs.HostRecord`.
 
-Each host has one event at a time: the next moment at which something is due.  If the computer is
-off at that moment, the event comes when it is on again.
+Each host has a single pending event, at the next time it has something to do.  If the computer is
+off then, the event is postponed until it is on again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pyboinc_simulator.world.server import Server
 from pyboinc_simulator.world.state_table import FIRST_ERROR
 
 _ROUNDING_SECONDS: Final = 1e-6
-"""How much earlier or later rounding errors may make a moment."""
+"""The tolerance for floating-point errors when times are compared."""
 
 _UPLOAD_MARGIN_SECONDS: Final = 1e-3
 """How long before the end of its upload a result can be reported."""
@@ -33,7 +33,7 @@ _UPLOAD_MARGIN_SECONDS: Final = 1e-3
 class Host(Alarm):
     """One computer of the population.
 
-    Work on it is counted in *uptime*: the seconds that it has been on since it joined.
+    Progress is measured in *uptime*: the seconds that the host has been on since it joined.
     """
 
     __slots__ = (
@@ -80,25 +80,25 @@ class Host(Alarm):
         self._record = server.register(number, flops, self.cores)
         self._reliability = reliability
         self._reports_drawn = len(first_reports)
-        """For how many instances a report was drawn."""
+        """The number of instances whose report has been drawn."""
         self._next_reports = first_reports
-        """What it will report of its next instances: a byte for each, the next one last."""
+        """The pre-drawn reports of the next instances: one Event byte each, in reverse order."""
         self._running: list[Task] = []
-        """Tasks on its processors, in the order in which they will be finished."""
+        """The running tasks, in order of completion."""
         self._sum_of_finish_uptimes = 0.0
-        """The sum of the uptimes at which these will be finished."""
+        """The sum of ``finish_uptime`` over the running tasks."""
         self._queue: list[Task] = []
         """Tasks that have not been started."""
         self._queued_seconds = 0.0
-        """The processor time that these need."""
+        """The processor time that the queued tasks need."""
         self._unreported: list[Task] = []
         """Tasks that are finished and have not been reported."""
         self._report_at = inf
-        """When these must be reported, if no request for work comes before."""
+        """When the finished tasks must be reported, unless a work request takes them earlier."""
         self._request_at = 0.0
-        """The earliest time of its next request for work."""
+        """The earliest time of the next work request."""
         self._refusals = self._refusals_in_a_row = 0
-        """How many of its requests brought no work: ever, and since it last got work."""
+        """The number of requests that got no work: in total, and since the last that got some."""
         self._backoff_stream = draws.stream(server.seed, number, draws.BACKOFF)
         server.clock.set(self, self.joins_at)
 
@@ -115,10 +115,10 @@ class Host(Alarm):
             self._reports_drawn += len(self._next_reports)
         task.event = self._next_reports.pop()
 
-    # The host's life: from one moment at which something is due to the next.
+    # Event handling.
 
     def ring(self, now: float) -> float:
-        """Do what is due, and return when something is due next."""
+        """Finish, report, request and start tasks as needed; return the time of the next event."""
         availability = self.availability
         if now >= availability.up_until:
             availability.advance_to(now)
@@ -130,7 +130,7 @@ class Host(Alarm):
         elapsed = now - self.joins_at
         on_fraction = uptime / elapsed if uptime < elapsed else 1.0
         if on_fraction < 0.1:
-            on_fraction = 0.1  # as sched/sched_send.cpp has it
+            on_fraction = 0.1  # the same lower bound as in sched/sched_send.cpp
         min_buffer = self._server.policies.buffer_min * self.cores * on_fraction
         backlog = self._backlog(uptime) if running or queue else 0.0
         if backlog < min_buffer + _ROUNDING_SECONDS and now >= self._request_at:
@@ -146,7 +146,7 @@ class Host(Alarm):
         return self._next_due(uptime, min_buffer)
 
     def _stay_off(self, now: float) -> float:
-        """Return when the computer is on again; if it has left, it never reports anything."""
+        """Return when the computer is next on.  A host that has left drops all its tasks."""
         if now >= self.leaves_at:
             for tasks in (self._running, self._queue, self._unreported):
                 tasks.clear()
@@ -155,11 +155,11 @@ class Host(Alarm):
         return self.availability.next_up_time()
 
     def _backlog(self, uptime: float) -> float:
-        """The processor time that its tasks still need."""
+        """Return the processor time that the running and queued tasks still need."""
         return self._queued_seconds + self._sum_of_finish_uptimes - len(self._running) * uptime
 
     def _next_due(self, uptime: float, min_buffer: float) -> float:
-        """When it next reports, finishes or starts a task, asks for work, or leaves."""
+        """Return when the host next reports, finishes, starts or requests a task, or leaves."""
         running, queue, due = self._running, self._queue, self._report_at
         if running:
             availability = self.availability
@@ -174,16 +174,16 @@ class Host(Alarm):
             low_at = self._buffer_is_low_at(uptime, min_buffer)
             if low_at < due:
                 due = low_at
-        elif not running and not queue:  # without a buffer, it asks when it has nothing to do
+        elif not running and not queue:  # with no buffer, request work when idle
             due = min(due, self._request_at)
         return self.leaves_at if due > self.leaves_at and due < inf else due
 
     def _finish_tasks(self, now: float, uptime: float) -> list[Task]:
-        """Upload the outputs of the tasks that are finished; return those that it will report."""
+        """Upload the outputs of finished tasks, and return the tasks that are to be reported."""
         running, finished = self._running, []
         while running and running[0].finish_uptime <= uptime + _ROUNDING_SECONDS:
             task = running.pop(0)
-            # If nothing is running, the sum is 0, whatever rounding has made of it.
+            # Reset the sum when nothing is running, to discard accumulated rounding errors.
             self._sum_of_finish_uptimes = (
                 self._sum_of_finish_uptimes - task.finish_uptime if running else 0.0
             )
@@ -199,7 +199,7 @@ class Host(Alarm):
         return finished
 
     def _postpone_reports(self, finished: list[Task]) -> None:
-        """Keep tasks for the next request, which comes after a delay or before their deadlines."""
+        """Queue tasks for reporting after the usual delay, or sooner if a deadline is near."""
         policies = self._server.policies
         for task in finished:
             self._unreported.append(task)
@@ -227,7 +227,7 @@ class Host(Alarm):
             self._abort_unneeded()
 
     def _request_work(self, now: float, backlog: float, on_fraction: float) -> None:
-        """Ask for work with this request, and download the input of what is sent.
+        """Request work, and start downloading the inputs of the tasks received.
 
         *on_fraction* is the share of time that the host is on.
         """
@@ -256,9 +256,9 @@ class Host(Alarm):
             self._queue.append(task)
 
     def _buffer_is_low_at(self, uptime: float, min_buffer: float) -> float:
-        """When it must ask for work, because its buffer is low.
+        """Return when the buffer will run low enough to request work.
 
-        That is infinity if a task will be finished before, because the end of a task changes it.
+        Returns infinity if a task finishes first, because the time is recomputed at that point.
         """
         running, backlog = self._running, self._backlog(uptime)
         if backlog < min_buffer + _ROUNDING_SECONDS:
@@ -279,7 +279,7 @@ class Host(Alarm):
             server.take_abort(self._record, task)
 
     def _back_off(self, now: float) -> None:
-        """Wait twice as long as before with the next request, because there was no work."""
+        """Delay the next work request, with randomised exponential backoff."""
         policies = self._server.policies
         delay = min(policies.backoff_min * 2.0**self._refusals_in_a_row, policies.backoff_max)
         draw = draws.uniform(self._backoff_stream, self._refusals)
@@ -290,8 +290,8 @@ class Host(Alarm):
     def _start_tasks(self, now: float, uptime: float) -> None:
         """Start downloaded tasks on idle processors.
 
-        If the input of the next task will arrive while the computer is still on, the task is
-        started in advance, because no other task can come before it.
+        If the next task's input will arrive while the computer is still on, schedule the task now
+        with a later start time.  That is safe because no other task can overtake it.
         """
         running, queue = self._running, self._queue
         while queue and len(running) < self.cores:

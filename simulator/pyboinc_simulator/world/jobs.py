@@ -1,4 +1,4 @@
-"""What server and hosts talk about: workunits, their instances, and the hosts."""
+"""Records shared by the simulated server and hosts: jobs (workunits), their instances, hosts."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from pyboinc_simulator.world.policies import JobTemplate
 from pyboinc_simulator.world.state_table import WorkunitState
 
 NO_HOST: Final = -1
-"""The host of an instance that has not been sent."""
+"""The placeholder host number of an unsent instance."""
 
 NEVER_REPORTED: Final = -1
-"""Stands in the place of an Event for an instance that its host never reports."""
+"""Used in place of an Event for an instance that its host never reports."""
 
 
 class Job:
-    """One workunit: its state, and which host has which of its instances."""
+    """One workunit: its state, and the host assigned to each of its instances."""
 
     __slots__ = (
         "flops",
@@ -34,13 +34,13 @@ class Job:
         self.flops = template.flops
         self.state = state
         self.host_numbers: list[int] = []
-        """The host of each instance, by its number."""
+        """The host number of each instance, indexed by instance number."""
 
 
 class JobOutcome(NamedTuple):
-    """A workunit that was assimilated at ``time``: ``instance`` is None if it failed.
+    """A workunit's final result, assimilated at ``time``.  ``instance`` is None if it failed.
 
-    ``output_label`` stands for its output (see pyboinc_simulator.world.state_table).
+    ``output_label`` identifies its output (see :mod:`pyboinc_simulator.world.state_table`).
     """
 
     job: Job
@@ -50,7 +50,7 @@ class JobOutcome(NamedTuple):
 
 
 class HostRecord:
-    """A host as the server knows it: its speed, and how far it may be trusted."""
+    """The server's record of a host: its speed, quota and track record."""
 
     __slots__ = (
         "consecutive_valid",
@@ -70,23 +70,21 @@ class HostRecord:
         self.flops = flops
         self.cores = cores
         self.max_jobs = max_jobs
-        """How many jobs it may get in one reply."""
+        """The most jobs in one reply."""
         self.quota = quota
-        """How many jobs each of its processors may get in a day."""
+        """The most jobs per processor and day."""
         self.last_request_day = 0
-        """The day of its last request."""
         self.instances_sent = 0
-        """How many instances it was ever sent; counted, like what follows, if a policy needs it."""
+        """The total of instances sent.  Like the next two, tracked only if a policy needs it."""
         self.instances_sent_before = 0
-        """How many of these were sent before that day."""
+        """The value of ``instances_sent`` at the start of ``last_request_day``."""
         self.last_sent_at = -inf
-        """When it was last sent an instance."""
         self.consecutive_valid = 0
-        """How many valid results it has returned since an instance last went wrong."""
+        """The number of valid results since the last error, timeout or invalid result."""
 
 
 class EndOnHost(NamedTuple):
-    """How an instance ends, where that is not drawn from its host's reliability.
+    """An explicit ending for an instance, used instead of drawing from the host's error rates.
 
     ``event`` is what the host will report (a value of Event), or NEVER_REPORTED.  The host needs
     ``seconds`` of processor time, and does not report before ``min_report_delay`` seconds have
@@ -120,26 +118,26 @@ class Task:
     )
 
     seconds: float
-    """The processor time that it needs; known, like all that follows, when it is sent."""
+    """The processor time needed.  This and the following fields are unset until it is sent."""
     deadline: float
     awaited_among: dict[Task, None] | None
-    """The instances whose deadlines are watched; None when it was reported or is late."""
+    """The ordered set that tracks this task's deadline; None once it is reported or overdue."""
     event: int
-    """What its host will report: a value of Event, or NEVER_REPORTED."""
+    """The Event that the host will report, or NEVER_REPORTED."""
     downloaded_at: float
-    """When its input has been downloaded."""
+    """When the download of the input completes."""
     finish_uptime: float
-    """The uptime of its host at which it will be finished; known when it is started."""
+    """The host uptime at which the task will finish; set when it starts."""
 
     def __init__(self, job: Job, instance: int) -> None:
         self.job = job
         self.instance = instance
         self.reportable_at = 0.0
-        """When its output has been uploaded, or later if its host holds the report back."""
+        """The earliest time to report: when the upload completes, or later if the host delays."""
         self.is_reported_twice = False
 
     def stop_awaiting(self) -> None:
-        """Stop watching its deadline, because it was reported or is late."""
+        """Stop tracking the task's deadline, because it was reported or is overdue."""
         if self.awaited_among is not None:
             del self.awaited_among[self]
             self.awaited_among = None

@@ -1,4 +1,4 @@
-"""Counts of a simulation: results, requests, and the computing that was wasted."""
+"""The counters of a simulation: results, requests and wasted computation."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ class Measures:
     aborted: int = 0
     """Instances that clients gave up before they started, because they were not needed."""
     ignored: int = 0
-    """Reports that the server did not take, such as a second one of the same instance."""
+    """Reports that the server ignored, such as duplicates."""
     valid: int = 0
     invalid: int = 0
     workunits: int = 0
     done: int = 0
     failed: int = 0
-    """Failures that were handed over; a late result may have replaced some of them."""
+    """Workunits delivered as failed; a late result may have rescued some of them since."""
     wrong: int = 0
-    """Workunits done with a wrong output."""
+    """Workunits completed with a wrong output."""
     replicated: int = 0
     """Workunits that were sent to more than one host, because the first was not trusted."""
     flops_valid: float = 0.0
@@ -44,7 +44,7 @@ class Measures:
 
     @property
     def waste(self) -> dict[str, float]:
-        """Work that was done for nothing, by cause (FLOP)."""
+        """The wasted work in FLOP, by cause."""
         redundant = self.flops_valid - self.flops_done
         unjudged = self.flops_returned - self.flops_valid - self.flops_invalid
         return {

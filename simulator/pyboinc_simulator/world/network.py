@@ -1,4 +1,4 @@
-"""The data server, which transfers one file after the other."""
+"""Models the bandwidth of a project's data server, which hosts use to download and upload files."""
 
 from __future__ import annotations
 
@@ -6,17 +6,16 @@ from math import inf
 
 
 class DataServer:
-    """A server of files with *bandwidth* bytes a second for downloads and uploads together.
+    """A file server with *bandwidth* bytes per second, shared by downloads and uploads.
 
-    It serves one host after the other.  Real hosts share the bandwidth, which takes as long on
-    average.
+    Transfers are served one at a time.  Real hosts transfer concurrently, at the same throughput.
     """
 
     def __init__(self, bandwidth: float = inf) -> None:
         self._bandwidth = bandwidth
         self._free_at = 0.0
         self.busy_seconds = 0.0
-        """How long all transfers take together that were scheduled so far."""
+        """The total duration of all transfers scheduled so far."""
 
     def schedule_transfer(self, now: float, size: float, host_bandwidth: float = inf) -> float:
         """Begin a transfer of *size* bytes as soon as possible; return when it will be finished."""
@@ -28,6 +27,6 @@ class DataServer:
         return max(end, now + size / host_bandwidth)
 
     def busy_share(self, now: float) -> float:
-        """The share of the time until *now* in which it was busy."""
+        """Return the fraction of the time up to *now* that the server was busy."""
         waiting = max(0.0, self._free_at - now)
         return (self.busy_seconds - waiting) / now if now else 0.0

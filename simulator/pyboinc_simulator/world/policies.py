@@ -1,7 +1,7 @@
 """Settings of the server and the clients: intervals, limits, buffers, back-offs.
 
-Defaults are those of BOINC at c5c6cb79 (21 Aug 2026), as ``make_project`` writes them or as the
-source has them; each attribute names the file.  Times are in seconds, sizes in bytes.
+The defaults are BOINC's at commit c5c6cb79 (21 Aug 2026), from ``make_project`` or from the source
+file cited with each attribute.  Times are in seconds, sizes in bytes.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ MAX_SERVERS: Final = 1_000_000
 
 @dataclass(frozen=True, slots=True)  # without slots, attributes that have defaults are slow to read
 class Policies:
-    """How a project's server and the clients of all hosts work."""
+    """The configuration of the simulated server and of all clients."""
 
     # The server:
 
     transitioner_interval: float = 5.0
-    """sched/transitioner.cpp, SLEEP_INTERVAL; if all four are 0, nothing waits for a daemon."""
+    """sched/transitioner.cpp, SLEEP_INTERVAL.  If all four intervals are 0, daemons act at once."""
     validator_interval: float = 5.0
     """sched/validator.cpp, SLEEP_PERIOD."""
     assimilator_interval: float = 5.0
@@ -37,38 +37,38 @@ class Policies:
     feeder_slots: int = 100
     """sched/sched_shmem.h, MAX_WU_RESULTS: results ready to be sent."""
     max_wus_to_send: int = 50
-    """Jobs in one reply, for each processor (sched/sched_send.cpp; make_project)."""
+    """The most jobs per processor in one reply (sched/sched_send.cpp; make_project)."""
     daily_result_quota: int = 500
-    """Jobs a day for each processor of a host, at first (make_project); 0: no quota."""
+    """A host's initial quota of jobs per processor and day (make_project); 0 disables it."""
     min_sendwork_interval: float = 0.0
-    """Seconds between two replies with work to one host (make_project)."""
+    """The minimum time between two replies that give work to the same host (make_project)."""
     one_result_per_host: bool = True
-    """Never two instances of a workunit for one host (``one_result_per_host_per_wu``)."""
+    """Never send one host two instances of a workunit (``one_result_per_host_per_wu``)."""
     deadline_check: bool = True
-    """No job that would not be back in time (sched/sched_send.cpp, check_deadline())."""
+    """Never send a job that would miss its deadline (sched/sched_send.cpp, check_deadline())."""
     adaptive_target: int = 0
     """An application's ``target_nresults`` with adaptive replication; 0: none."""
     request_cost: float = 0.0
-    """Seconds of a server that one request of a client takes."""
+    """The scheduler time spent on each client request."""
     dispatch_cost: float = 0.0
-    """Seconds of a server that one job that is sent takes."""
+    """The additional scheduler time spent on each job sent."""
     servers: int = 1
-    """Schedulers that work side by side."""
+    """The number of schedulers running in parallel."""
     contention: float = 0.0593
-    """The share by which each server slows every other one down, as all use one database.
+    """The fraction by which each extra scheduler slows the others, as they share one database.
 
-    From the measured 8.8 million jobs a day on one computer, 23.6 on three (Anderson, Korpela and
-    Walton, "High-performance task distribution for volunteer computing", e-Science 2005).
+    Fitted to 8.8 million jobs a day on one computer and 23.6 million on three (Anderson, Korpela
+    and Walton, "High-performance task distribution for volunteer computing", e-Science 2005).
     """
     bandwidth: float = inf
-    """Bytes a second of the data server, both ways together."""
+    """The data server's bytes per second, for uploads and downloads combined."""
     retry_delay: float = 0.0
     """Seconds that a client is told to wait when there is no work (0: its own back-off)."""
 
     # The clients:
 
     buffer_min: float = 0.1 * DAY
-    """Work is asked for when there is less than this for each processor (``work_buf_min_days``)."""
+    """A client requests work when it has less than this per processor (``work_buf_min_days``)."""
     buffer_extra: float = 0.5 * DAY
     """A request asks for this on top of the minimum (``work_buf_additional_days``)."""
     backoff_min: float = 600.0
@@ -77,13 +77,11 @@ class Policies:
     backoff_max: float = DAY
     """The longest such wait, before it is multiplied (WF_MAX_BACKOFF_INTERVAL)."""
     fetch_period: float = 60.0
-    """client/work_fetch.h, WORK_FETCH_PERIOD: between two requests that both brought work."""
+    """The minimum wait after a request that got work (client/work_fetch.h, WORK_FETCH_PERIOD)."""
     report_delay: float = 3600.0
-    """A finished result is reported with the next request, or after this
-    (client/cs_scheduler.cpp, MAX_REPORT_DELAY)."""
+    """The longest wait before a result is reported (client/cs_scheduler.cpp, MAX_REPORT_DELAY)."""
     deadline_margin: float = DAY
-    """It is reported earlier if its deadline is as near as this
-    (client/cs_scheduler.cpp, REPORT_DEADLINE_CUSHION)."""
+    """Report at least this long before a deadline (cs_scheduler.cpp, REPORT_DEADLINE_CUSHION)."""
     jobs_at_a_time: int = 0
     """How many jobs a request asks for; 0: as many as fill the buffer."""
 
@@ -110,7 +108,7 @@ class Policies:
             raise ConfigurationError("bandwidth: it is 0, and no file ever arrives; give more")
 
     def with_values(self, **values: float) -> Policies:
-        """These policies with other values, by the names of their attributes."""
+        """Return a copy with the given attributes replaced, converted to their proper types."""
         typed = {
             name: _with_type_of(getattr(self, name), name, value) for name, value in values.items()
         }
@@ -119,7 +117,7 @@ class Policies:
 
 @dataclass(frozen=True, slots=True)
 class JobTemplate:
-    """What jobs have in common, as BOINC's templates say it; see pyboinc.project.create_workunit.
+    """The parameters shared by a set of jobs; see :func:`pyboinc.project.create_workunit`.
 
     An instance takes *flops* floating-point operations; larger priorities go first.
     """
@@ -128,7 +126,7 @@ class JobTemplate:
     priority: int = 0
     min_quorum: int = 1
     target_nresults: int = 0
-    """0: as many as the quorum."""
+    """The number of instances to create initially; 0 means ``min_quorum``."""
     max_error_results: int = 8
     max_total_results: int = 100
     max_success_results: int = 100
@@ -138,7 +136,7 @@ class JobTemplate:
 
     @classmethod
     def from_limits(cls, limits: Limits, **others: float) -> JobTemplate:
-        """The template of jobs with these *limits*; *others* are added, or replace some of them."""
+        """Build a template from *limits*; *others* add fields or override them."""
         given: dict[str, Any] = {**limits.workunit(), "flops": limits.fpops, **others}
         return cls(**{name: given[name] for name in cls.__dataclass_fields__ if name in given})
 
@@ -154,11 +152,11 @@ class JobTemplate:
 
 
 def _with_type_of(default: object, name: str, value: float) -> Any:
-    """*value* with the type of *default*: a bool, a whole number or any number."""
+    """Convert *value* to the type of *default* (bool, int or float)."""
     if isinstance(default, bool):
         return bool(value)
     if isinstance(default, int):
-        if value != value or value % 1:  # infinity modulo 1 is not a number
+        if value != value or value % 1:  # also rejects infinity, as inf % 1 is NaN
             raise ConfigurationError(f"{name}: {value!r} is not a whole number; give one")
         return int(value)
     return value

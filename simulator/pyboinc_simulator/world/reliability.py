@@ -1,4 +1,4 @@
-"""Draws whether instances end right, wrong or in an error, for many instances at a time."""
+"""Draws whether each job instance on a simulated host is right, wrong or an error."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.jobs import DecideEnd
 from pyboinc_simulator.world.state_table import Event
 
-# A call of numpy costs as much as thousands of its draws, so each call draws many.
+# One numpy call costs as much as thousands of draws, so draw in large blocks.
 _HOSTS_PER_DRAW = 64
 _FIRST_INSTANCES = 192
 _LATER_INSTANCES = 512
 
 
 class Reliability:
-    """Draws what hosts will report of their instances, from their error rates.
+    """Draws the reports of hosts' instances in advance, from each host's error rates.
 
-    Reports are a bytearray with a value of Event for each instance, the next one last.  If there
-    is a function *decide_end*, the hosts call that instead.
+    Reports are returned as a bytearray of Event values in reverse order, ready for ``pop()``.  If
+    *decide_end* is given, hosts call it instead.
     """
 
     def __init__(self, population: Population, decide_end: DecideEnd | None) -> None:
@@ -38,11 +38,11 @@ class Reliability:
             yield from map(bytearray, self._draw(hosts, 0, count))
 
     def later_reports(self, host: int, first: int) -> bytearray:
-        """The reports of the instances of *host*, beginning with its *first*-th one."""
+        """Return the next block of reports for *host*, starting at its instance number *first*."""
         return bytearray(self._draw(np.array([host]), first, _LATER_INSTANCES))
 
     def _draw(self, hosts: NDArray[np.int64], first: int, count: int) -> NDArray[np.uint8]:
-        """A row of *count* reports for each of *hosts*."""
+        """Return a row of *count* reports for each of *hosts*."""
         population, rows = self._population, hosts[:, np.newaxis]
         streams = draws.streams(population.seed, rows, draws.ERROR)
         chances = draws.uniforms(streams, np.arange(first, first + count)[::-1])

@@ -1,8 +1,8 @@
-"""The project's server: it changes the state of workunits, and chooses jobs for hosts.
+"""The simulated BOINC server: it assigns jobs to hosts and processes their reports.
 
-The rules of :mod:`pyboinc.project` decide what an event does to a workunit; ``state_table.py``
-applies them.  The server does what follows: it gives new results to the feeder, counts the valid
-results of each host, and hands outcomes to the batch's owner.
+A job (workunit) is computed as one or more *instances*.  ``state_table.py`` determines how an event
+changes a workunit's state.  The server carries out the side effects: it queues new instances in the
+feeder, tracks each host's valid results, and delivers the outcomes of finished jobs.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from pyboinc_simulator.world.state_table import (
     StateTable,
 )
 
-_SEND = int(Event.SEND)  # a plain number is quicker than a member of an enumeration
+_SEND = int(Event.SEND)  # an int is faster than an enum member
 
 _EVENT_NAMES = [event.name.lower() for event in Event]
 
@@ -73,10 +73,10 @@ class Server:
         self._limits_hosts = bool(policies.daily_result_quota or policies.min_sendwork_interval)
         self._rates_hosts = self._replicates_adaptively or self._limits_hosts
         self.outage_until = 0.0
-        """When it sends work again after an outage."""
+        """The end of the current outage; no work is sent before this time."""
 
     def register(self, number: int, flops: float, cores: int) -> HostRecord:
-        """Make the record of a host; they come in the order of their numbers."""
+        """Create a host's record.  Hosts must register in the order of their numbers."""
         policies = self.policies
         max_jobs = policies.max_wus_to_send * cores
         if policies.jobs_at_a_time:
@@ -96,7 +96,7 @@ class Server:
         return job
 
     def first_change(self, template: JobTemplate) -> StateChange:
-        """The change that creates a workunit like *template*."""
+        """Return the state change that creates a workunit from *template*."""
         change = self._first_changes.get(template)
         if change is None:
             workunit = create_workunit(0, "", 0.0, **template.workunit_columns())
@@ -104,11 +104,11 @@ class Server:
         return change
 
     def handle_event(self, job: Job, event: Event, number: int = 0) -> None:
-        """Change a workunit by an event; state_table.Event says what *number* is."""
+        """Apply an event to a workunit.  :class:`Event` documents the meaning of *number*."""
         self.apply_change(job, job.state.after(event, number))
 
     def apply_change(self, job: Job, change: StateChange) -> None:
-        """Put a workunit into its next state, with all effects, and into the queues of daemons."""
+        """Move a workunit to its new state, apply side effects, and queue it for due daemons."""
         job.state = state = change.new_state
         if change.has_effects:
             if change.new_instances:
@@ -139,7 +139,7 @@ class Server:
         """Raise or lower the trust in a host whose result the validator has judged."""
         if is_valid:
             host.quota = trust.quota_after_valid(host.quota)
-            # A single result is compared with nothing.
+            # With adaptive replication, a result that was never cross-checked earns no trust.
             if len(job.host_numbers) > 1 or not self._replicates_adaptively:
                 host.consecutive_valid += 1
         else:
@@ -161,10 +161,10 @@ class Server:
         if self.on_outcome is not None:
             self.on_outcome(job, assimilation)
 
-    # Hosts that report.
+    # Reports from hosts.
 
     def take_report(self, host: HostRecord, task: Task) -> None:
-        """Take a host's report of an instance."""
+        """Process a host's report of a finished instance."""
         job, instance, event = task.job, task.instance, task.event
         measures, state = self.measures, job.state
         if self.on_event is not None:
@@ -176,7 +176,7 @@ class Server:
         elif event < FIRST_ERROR:
             measures.successes += 1
             measures.flops_returned += job.flops
-            if host.quota < self._daily_quota:  # which is rare
+            if host.quota < self._daily_quota:  # rare; the test saves a call
                 host.quota = trust.quota_after_success(host.quota, self._daily_quota)
         else:
             measures.errors += 1
@@ -186,7 +186,7 @@ class Server:
         self.apply_change(job, change)
 
     def unneeded(self, tasks: list[Task]) -> list[Task]:
-        """Those of *tasks*, which a client has not started, that it is told to abort."""
+        """Return the unstarted *tasks* that the client should abort as overdue or redundant."""
         return [
             task
             for task in tasks
@@ -194,7 +194,7 @@ class Server:
         ]
 
     def take_abort(self, host: HostRecord, task: Task) -> None:
-        """Take the report of an instance that a client was told to abort, which wasted nothing."""
+        """Process the report of an instance aborted on request.  It counts as no wasted work."""
         if self.on_event is not None:
             self.on_event("abort", task.job, task.instance, host)
         task.stop_awaiting()
@@ -202,7 +202,7 @@ class Server:
         self.handle_event(task.job, Event.ERROR, task.instance)
 
     def _watch_deadlines(self, first: Task) -> Deadlines:
-        """Begin to watch the deadlines of instances that have the delay bound of *first*."""
+        """Start tracking the deadlines of all instances with the same delay bound as *first*."""
         delay_bound = first.job.template.delay_bound
         self.max_delay_bound = max(self.max_delay_bound, delay_bound)
         deadlines = Deadlines(delay_bound, self._deadlines, self._miss_deadline)
@@ -220,15 +220,15 @@ class Server:
         host.consecutive_valid = 0
         self.handle_event(job, Event.EXPIRE, task.instance)
 
-    # Hosts that ask for work.
+    # Work requests.
 
     def send_work(
         self, host: HostRecord, now: float, seconds: float, backlog: float, on_fraction: float
     ) -> list[Task]:
-        """Give *host* work for *seconds* of its processors.
+        """Send *host* enough tasks to fill *seconds* of processor time, and return them.
 
-        *backlog* is how many seconds of work it already has, *on_fraction* the share of time that
-        it is on.
+        *backlog* is the work it already holds, in seconds.  *on_fraction* is the fraction of the
+        time that it is switched on.
         """
         tasks: list[Task] = []
         max_jobs = self._jobs_allowed(host, now) if self._limits_hosts else host.max_jobs
@@ -238,7 +238,7 @@ class Server:
         if now >= feeder.sleeps_until or now <= feeder.sleeps_from:
             feeder.fill_slots(now)
         slots = feeder.slots
-        not_for_host: list[Task] = []
+        skipped: list[Task] = []
         while slots and seconds > 0.0:
             task = slots.popleft()
             job = task.job
@@ -250,7 +250,7 @@ class Server:
                 and self._checks_deadlines
                 and backlog / host.cores + duration > job.template.delay_bound * on_fraction
             ):
-                not_for_host.append(task)
+                skipped.append(task)
                 continue
             if self._replicates_adaptively and job.state.workunit.target_nresults == 1:
                 self._replicate_unless_trusted(host, job)
@@ -260,12 +260,12 @@ class Server:
                 break
             backlog += duration
             seconds -= duration / on_fraction
-        if not_for_host:
-            slots.extendleft(reversed(not_for_host))
+        if skipped:
+            slots.extendleft(reversed(skipped))
         return tasks
 
     def _jobs_allowed(self, host: HostRecord, now: float) -> int:
-        """How many jobs a host may get now."""
+        """Return how many jobs *host* may receive now, given its quota and the send interval."""
         policies, max_jobs = self.policies, host.max_jobs
         if policies.daily_result_quota:
             day = int(now / DAY)
@@ -279,10 +279,10 @@ class Server:
         return max_jobs
 
     def _is_kept_for_other_hosts(self, job: Job) -> bool:
-        """Whether *job* is kept for hosts that have had no instance of it, if there are any."""
+        """Return whether *job* should go to a host that has had no instance of it, if any."""
         if not self.policies.one_result_per_host:
             return False
-        # Among the job's hosts is NO_HOST, for the instance that is to be sent.
+        # `<=` rather than `<`, because the unsent instance adds NO_HOST to the job's hosts.
         hosts, all_hosts = job.host_numbers, len(self.hosts)
         return len(hosts) <= all_hosts or len(set(hosts)) <= all_hosts
 
@@ -311,9 +311,9 @@ class Server:
             self.handle_event(job, Event.REPLICATE, self.policies.adaptive_target)
 
     def schedule_reply(self, now: float, jobs: int) -> float:
-        """Let the first free scheduler answer a request of *now* with so many *jobs*.
+        """Queue a request for the first free scheduler, and return the time of its reply.
 
-        Returns when it will have answered.
+        The request arrives at *now*, and the reply carries *jobs* jobs.
         """
         cost = self._request_cost + self._dispatch_cost * jobs
         if not cost:

@@ -1,13 +1,12 @@
-"""The states of a workunit, and how events change them: a cache of the project's rules.
+"""A lazily built state machine for workunits, which caches BOINC's rules for the simulator.
 
-The rules of :mod:`pyboinc.project` look at the time only to see whether a deadline has passed.
-Here a missed deadline is an event, like a report.  So times do not matter, and names do not matter
-either.  A workunit is in one of a few hundred *states*, and an event always changes a state in the
-same way.  The rules are applied once for each pair of state and event.  From then on the simulator
-finds the change in a dictionary.
+The rules in :mod:`pyboinc.project` use the time only to detect missed deadlines.  The simulator
+treats a missed deadline as an explicit event, so times and names can be dropped from a workunit's
+database rows.  That leaves a few hundred distinct *states*.  The rules run once per pair of state
+and event, and the resulting change is cached.
 
-A state has the rows of :mod:`pyboinc.project`, but each time in them is 0 if it has come, else
-NEVER.  Outputs are labels: all right ones are equal, and no wrong one equals any other.
+In a state's rows, every time is either 0 (reached) or NEVER.  Outputs are replaced by labels: all
+right outputs are equal, and every wrong output is unique.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ from pyboinc.project.states import result_columns, workunit_columns
 class Event(IntEnum):
     """What can happen to a workunit.
 
-    A number goes with each event.  Unless the event says otherwise, it is that of an instance.
+    Each event comes with a number: the instance number, unless stated otherwise.
     """
 
     SEND = 0
@@ -71,22 +70,19 @@ class Event(IntEnum):
     ABORTED = 7
     """Reported as aborted by the volunteer."""
     EXPIRE = 8
-    """Its deadline passes."""
+    """The instance's deadline passes."""
     DAEMON_PASS = 9
-    """A daemon looks at the workunit.  The number is the daemon's place in DAEMONS."""
+    """A daemon processes the workunit.  The number is the daemon's index in DAEMONS."""
     REPLICATE = 10
-    """More than one host has to do it (adaptive replication).  The number is how many."""
+    """Adaptive replication requires several hosts.  The number says how many."""
     CANCEL = 11
-    """The number is 0."""
+    """The workunit is cancelled.  The number is unused (0)."""
     REISSUE = 12
-    """The number is 0."""
+    """The finished workunit is run again.  The number is unused (0)."""
 
 
 FIRST_ERROR: Final = 5
-"""The first report of a client error; all later reports are errors, too.
-
-A plain number, which is quicker than a member of an enumeration.
-"""
+"""Report events from this value up are client errors.  An int is faster than an enum member."""
 assert int(Event.ERROR) == FIRST_ERROR
 
 RIGHT_OUTPUT, UNUSABLE_OUTPUT = "right", "garbage"
@@ -98,10 +94,10 @@ DAEMONS = DEFAULT_ORDER
 class StateChange:
     """What an event does to a workunit.
 
-    ``new_instances`` has the numbers of the instances that were made.  ``verdicts`` has the number
-    of each instance that the validator has judged, and whether it is valid; the validator may
-    change its mind.  ``assimilation`` is the outcome, if there is one now.  ``has_effects`` says
-    whether there is any of these three.  ``is_report_ignored`` says that a report was not taken.
+    ``new_instances`` lists the numbers of newly created instances.  ``verdicts`` lists ``(instance,
+    is_valid)`` for each new or revised verdict of the validator.  ``assimilation`` is the
+    workunit's outcome, if it just got one.  ``has_effects`` is true if any of these three is
+    present. ``is_report_ignored`` is true if the server ignored a report.
     """
 
     __slots__ = (
@@ -132,10 +128,9 @@ class StateChange:
 class WorkunitState:
     """The state of a workunit: its rows without times, hosts and names.
 
-    ``changes[event]`` has the changes that :meth:`after` has worked out, by number.
-    ``unsent`` has the instances that may be sent, and ``unneeded`` those that clients are told to
-    abort unless they have started them.  ``daemons_due`` has the daemons that have something to do,
-    by their places in DAEMONS.
+    ``changes[event][number]`` caches the results of :meth:`after`.  ``unsent`` lists the instances
+    that may be sent, and ``unneeded`` those that clients should abort if not yet started.
+    ``daemons_due`` lists the daemons with work to do, as indices into DAEMONS.
     """
 
     __slots__ = ("_table", "changes", "daemons_due", "results", "unneeded", "unsent", "workunit")
@@ -159,7 +154,7 @@ class WorkunitState:
         )
 
     def after(self, event: int, number: int) -> StateChange:
-        """What an event does, which is worked out when it is first needed."""
+        """Return the change that an event causes in this state, computing it on first use."""
         change = self.changes[event].get(number)
         if change is None:
             change = self._table.compute_change(self, event, number)
@@ -168,7 +163,7 @@ class WorkunitState:
 
 
 class _Rows(NamedTuple):
-    """The rows after an event, and what came of it."""
+    """A workunit's rows after an event, and the event's side effects."""
 
     workunit: Workunit
     results: Results
@@ -177,14 +172,14 @@ class _Rows(NamedTuple):
 
 
 class StateTable:
-    """All states that workunits have been in.  With *instant_daemons* no daemon has to wait."""
+    """Interns all workunit states seen so far.  With *instant_daemons*, daemons act immediately."""
 
     def __init__(self, instant_daemons: bool = False) -> None:
         self._instant_daemons = instant_daemons
         self._states: dict[Any, WorkunitState] = {}
 
     def first_change(self, workunit: Workunit) -> StateChange:
-        """The change that creates *workunit*: its first state, and perhaps its first instances."""
+        """Return the change that creates *workunit*, with its first state and any instances."""
         return self._change_to(_Rows(_without_name(workunit), ()), results_before=())
 
     def compute_change(self, state: WorkunitState, event: int, number: int) -> StateChange:
@@ -207,7 +202,7 @@ class StateTable:
         )
 
     def _find_state(self, workunit: Workunit, results: Results) -> WorkunitState:
-        """The one state with these rows, which is made if no workunit has been in it."""
+        """Return the unique state with these rows, creating it if necessary."""
         key = workunit_columns(workunit), *map(result_columns, results)
         state = self._states.get(key)
         if state is None:
@@ -216,30 +211,30 @@ class StateTable:
 
 
 def _skip_idle_passes(workunit: Workunit, results: Results) -> tuple[Workunit, Results]:
-    """The rows after those passes of daemons that need no event, because their time is irrelevant.
+    """Apply at once the daemon passes whose timing is irrelevant, to save their events.
 
-    These are all passes over a workunit that is finished for good, and a pass of the transitioner
-    that changes nothing: if anything happens before it, another pass will be due.
+    This covers every pass over a permanently finished workunit, and any transitioner pass that
+    changes nothing (an intervening event would schedule another pass anyway).
     """
     if workunit.delivered and all(_is_closed(row) for row in results):
         workunit, results, _ = settle(workunit, results, 0.0, valid=_is_usable)
         return _without_times(workunit, results)
     if workunit.transition_time <= 0.0:
-        passed, rows = transition(workunit, results, 0.0)
-        passed.transition_time = 0.0
-        if passed == workunit and rows == results:
-            passed.transition_time = NEVER
-            return passed, results
+        new_workunit, new_results = transition(workunit, results, 0.0)
+        new_workunit.transition_time = 0.0
+        if new_workunit == workunit and new_results == results:
+            new_workunit.transition_time = NEVER
+            return new_workunit, results
     return workunit, results
 
 
 def _is_closed(row: Result) -> bool:
-    """Whether an instance is over, and no report of it will be taken any more."""
+    """Return whether an instance is over and can't be revived by a late report."""
     return row.server_state == ServerState.OVER and row.outcome != Outcome.NO_REPLY
 
 
 def _without_name(workunit: Workunit) -> Workunit:
-    """A new workunit without name, batch and priority, which make no difference to its states."""
+    """Return a copy without name, batch and priority, which do not affect its states."""
     return replace(workunit, id=0, name="", batch=0, priority=0, transition_time=0.0)
 
 
@@ -273,7 +268,7 @@ def _run_daemon(daemon: Daemon, workunit: Workunit, results: Results) -> _Rows:
 
 
 def client_report(event: int, instance: int) -> Report:
-    """What a client reports of an instance."""
+    """Build the client report that corresponds to *event*."""
     outputs: dict[int, Output] = {
         Event.RIGHT: RIGHT_OUTPUT,
         Event.WRONG: ("wrong", instance),
@@ -290,7 +285,7 @@ def client_report(event: int, instance: int) -> Report:
 
 
 def _with_target(workunit: Workunit, instances: int) -> Workunit:
-    """Let so many *instances* have to agree, not one as before, and wake the transitioner.
+    """Raise the quorum from one to *instances*, and wake the transitioner.
 
     BOINC ``sched/sched_send.cpp``, ``add_result_to_reply()``: target and quorum become the
     application's ``target_nresults``.
@@ -303,7 +298,7 @@ def _is_usable(output: Output) -> bool:
 
 
 def _new_verdicts(before: Results, after: Results) -> tuple[tuple[int, bool], ...]:
-    """The instances judged between *before* and *after*, and whether each was found valid."""
+    """Return ``(instance, is_valid)`` for each verdict in *after* that is not in *before*."""
     verdicts = (ValidateState.VALID, ValidateState.INVALID)
     earlier = {row.instance: row.validate_state for row in before}
     return tuple(
@@ -316,7 +311,7 @@ def _new_verdicts(before: Results, after: Results) -> tuple[tuple[int, bool], ..
 
 
 def _without_times(workunit: Workunit, results: Sequence[Result]) -> tuple[Workunit, Results]:
-    """The rows with 0 for each time that has come, and NEVER for later ones.
+    """Normalise the rows' times: 0 for times already reached, NEVER for future ones.
 
     The rules are applied at the time 0, so all times of sending and receiving are 0 already.
     """

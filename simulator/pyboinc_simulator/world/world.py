@@ -1,15 +1,14 @@
-"""Volunteers and a project in virtual time.
+"""The entry point of the simulation engine: volunteer hosts and a BOINC project in virtual time.
 
-A :class:`World` is a population of hosts and one server on one clock.  The caller makes workunits
-and lets the time run::
+A :class:`World` puts a population of hosts and one server on a shared clock.  The caller creates
+jobs (workunits) and advances the time::
 
     world = World(population, Policies())
     world.create_job(0, JobTemplate(min_quorum=2, flops=3.6e12))
     for outcome in world.run_until_outcome():
         print(outcome.job.sequence, "is done at", outcome.time)
 
-The same population, policies and workunits give the same events, to the last bit.  All chance
-follows from the population's seed.
+Runs are reproducible bit for bit: all randomness derives from the population's seed.
 """
 
 from __future__ import annotations
@@ -39,14 +38,14 @@ _HOST_PROPERTIES = (
     "upstream",
     "latency",
 )
-"""The columns of a population that have a host's properties."""
+"""The population's columns that make up a host's *properties*, in the order Host expects."""
 
 
 class World:
     """A population and a project; time passes only in :meth:`run` and :meth:`run_until_outcome`.
 
-    *decide_end* decides how instances end.  Without it, the error rates of their hosts decide.
-    *host_class* is the class of the hosts, for clients that do not work as BOINC's do.
+    *decide_end* decides how job instances end; by default, the hosts' error rates do.  *host_class*
+    can replace :class:`Host` to model clients that behave differently from BOINC's.
     """
 
     def __init__(
@@ -85,7 +84,7 @@ class World:
         return self.clock.now
 
     def create_job(self, sequence: int, template: JobTemplate) -> Job:
-        """Make a workunit; *sequence* is a number by which the caller knows it."""
+        """Create a workunit.  *sequence* is the caller's own number for it."""
         return self.server.create_job(sequence, template)
 
     def cancel(self, job: Job) -> None:
@@ -93,31 +92,31 @@ class World:
         self.server.handle_event(job, Event.CANCEL)
 
     def reissue(self, job: Job) -> None:
-        """Do a finished workunit again."""
+        """Run a finished workunit again."""
         self.server.handle_event(job, Event.REISSUE)
 
     def run(self, until: float = inf) -> None:
-        """Let time pass until *until*, or until nothing can happen any more."""
+        """Advance to the time *until*, or until no events are left."""
         self.clock.run_until(until)
         self.clock.advance_to(until)
 
     def run_until_outcome(
         self, until: float = inf, max_idle_seconds: float | None = None
     ) -> list[JobOutcome]:
-        """Let time pass until workunits are assimilated, and return these.
+        """Advance time until at least one workunit is finished, and return the outcomes.
 
-        Returns an empty list at *until*, or when no instance was sent, reported or late for
-        *max_idle_seconds*, because then nothing will ever happen.  By default that is 100 days more
-        than it takes until all hosts have joined and the longest delay bound is over.
+        Returns an empty list at *until*, or if the simulation has stalled: no instance was sent,
+        reported or timed out for *max_idle_seconds*.  The default is the last host's join time plus
+        the longest delay bound plus 100 days.
         """
         while not self._outcomes:
             idle_seconds = max_idle_seconds
             if idle_seconds is None:
                 idle_seconds = 100 * DAY + self._last_joins_at + self.server.max_delay_bound
-            activity, pause = self._activity(), min(until, self.now + idle_seconds)
-            self.clock.run_until(pause, self._outcomes)
+            activity, stop_at = self._activity(), min(until, self.now + idle_seconds)
+            self.clock.run_until(stop_at, self._outcomes)
             if not self._outcomes:
-                self.clock.advance_to(pause)
+                self.clock.advance_to(stop_at)
                 if self.now >= until or activity == self._activity():
                     break
         outcomes = self._outcomes.copy()
@@ -128,7 +127,7 @@ class World:
         self._outcomes.append(JobOutcome(job, assimilation.instance, assimilation.output, self.now))
 
     def _activity(self) -> tuple[int, ...]:
-        """Counts of which at least one grows whenever anything happens."""
+        """Return counters that change whenever an instance is sent, reported or times out."""
         measures = self.measures
         return (
             measures.sent,
@@ -140,6 +139,6 @@ class World:
 
 
 def _values(column: NDArray[Any]) -> list[Any]:
-    """The values of a column; hosts share one number if all have the same."""
+    """Return a column as a list.  A constant column shares one object, to save memory."""
     values: list[Any] = column.tolist()
     return values[:1] * len(values) if column.min() == column.max() else values
