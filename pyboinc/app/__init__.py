@@ -1,15 +1,16 @@
-"""Finds, packs, signs and validates the user's files that travel to volunteers.
+"""Finds, packs, signs and validates the user's files that are sent to volunteers.
 
-``bundle.py`` makes a slave's archive of the files that ``program_files.py`` collects:
+A slave is the user's program that computes one job on a volunteer's computer (a host).
+``bundle.py`` builds a slave's archive from the files that ``program_files.py`` collects:
 
 * ``discovery.py`` finds the modules that the slave imports (``imports.py``, ``module_search.py``);
-* ``data_files.py`` finds the files that their source names (``path_expressions.py``,
+* ``data_files.py`` finds the files that these modules refer to (``path_expressions.py``,
   ``string_evaluator.py``, ``output_paths.py``);
-* ``include_patterns.py`` finds those that the user asks for;
-* ``outside_files.py`` finds those that no volunteer has;
-* ``may_travel.py`` decides which must not be sent.
+* ``include_patterns.py`` finds the files listed in the ``include`` setting;
+* ``outside_files.py`` finds the files that exist only on the user's computer;
+* ``may_travel.py`` decides which files must not be sent.
 
 ``signing.py`` signs the archive, and ``versions/`` builds the programs that run it.
-``user_classes.py`` loads the classes of inputs and outputs, ``output_rules.py`` the user's
-``validate`` and ``compare``.
+``user_classes.py`` loads the input and output classes, and ``output_rules.py`` loads the user's
+``validate`` and ``compare`` functions.
 """

@@ -1,4 +1,4 @@
-"""Limits the size of archives, which are sent to every host."""
+"""Limits the size of a program's archive, because every host has to download it."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from collections.abc import Mapping
 
 from pyboinc.errors import ConfigurationError
 
-#: The largest archive (bytes), without the small overhead of the zip format.
+#: The maximum size of an archive, not counting the small overhead of the zip format.
 MAX_ARCHIVE_BYTES = 64_000_000
 
-#: The most files and folders in a zip file that every system can read.
+#: The maximum number of entries (files and folders) in a zip file that every system can read.
 MAX_MEMBERS = 65_534
 
 
 class TooMuchForHosts(ConfigurationError):
-    """A program needs more than can be sent to every host."""
+    """A program's files are too large or too numerous to send to every host."""
 
 
 def check_size(program: str, sizes: Mapping[str, int]) -> None:
     """Raise :class:`TooMuchForHosts` if the files of *program* are too large.
 
-    *sizes* has the bytes of each file by its name.
+    *sizes* maps each file name to its size in bytes.
     """
     if sum(sizes.values()) > MAX_ARCHIVE_BYTES:
         largest = max(sizes, key=lambda name: sizes[name])
@@ -32,7 +32,7 @@ def check_size(program: str, sizes: Mapping[str, int]) -> None:
 
 
 def check_member_count(members: int) -> None:
-    """Raise :class:`TooMuchForHosts` if an archive has no room for so many *members*."""
+    """Raise :class:`TooMuchForHosts` if *members* is more entries than an archive can hold."""
     if members > MAX_MEMBERS:
         raise TooMuchForHosts(
             f"{members:,} files and folders are too many to send to every host, "

@@ -1,6 +1,7 @@
 """Detects from source code whether a slave reads command-line arguments or environment variables.
 
-A slave on a host does not get those of its master.  No error reveals that: it takes the defaults.
+A slave (the program that runs on a host) does not inherit the arguments or the environment of the
+master that submitted its job.  It silently falls back to its defaults, so the user needs a warning.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ _IGNORED_VARIABLE = re.compile(
     r"PATH|HOME|USER|USERNAME|LOGNAME|SHELL|PWD|OLDPWD|HOSTNAME|DISPLAY|TERM|LANG|TE?MP(DIR)?|CI"
     r"|PYTHON.*|(PYBOINC|BOINC|LC|LD|DYLD|XDG|SSH|SLURM|CONDA|VIRTUAL)_.*|.*_(NUM_THREADS|DEVICES)"
 )
-"""Variables that describe the computer or the run, so that each host has its own."""
+"""Variables that describe the computer or the run, and are expected to differ on each host."""
 
 
 def reads_arguments(program: bytes, modules: Iterable[bytes]) -> bool:
-    """Return whether a slave reads arguments, in its *program* or in what it uses of *modules*."""
+    """Return whether the source of *program*, or the parts of *modules* it uses, read arguments."""
     program_tree = _parse(program)
     module_trees = [_parse(module) for module in modules]
     on_import = [node for tree in module_trees for node in tree.body if _runs_on_import(node)]
@@ -34,7 +35,7 @@ def reads_arguments(program: bytes, modules: Iterable[bytes]) -> bool:
 
 
 def environment_variables_read(sources: Iterable[bytes]) -> list[str]:
-    """Return the variables that are set here, and named by *sources* that read the environment."""
+    """Return the variables that are set in this process and that *sources* appear to read."""
     trees = [_parse(source) for source in sources if _VARIABLE_READER.search(source)]
     literals = {literal_text(node) for tree in trees for node in ast.walk(tree)}
     return sorted(
@@ -43,12 +44,12 @@ def environment_variables_read(sources: Iterable[bytes]) -> list[str]:
 
 
 def _parse(source: bytes) -> ast.Module:
-    """Parse *source* without its uses of ``argv[0]``, which is no argument."""
+    """Parse *source*, masking ``argv[0]``, which is the program name rather than an argument."""
     return parse(_PROGRAM_NAME.sub(b"name[0]", source), Path("slave"))
 
 
 def _runs_on_import(statement: ast.stmt) -> bool:
-    """Return whether a top-level *statement* is neither a function nor the main program."""
+    """Return False for a function definition or an ``if __name__`` block, and True otherwise."""
     if isinstance(statement, ast.If):
         return "__name__" not in ast.unparse(statement.test)
     return not isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef)

@@ -1,10 +1,9 @@
-"""Packs a slave and all files that it needs into one archive.
+"""Packs a slave (the program that runs on hosts) and the files it needs into one zip archive.
 
-All that :mod:`pyboinc.app.program_files` finds goes into one zip file.  Its bytes depend on the
-names and contents of those files, and on which are executable; not on dates, other permissions, the
-machine or the version of Python.  So its digest identifies the version of the slave.  Nothing is
-compressed: the bytes would depend on the version of zlib, and archives are compressed when they are
-sent.
+:mod:`pyboinc.app.program_files` finds the files.  The archive is reproducible: its bytes depend
+only on the files' names, contents and executable bits, not on timestamps, the machine or the Python
+version.  Its digest therefore identifies the version of the slave.  Entries are not compressed,
+because the bytes would then depend on the zlib version; archives are compressed in transit instead.
 """
 
 from __future__ import annotations
@@ -21,44 +20,51 @@ from pyboinc.app.outside_files import OutsideFiles, digest_members
 from pyboinc.app.program_files import find_program_files
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 
-#: The ending of the program that calls a function for an executor; it is in the archive alone.
+#: The suffix of the generated slave that calls an executor's function; it exists only in archives.
 FUNCTION_SUFFIX = ".call.py"
+
+# Field values defined by the zip format.
+_ZIP_VERSION = 20  # 2.0
+_MADE_ON_UNIX = 3 << 8
+_UTF8_NAME_FLAG = 0x800
+_DOS_DIRECTORY_FLAG = 0x10
+_DOS_DATE = 0x21  # 1980-01-01
 
 
 @dataclass(frozen=True, slots=True)
 class Bundle:
-    """One slave's archive and what is in it; immutable."""
+    """A slave's archive, with a description of its contents."""
 
     #: sha256 of *data*, in hexadecimal
     digest: str
     #: the bytes of the zip file
     data: bytes
-    #: the slave's program: its path in the job directory and in the archive
+    #: the path of the slave, relative to both the job directory and the archive
     slave: str
     #: the path of each file in the archive, sorted
     members: tuple[str, ...]
-    #: the importable names of the local modules, in the order in which they are imported, and,
-    #: with a slash at the end, directories of the job directory in which they are found
+    #: the names of the local modules in import order, followed by the extra directories that are
+    #: searched for modules (relative to the job directory, with a trailing slash)
     modules: tuple[str, ...]
-    #: top-level names of imported modules that are neither local nor of the standard library
+    #: top-level names of imported modules that are neither local nor in the standard library
     external: tuple[str, ...]
-    #: full names of modules that a warm server can import ahead of the slave, in order; some
-    #: may not exist ("from numpy import array" gives numpy and numpy.array)
+    #: full names of modules that a fork server can import before the slave starts, in order; some
+    #: may not be modules ("from numpy import array" gives numpy and numpy.array)
     preload: tuple[str, ...]
-    #: the members that are data: they lie around the slave's program as in the job directory
+    #: the members that are data files; they keep their position relative to the slave
     included: tuple[str, ...]
-    #: what the user should know before the first job is made, a line each
+    #: one-line warnings to show the user before the first job is created
     notes: tuple[str, ...] = ()
-    #: the names of the large values in it that calls of a function have
+    #: the names of the large values that the archive carries for an executor's function calls
     parts: frozenset[str] = frozenset()
 
 
 def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle:
-    """Pack *slave* with the local modules that it imports and the files of *include*.
+    """Pack *slave*, the local modules that it imports and the files matched by *include*.
 
-    *slave* is a path in *job_directory*; *include* has names or glob patterns (``**``
-    allowed) in it, a directory standing for all that is below.  ``ConfigurationError``
-    if a file is missing, outside, not Python, or if it is too much in all.
+    *slave* is a path in *job_directory*.  *include* lists files, whole directories or glob patterns
+    (``**`` is allowed).  Raises ``ConfigurationError`` if a file is missing, is outside the job
+    directory or is not valid Python, or if the total size is too large.
     """
     program_files = find_program_files(job_directory, slave, include)
     program_files.note_written_results()
@@ -75,7 +81,7 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
         modules += searched
     files.update(digest_members(outside.files))
     data = uncompressed_zip(files, discovery.executable)
-    python = {program_files.name, *map(discovery.relative, discovery.modules.values())}
+    module_files = {program_files.name, *map(discovery.relative, discovery.modules.values())}
     return Bundle(
         digest=sha256(data).hexdigest(),
         data=data,
@@ -84,19 +90,19 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
         modules=tuple(modules),
         external=tuple(discovery.external),
         preload=tuple(discovery.preload),
-        included=tuple(sorted(set(program_files.files) - python)),
+        included=tuple(sorted(set(program_files.files) - module_files)),
         notes=(*program_files.notes, *outside.notes),
     )
 
 
 def uncompressed_zip(files: Mapping[str, bytes], executable: Collection[str] = ()) -> bytes:
-    """Return a zip file of *files* (path -> content), the same bytes on every computer.
+    """Return a reproducible zip file of *files*, which maps paths to contents.
 
-    Files in *executable* get that permission when they are unpacked.
+    The files named in *executable* are marked as executable.
 
-    The entries are sorted, dated 1980-01-01 and not compressed.  Each directory has an entry,
-    because without it zipimport finds no namespace packages.  We don't use ``zipfile``, because its
-    bytes may differ from one version of Python to the next.
+    Entries are sorted, dated 1980-01-01 and not compressed.  Each directory gets its own entry,
+    which zipimport needs to find namespace packages.  We avoid ``zipfile`` because its output may
+    differ between Python versions.
     """
     entries = {f"{folder}/": b"" for name in files for folder in _parent_folders(name)}
     entries.update(files)
@@ -118,19 +124,19 @@ def uncompressed_zip(files: Mapping[str, bytes], executable: Collection[str] = (
 
 
 def _parent_folders(name: str) -> Iterable[str]:
-    """Return the paths of all folders that the member *name* is in."""
+    """Return the paths of all folders that contain the member *name*."""
     return (parent.as_posix() for parent in PurePosixPath(name).parents if parent.name)
 
 
 def _zip_headers(name: str, data: bytes, offset: int, mode: int) -> tuple[bytes, bytes]:
-    """Return the header before a member, and its entry in the directory at the end."""
-    path = name.encode()
-    flags = 0 if name.isascii() else 0x800  # the name is UTF-8
-    attributes = mode << 16 | (0x10 if name.endswith("/") else 0)
-    # version 2.0, flags, stored, 00:00:00, 1980-01-01, checksum, size twice, name, no extra
+    """Return a member's local file header and its central directory entry."""
+    path, size = name.encode(), len(data)
+    flags = 0 if name.isascii() else _UTF8_NAME_FLAG
+    attributes = mode << 16 | (_DOS_DIRECTORY_FLAG if name.endswith("/") else 0)
+    # version, flags, compression (none), time, date, CRC, both sizes, lengths of name and extra
     common = struct.pack(
-        "<5H3L2H", 20, flags, 0, 0, 0x21, crc32(data), len(data), len(data), len(path), 0
+        "<5H3L2H", _ZIP_VERSION, flags, 0, 0, _DOS_DATE, crc32(data), size, size, len(path), 0
     )
-    made_on_unix = struct.pack("<H", 3 << 8 | 20)
-    tail = struct.pack("<3H2L", 0, 0, 0, attributes, offset)  # comment, disk, text or not
-    return b"PK\3\4" + common + path, b"PK\1\2" + made_on_unix + common + tail + path
+    made_by = struct.pack("<H", _MADE_ON_UNIX | _ZIP_VERSION)
+    tail = struct.pack("<3H2L", 0, 0, 0, attributes, offset)  # no comment, disk 0, not text
+    return b"PK\3\4" + common + path, b"PK\1\2" + made_by + common + tail + path

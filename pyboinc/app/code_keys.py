@@ -1,4 +1,4 @@
-"""Makes keys of programs that stay the same if only comments or the layout change."""
+"""Hashes source files so that changes to comments or formatting leave the hash (key) unchanged."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ _FIELDS_WITHOUT_EFFECT = frozenset({"ctx", "kind", "type_comment", "type_ignores
 
 @lru_cache(maxsize=512)
 def key_of_file(name: str, data: bytes) -> str:
-    """Return a key of a file that stays the same if its code does.
+    """Return a hash of the file *name*, whose content is *data*.
 
-    For Python it is made from the syntax tree, without comments and docstrings; for other files it
-    is made from the bytes.
+    Python files are hashed by syntax tree, which ignores comments and, unless the source mentions
+    ``__doc__``, docstrings.  Other files are hashed by their bytes.
     """
     if name.endswith(".py"):
         try:
             return key_of_tree(ast.parse(data), b"__doc__" in data)
         except (SyntaxError, ValueError, RecursionError, MemoryError):
-            pass  # it is not Python, or for another version of Python
+            pass  # not valid in this version of Python, so fall back to the bytes
     return "bytes " + sha256(data).hexdigest()
 
 
 def key_of_tree(tree: ast.AST, keeps_docstrings: bool) -> str:
-    """Return the key of a syntax tree, which is the same in each version of Python.
+    """Return a hash of a syntax tree that is stable across Python versions.
 
-    Empty fields are left out, because newer versions have more of them.
+    Empty fields are skipped, because newer versions add fields to the nodes.
     """
     words: list[str] = []
     pending: list[Any] = [tree]

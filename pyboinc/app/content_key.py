@@ -1,6 +1,6 @@
-"""The key that stands for the content of a file.
+"""Computes a key that changes when the content of a file changes.
 
-Slaves compute it, too, so this module imports nothing that they don't have anyway.
+Slave processes use this module too, so it imports only modules that they load anyway.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _MAX_HASHED_BYTES = 256_000_000
-"""A larger file is not read: its size and date have to tell whether it has changed."""
+"""Larger files are not hashed; their size and modification time serve as the key."""
 
 
 def hash_file(path: str) -> str:
@@ -23,7 +23,7 @@ def hash_file(path: str) -> str:
 
 
 def content_key(path: str, hash_function: Callable[[str], str] = hash_file) -> str:
-    """Return the SHA-256 of a file, or the size and date of a large one; raises ``OSError``."""
+    """Return the SHA-256 of a file, or size and mtime of a large one.  May raise ``OSError``."""
     status = os.stat(path)
     if status.st_size > _MAX_HASHED_BYTES:
         return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"

@@ -1,6 +1,9 @@
-"""Finds the data files that a slave, or a module of it, names in its text.
+"""Finds the data files that a slave's source code refers to, so that they can be sent with it.
 
-:mod:`pyboinc.app.path_expressions` reads the text.  Files that the slave writes are left out.
+The slave is the program that runs on hosts; the master is the program that submits its jobs.
+:mod:`pyboinc.app.path_expressions` extracts path strings from the source, with placeholders for the
+parts that are only known at run time.  This module matches those strings against the disk, and
+excludes the files that the program writes.
 """
 
 from __future__ import annotations
@@ -25,44 +28,44 @@ from pyboinc.users_files import is_users_file
 _READING_USES = frozenset({PathUse.READ, PathUse.LISTED})
 _WRITING_USES = frozenset({PathUse.WRITTEN, PathUse.UPDATED})
 
-#: Functions that open a log, which stays open.
+#: Functions that open a log file and keep it open.
 _LOG_FUNCTIONS = frozenset({"basicConfig", "addHandler"})
 
-#: If a program names more files outside the job directory, none of them is compared.
+#: If a program refers to more files outside the job directory, none is checked for changes.
 MAX_FILES_COMPARED = 1_000
 
-#: No path is longer than this.
+#: Longer strings are assumed not to be paths.
 _MAX_PATH_CHARACTERS = 500
 
-#: Suffixes of files that programs change while they use them.
+#: Suffixes of files that change merely by being used.
 _CHANGING_SUFFIX = re.compile(r"\.(db|sqlite3?|lock|pid)", re.IGNORECASE)
 
 
 class DataFiles:
-    """The data files in the job directory *root* that modules name in their text.
+    """Collects the data files that modules refer to, keyed by their names as spelt in the source.
 
-    A relative name may start in each of *starts*, the directories that a slave can be started in.
+    *root* is the job directory.  Relative paths are resolved against each of *starts*, the possible
+    working directories of the slave.
     """
 
     def __init__(self, root: Path, starts: Sequence[Path]) -> None:
         self._root = root
         self._starts = starts
         self._listings: dict[Path, frozenset[str]] = {}
-        #: the files in the job directory that are read, by their names in texts
+        #: files that are read, inside and outside the job directory
         self._read: dict[str, Path] = {}
-        #: the files outside the job directory that are read, by their names in texts
         self._read_outside: dict[str, Path] = {}
-        #: the names of files outside that the slave changes when it reads them
+        #: files outside the job directory that the slave both reads and modifies
         self.updated: set[str] = set()
-        #: the names of files that are written, before or after they are read
+        #: files that are written, whether before or after being read
         self._written: set[str] = set()
-        #: the names of files that are read, but only because a pattern in a text matches them
+        #: files that count as read only because they match a pattern in the source
         self._found_by_pattern: set[str] = set()
 
     def add_from_master(self, tree: ast.Module, module: Path) -> None:
-        """Record the files that a master writes after it has made its jobs.
+        """Record the files that a master writes after submitting its jobs, which slaves don't need.
 
-        Slaves don't need these files.  But files that it writes before may be their parameters.
+        Files written earlier may hold parameters for the slaves.  This method modifies *tree*.
         """
         for scope in ast.walk(tree):
             if isinstance(scope, ast.Module | ast.FunctionDef | ast.For | ast.While):
@@ -70,9 +73,9 @@ class DataFiles:
         self.add_from_module(tree, module, written_only=True)
 
     def add_from_masters_module(self, tree: ast.Module, module: Path) -> None:
-        """Record the files that a module of a master writes, if they are results, not parameters.
+        """Record the result files that a module imported by a master writes.
 
-        A slave names the files of its parameters, while only a pattern in its text matches results.
+        A file that the slave refers to by its exact name is taken to hold parameters, not results.
         """
         written_before = set(self._written)
         self.add_from_module(tree, module, written_only=True)
@@ -80,9 +83,9 @@ class DataFiles:
         self._written -= named_by_slave - written_before
 
     def add_outputs(self, names: Container[str], tree: ast.Module, module: Path) -> None:
-        """Record as written the files that the variables and items *names* hold in *module*.
+        """Record the files named by the variables and dictionary keys in *names* as written.
 
-        So ``OUTPUT = "sum.txt"`` is no data, even in a module that a master shares with its slaves.
+        This keeps ``OUTPUT = "sum.txt"`` from counting as data in a module that slaves also import.
         """
         evaluator = StringEvaluator(tree)
         for name, value in _values_by_name(tree):
@@ -96,7 +99,7 @@ class DataFiles:
         return bool(self._found_by_pattern)
 
     def add_from_module(self, tree: ast.Module, module: Path, written_only: bool = False) -> None:
-        """Record the files that the text of *module*, parsed as *tree*, names."""
+        """Record the files referred to by *module*, whose syntax tree is *tree*."""
         uses = _WRITING_USES if written_only else _READING_USES | _WRITING_USES
         for expression in paths_in(tree):
             if expression.use in uses:
@@ -108,9 +111,9 @@ class DataFiles:
             self._record_files(expression, script.parent)
 
     def _record_files(self, expression: PathExpression, module_folder: Path) -> bool:
-        """Record the files that an expression names; return whether it names any.
+        """Record the files that *expression* matches; return whether any is in the job directory.
 
-        *module_folder* is the directory of its module.
+        *module_folder* is the directory of the module that contains the expression.
         """
         is_listed = expression.use is PathUse.LISTED
         files: dict[str, Path] = {}
@@ -137,22 +140,19 @@ class DataFiles:
         return bool(files)
 
     def files_read(self) -> dict[str, Path]:
-        """Return the files that are read and not written, by their names in texts."""
+        """Return the files inside the job directory that are read but never written."""
         read = {name: self._read[name] for name in sorted(self._read.keys() - self._written)}
         return {name: path for name, path in read.items() if not _is_stdout_or_stderr(path)}
 
     def files_read_outside(self) -> dict[str, Path]:
-        """Return the files outside the job directory that are read, by their names in texts."""
+        """Return the files outside the job directory that are read but never written."""
         return {
             name: self._read_outside[name]
             for name in sorted(self._read_outside.keys() - self._written)
         }
 
     def _find_outside(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
-        """Yield the user's files outside the job directory that *text* names.
-
-        *module_folder* is the directory of the module that has this text.
-        """
+        """Yield the name and path of each user file outside the job directory matching *text*."""
         if text.startswith(("/", "~/")):
             yield from self._find_absolute(text)
         elif not _is_pattern(text):
@@ -162,15 +162,15 @@ class DataFiles:
                     yield os.path.relpath(path, self._root), path
 
     def _find_absolute(self, text: str) -> Iterator[tuple[str, Path]]:
-        """Yield the user's files with the path *text*, which begins with ``/`` or ``~/``."""
+        """Yield the user's files that match *text*, which begins with ``/`` or ``~/``."""
         home = os.path.expanduser("~") if text.startswith("~") else ""
         parts = PurePosixPath(os.path.normpath(os.path.expanduser(text))).parts
-        unknown = [index for index, part in enumerate(parts) if _is_pattern(part)]
-        first = min([*unknown, len(parts) - 1])
-        folder = Path(*parts[:first])
-        if ANY_DEPTH in text or (unknown and (first < 2 or _is_shared_folder(folder))):
-            return  # it matches too many files, and most of them are not this program's data
-        for name, path in self._files_below(folder, os.path.join(folder, ""), parts[first:]):
+        wildcards = [index for index, part in enumerate(parts) if _is_pattern(part)]
+        depth = min([*wildcards, len(parts) - 1])  # the number of leading, fully known folders
+        folder = Path(*parts[:depth])
+        if ANY_DEPTH in text or (wildcards and (depth < 2 or _is_shared_folder(folder))):
+            return  # too broad: most matches would not be this program's data
+        for name, path in self._files_below(folder, os.path.join(folder, ""), parts[depth:]):
             is_internal = path.is_relative_to(self._root) and is_pyboinc_file(
                 path.relative_to(self._root).as_posix()
             )
@@ -178,7 +178,7 @@ class DataFiles:
                 yield f"~{name.removeprefix(home)}" if home else name, path
 
     def _find_inside(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
-        """Yield the files in the job directory that *text* names in a module in *module_folder*."""
+        """Yield the name and path of each file in the job directory that matches *text*."""
         if text.startswith("/"):
             return  # volunteers' computers do not have this path
         for path in self._possible_paths(text, module_folder):
@@ -186,7 +186,7 @@ class DataFiles:
                 yield from self._files_below(self._root, "", path.relative_to(self._root).parts)
 
     def _possible_paths(self, text: str, module_folder: Path) -> list[Path]:
-        """Return the paths that a relative path can mean in a module in *module_folder*."""
+        """Return the paths that the relative path *text* may resolve to."""
         starts = self._starts
         if MODULE_FOLDER in text:
             starts, text = [module_folder], text.rpartition(MODULE_FOLDER)[2].lstrip("/")
@@ -195,7 +195,7 @@ class DataFiles:
     def _files_below(
         self, folder: Path, name: str, parts: Sequence[str]
     ) -> Iterator[tuple[str, Path]]:
-        """Yield the files that match the path *parts* below *folder*, which texts call *name*."""
+        """Yield the files below *folder* matching *parts*, with *name* prefixed to their names."""
         part, rest = parts[0], parts[1:]
         if part == ANY_DEPTH:
             yield from self._files_below(folder, name, rest)
@@ -210,9 +210,9 @@ class DataFiles:
                 yield name + name_in_text, path
 
     def _entries(self, folder: Path, part: str) -> Iterator[tuple[str, str]]:
-        """Yield the entries of *folder* that match *part*, as the text and as the disk spell them.
+        """Yield each entry of *folder* that matches *part*, as (name in source, name on disk).
 
-        The spellings may differ, because a Mac writes accents in its own way.
+        The two names can differ because macOS uses a different Unicode normal form for accents.
         """
         listing = self._listing(folder)
         if part in listing:
@@ -238,7 +238,7 @@ class DataFiles:
 
 
 def _values_by_name(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:
-    """Yield the value of each variable, and of each key in a literal dictionary."""
+    """Yield (name, value) for each variable assignment and each item of a dictionary literal."""
     for node in ast.walk(tree):
         match node:
             case ast.Assign(targets=[ast.Name(id=name)], value=value):
@@ -252,7 +252,7 @@ def _values_by_name(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:
 
 
 def _is_shared_folder(folder: Path) -> bool:
-    """Return whether everybody puts files into *folder*, as into ``/tmp``."""
+    """Return whether *folder* is shared by all users, like ``/tmp`` (it has the sticky bit)."""
     try:
         return bool(folder.stat().st_mode & stat.S_ISVTX)
     except OSError:
@@ -265,7 +265,7 @@ def _is_stdout_or_stderr(path: Path) -> bool:
         try:
             if os.path.samestat(os.fstat(descriptor), path.stat()):
                 return True
-        except OSError:  # closed, or removed in this moment
+        except OSError:  # the descriptor is closed, or the file was just removed
             continue
     return False
 
@@ -273,10 +273,10 @@ def _is_stdout_or_stderr(path: Path) -> bool:
 def _remove_statements_before_jobs(
     scope: ast.Module | ast.FunctionDef | ast.For | ast.While,
 ) -> None:
-    """Remove the statements from *scope* that run before it makes its last jobs.
+    """Remove the statements of *scope* that may write files before its last jobs are submitted.
 
-    What they write may be for the slaves.  A log is not, so the statements that open one stay.  In
-    a loop every statement runs before the jobs of the next round.
+    Those files may be meant for the slaves.  Log files are not, so logging setup is kept.  In a
+    loop, every statement runs before the jobs of the next iteration.
     """
     jobs = [
         index
@@ -299,7 +299,7 @@ def _is_pattern(text: str) -> bool:
 
 
 def _without_unknown_start(text: str) -> str:
-    """Remove unknown folders from the start: ``os.path.join(folder, "data.csv")`` has one."""
+    """Strip unknown leading folders, such as ``folder`` in ``os.path.join(folder, "data.csv")``."""
     unknown_folder = f"{UNKNOWN}/"
     while text.startswith(unknown_folder):
         text = text.removeprefix(unknown_folder)
@@ -309,8 +309,8 @@ def _without_unknown_start(text: str) -> str:
 def _is_specific(text: str, is_listed: bool) -> bool:
     """Return whether *text* is specific enough to name files.
 
-    ``f"data/{name}"`` and ``f"table_{n}.csv"`` are.  ``f"{name}.csv"`` may be any file; it is
-    specific only if the program lists it (*is_listed*), because then it wants all such files.
+    ``f"data/{name}"`` and ``f"table_{n}.csv"`` are specific.  ``f"{name}.csv"`` could be any file,
+    so it only counts if the program lists its matches (*is_listed*) and thus wants all of them.
     """
     if len(text) > _MAX_PATH_CHARACTERS or "\n" in text:
         return False
@@ -327,10 +327,10 @@ def _is_specific(text: str, is_listed: bool) -> bool:
 
 
 def needs_digest(name: str, path: Path) -> bool:
-    """Return whether an archive gets a digest of the file *path*, to notice when it changes.
+    """Return whether an archive should record the digest of an outside file, to detect changes.
 
-    It gets none if the digest might reveal a secret, or if programs change the file while they use
-    it.  It also gets none if *name* is relative, because no slave finds a file outside by that.
+    Files are skipped if the digest might reveal a secret, if they change merely by being used, or
+    if *name* is relative: a slave can't reach an outside file by a relative path.
     """
     if not name.startswith(("/", "~")):
         return False
@@ -339,7 +339,7 @@ def needs_digest(name: str, path: Path) -> bool:
 
 
 def may_be_named_by(file: str, text: str) -> bool:
-    """Return whether *text*, a value of a path expression, may name the *file* of a slave."""
+    """Return whether *text*, a possible value of a path expression, may refer to *file*."""
     path = posixpath.normpath(text.rpartition(MODULE_FOLDER)[2]).lstrip("./~")
     if not _is_specific(path, is_listed=True):
         return False

@@ -1,7 +1,7 @@
 """Finds the first attribute, item or number in which two values differ.
 
-A restarted master must make the same calls again.  If a call has another input now, the name of
-the field that differs tells most about the reason: a time, a random number, the order of a set.
+A restarted master program must submit the same inputs as before.  When an input differs, naming the
+field helps the user to find the cause, such as a timestamp, a random number or the order of a set.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from pyboinc.codec import generators
 from pyboinc.codec.class_checks import slots_of
 
 _MAX_VALUE_CHARACTERS = 60
-"""A longer value is cut when it is shown."""
+"""Longer values are truncated in messages."""
 
 _PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 
 
 _SeenPairs = dict[tuple[int, int], Any]
-"""The pairs of objects that were compared, by their ids; kept, so that no others get these."""
+"""The pairs already compared, by id.  Holding the objects prevents their ids from being reused."""
 
 
 def describe_difference(old: Any, new: Any, path: str = "") -> str | None:
@@ -38,7 +38,7 @@ def describe_difference(old: Any, new: Any, path: str = "") -> str | None:
 
 
 def _differences(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
-    """Yield each difference of two values, which may contain themselves."""
+    """Yield each difference between two values; *seen* guards against reference cycles."""
     if (id(old), id(new)) in seen:
         return
     seen[id(old), id(new)] = old, new
@@ -64,7 +64,7 @@ def _differences(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[st
 
 
 def _differences_of_items(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
-    """Yield the differences of two lists.  Equal numbers are skipped: there may be millions."""
+    """Yield the differences between two sequences, with a fast path for equal scalars."""
     for index, (old_item, new_item) in enumerate(zip(old, new, strict=False)):
         is_plain = type(old_item) in _PLAIN_TYPES and type(old_item) is type(new_item)
         if not (is_plain and _is_same(old_item, new_item)):
@@ -88,7 +88,7 @@ def _is_same(old: Any, new: Any) -> bool:
 
 
 def _state_of_generator(value: Any) -> Any:
-    """Return the state of a generator of random numbers, Python's or numpy's; None for all else."""
+    """Return the state of a Python or numpy random generator, or None for any other value."""
     if isinstance(value, Random):
         return value.getstate()
     if generators.is_generator_class(type(value)):
@@ -97,7 +97,7 @@ def _state_of_generator(value: Any) -> Any:
 
 
 def _parts(value: Any) -> dict[str, Any] | None:
-    """Return the items or attributes of *value*, by their spelling in a path; None for a number."""
+    """Return the items or attributes of *value*, keyed by path suffix; None if it has no parts."""
     if hasattr(value, "_fields"):  # a named tuple
         return {f".{name}": item for name, item in zip(value._fields, value, strict=False)}
     if isinstance(value, dict):
@@ -116,7 +116,7 @@ def _parts(value: Any) -> dict[str, Any] | None:
 
 
 def _parts_of_table(value: Any) -> dict[str, Any] | None:
-    """Return the columns of a table of pandas, or the values of one; None for a single value."""
+    """Return the index and columns or values of a pandas object; None for a scalar."""
     if hasattr(value, "columns"):
         columns = {f"[{name!r}]": column.to_numpy() for name, column in value.items()}
         return {".columns": list(value.columns), ".index": value.index.to_numpy(), **columns}

@@ -1,28 +1,29 @@
-"""Finds the modules that a program needs, by reading it and never by running it.
+"""Finds the modules that a program needs by reading its source, without running it.
 
-It follows every import (:mod:`pyboinc.app.imports`) of the program, and of the modules that it
-finds, to the file that Python would import.  :mod:`pyboinc.app.program_files` then searches these
-modules for names of data files.
+The program is usually a slave, which computes a job on a host; a master is a program that submits
+jobs.  A module is "local" if it is in the job directory.  Every import (:mod:`pyboinc.app.imports`)
+is followed recursively to the file that Python would load.
 
-It finds modules as Python does, but refuses three things that lead to errors later:
+Three cases are rejected, because they would cause trouble later:
 
-* A local module with the name of a module of the standard library.  Which of the two a slave gets
-  would depend on what its interpreter has imported before.
-* A module that is both beside a slave in a sub-directory and in the job directory.  The master
-  imports the one in the job directory, and would take its classes for those of the other one.
-* A symbolic link that leads out of the job directory.  It would send a file to strangers' computers
-  that the user did not put there.
+* A local module named like a standard library module.  Which of the two a slave gets would depend
+  on what its interpreter has already imported.
+* A module that exists both next to a slave in a subdirectory and in the job directory.  The master
+  imports the latter, and would confuse the classes of the two.
+* A symbolic link that leads out of the job directory.  It would send strangers a file that the user
+  did not put there.
 
-Modules are searched in the program's own directory, as in ``python slaves/app_slave.py``, and in
-the job directory, so that a slave in a sub-directory can share ``app_types.py`` with the
-master.  Other directories below the job directory are searched if this process searches them, for
-``PYTHONPATH=src`` or an editable install, or if a text adds them to ``sys.path``.
+The search covers the program's own directory, as in ``python slaves/app_slave.py``, and the job
+directory, so that a slave in a subdirectory can share ``app_types.py`` with the master.  It also
+covers other subdirectories that are on this process's ``sys.path`` (``PYTHONPATH=src``, an editable
+install) or that the source adds to ``sys.path``.
 """
 
 from __future__ import annotations
 
 import ast
 import os
+import stat
 import sys
 from _imp import is_frozen
 from collections.abc import Iterator, Set
@@ -55,20 +56,20 @@ _NAMES_FROM_BACKENDS = frozenset({"*", "Job", "Failure"})
 
 
 class Module(NamedTuple):
-    """The program, or a module of it, as it was read."""
+    """A parsed source file: the program or one of its modules."""
 
     path: Path
     tree: ast.Module
     #: the names of all functions that it calls
     calls: Set[str | None]
-    #: whether it is a master, or was imported by one, so that slaves don't need its data
+    #: whether it is a master or was imported by one; slaves don't need such a module's data
     is_of_master: bool
 
 
 class Discovery:
-    """The modules that one program needs, and the names of those that are not local.
+    """The local and external modules that one program needs.
 
-    Built by reading *program*, a path in *job_directory*, and all that it imports.
+    The constructor reads *program*, a path in *job_directory*, and everything that it imports.
     """
 
     def __init__(self, job_directory: Path, program: str) -> None:
@@ -76,8 +77,8 @@ class Discovery:
         self.program = program_path(self.root, program)
         #: the contents of all files that were read, by their relative paths
         self.files: dict[str, bytes] = {}
-        self._size = 0  # bytes of these files
-        #: the files among them that can be started as programs
+        self._total_bytes = 0
+        #: the names of the files that are executable
         self.executable: set[str] = set()
         #: the program, and the modules in the order in which they are imported
         self.parsed_modules: list[Module] = []
@@ -85,28 +86,28 @@ class Discovery:
         self.modules: dict[str, Path] = {}
         #: top-level modules that are neither local nor in the standard library
         self.external: list[str] = []
-        #: the imports of these modules, without those by masters
+        #: the import statements for external modules, except those made by masters
         self.external_imports: list[Import] = []
-        #: full names of modules that are not local and are imported at the start.  Some may be no
-        #: modules, because "from package import name" does not tell what the name is.
+        #: full names of the non-local modules imported at startup.  Some may not be modules,
+        #: because "from package import name" does not reveal what the name refers to.
         self.preload: list[str] = []
         #: the directories of local packages, by the package's full name
         self._packages: dict[str, tuple[Path, ...]] = {}
-        #: the directories that the program can be started in
+        #: the possible working directories of the program
         self.start_folders = tuple(dict.fromkeys([self.program.parent, self.root]))
-        #: other directories in the job directory in which modules are found
+        #: other subdirectories of the job directory that are searched for modules
         self.search_folders = [
             path for path in search_folders_below(self.root) if path not in self.start_folders
         ]
-        #: directories outside the job directory that a text adds to ``sys.path``
+        #: directories outside the job directory that the source adds to ``sys.path``
         self.outside_search_folders: list[Path] = []
         directories = *self.start_folders, *self.search_folders
         self._search = ModuleSearch(self.root, self.program, directories)
-        #: whether the module that is read now is a master, or imported by one
+        #: whether the module being read is a master or was imported by one
         self._is_inside_master = False
-        #: the name by which an import uses the job directory as a package; empty if none does
+        #: the package name under which the job directory itself is imported; empty if it is not
         self.package = ""
-        #: the name that it has as a package because of the folders around it
+        #: the package name that the job directory would have, given its parent packages
         self._package_of_root = package_name_at(self.root)
         folders = self.program.relative_to(self.root).parent.parts
         package = ".".join(folders) if all(map(str.isidentifier, folders)) else ""
@@ -114,7 +115,7 @@ class Discovery:
 
     @property
     def masters(self) -> list[str]:
-        """The modules that call functions of masters."""
+        """The paths of the modules that call ``pyboinc_master`` or ``pyboinc_call``."""
         return [
             self.relative(module.path)
             for module in self.parsed_modules
@@ -123,7 +124,7 @@ class Discovery:
 
     @property
     def is_slave(self) -> bool:
-        """Whether a module calls functions of slaves."""
+        """Whether the program calls ``pyboinc_get_input`` or ``pyboinc_return_output``."""
         return any(
             module.calls & _SLAVE_FUNCTIONS
             for module in self.parsed_modules
@@ -131,7 +132,7 @@ class Discovery:
         )
 
     def relative(self, path: Path) -> str:
-        """Return the path within the job directory, with slashes."""
+        """Return *path* relative to the job directory, with forward slashes."""
         return path.relative_to(self.root).as_posix()
 
     def add_file(self, path: Path) -> bool:
@@ -147,21 +148,21 @@ class Discovery:
         return True
 
     def read(self, path: Path, name: str = "") -> bytes:
-        """Read the file *path* and add it; *name* is its path as a text spells it."""
+        """Read *path* and add it to ``files``, under *name* if the source spells it differently."""
         name = name or self.relative(path)
         self._check_total_size(name, path)
         data = read_inside(self.root, path)
         self.files[name] = data
-        # On some disks, as with FAT, every file is executable.  A module counts only as a script.
-        if path.stat().st_mode & 0o100 and (path.suffix != ".py" or data.startswith(b"#!")):
+        # File systems such as FAT mark every file as executable, so a module also needs a shebang.
+        if path.stat().st_mode & stat.S_IXUSR and (path.suffix != ".py" or data.startswith(b"#!")):
             self.executable.add(name)
         return data
 
     def _check_total_size(self, name: str, path: Path) -> None:
-        """Raise if all files are too large together with *path*, which is not read yet."""
+        """Add the size of *path* to the total before reading it, and raise if that is too large."""
         size = os.stat(path).st_size if os.path.isfile(path) else 0
-        self._size += size
-        if self._size > archive_size.MAX_ARCHIVE_BYTES:
+        self._total_bytes += size
+        if self._total_bytes > archive_size.MAX_ARCHIVE_BYTES:
             sizes = {file: len(data) for file, data in self.files.items()}
             check_size(self.relative(self.program), {**sizes, name: size})
 
@@ -177,7 +178,7 @@ class Discovery:
         self._is_inside_master = was_inside_master
 
     def _add_search_folders(self, tree: ast.Module, path: Path) -> None:
-        """Search the directories that the text of *path* adds to ``sys.path``."""
+        """Extend the search to the directories that the module at *path* adds to ``sys.path``."""
         for text in sys_path_additions(tree):
             for start in [path.parent] if MODULE_FOLDER in text else self.start_folders:
                 folder = Path(os.path.normpath(start / text.replace(f"{MODULE_FOLDER}/", "")))
@@ -188,7 +189,7 @@ class Discovery:
                     self._search.directories += (folder,)
 
     def follow_import(self, imported: Import) -> None:
-        """Add the modules that are imported, or note that they are not local."""
+        """Add the local modules that *imported* refers to, or record the import as external."""
         if package := self._package_name_of_root(imported.module):
             self._use_package_name(package)
             if name_in_package := imported.module[len(package) + 1 :]:
@@ -198,7 +199,7 @@ class Discovery:
             return
         top_level = imported.module.partition(".")[0]
         if not self._is_local(top_level):
-            if ALL_MODULES in imported.names:  # a package that is installed, if it is one
+            if ALL_MODULES in imported.names:  # a computed name, which may not be a package at all
                 return
             self._refuse_outside(top_level, imported.module)
             self._note_external(top_level, imported)
@@ -214,7 +215,7 @@ class Discovery:
                 self._use_package_name(package)
 
     def _package_name_of_root(self, module: str) -> str:
-        """Return the package name of the job directory if *module* begins with it, or nothing.
+        """Return the job directory's package name if *module* begins with it, or an empty string.
 
         After ``python -m campaign.app_master`` it is ``campaign``, the name of the directory.
         """
@@ -230,15 +231,15 @@ class Discovery:
         return ".".join(parts[:end])
 
     def _use_package_name(self, package: str) -> None:
-        """Let the job directory be *package*, and read its __init__.py."""
-        start = self.root / "__init__.py"
+        """Record *package* as the job directory's package name, and read its ``__init__.py``."""
+        init_file = self.root / "__init__.py"
         if not self.package:
             self.package = package
             if (
                 "__init__.py" in self._search.names_in(self.root)
-                and self.relative(start) not in self.files
+                and self.relative(init_file) not in self.files
             ):
-                self._read_module(start, "")
+                self._read_module(init_file, "")
 
     def _submodule_names(self, imported: Import) -> Iterator[str]:
         """Yield the imported names that may be submodules."""
@@ -251,7 +252,7 @@ class Discovery:
                 yield from self._names_of_star_import(imported.module)
 
     def _names_of_star_import(self, package: str) -> list[str]:
-        """Return the names that a star import takes: __all__, or all modules if that is unknown."""
+        """Return the package's ``__all__``, or all of its modules if ``__all__`` is computed."""
         if package not in self.modules:
             return []
         init = next(
@@ -267,7 +268,7 @@ class Discovery:
         return [entry.removesuffix(".py") for entry in entries if entry != "__init__.py"]
 
     def _add_module(self, module: str) -> None:
-        """Add *module* and the packages around it, if they are in the job directory."""
+        """Add *module* and its parent packages, if they are in the job directory."""
         parts = module.split(".")
         for end in range(1, len(parts) + 1):
             name = ".".join(parts[:end])
@@ -294,7 +295,7 @@ class Discovery:
             or top_level in sys.builtin_module_names
             or is_frozen(top_level)
         ):
-            return False  # builtin and frozen modules go before any file
+            return False  # built-in and frozen modules take precedence over files
         module = self._find_module(top_level)
         if module is None:
             return False
@@ -321,7 +322,7 @@ class Discovery:
             )
 
     def _refuse_outside(self, top_level: str, module: str) -> None:
-        """Raise if *module* is in a package around the job directory, which does not travel."""
+        """Raise if *module* belongs to a parent package of the job directory, which is not sent."""
         package_folder = next((path for path in self.root.parents if path.name == top_level), None)
         if package_folder is None or self._is_inside_master:
             return
@@ -341,7 +342,7 @@ class Discovery:
         return self._search.find(last, self._packages.get(parent, ()) if parent else None)
 
     def _note_external(self, top_level: str, imported: Import) -> None:
-        """Note an import of a module that is not in the job directory."""
+        """Record an import of a module that is not in the job directory."""
         if top_level in _MODULES_OF_EVERY_SLAVE:
             if top_level == "pyboinc" and not _NAMES_FROM_BACKENDS.isdisjoint(imported.names):
                 self.preload.append("pyboinc.backends")
@@ -362,7 +363,7 @@ class Discovery:
 def package_name_of(job_directory: Path, program: str = "app_types.py") -> str:
     """Return the package name by which *program* and the masters import from the job directory.
 
-    Mostly there is none; after ``python -m campaign.app_master`` it is ``campaign``.
+    The name is usually empty; after ``python -m campaign.app_master`` it is ``campaign``.
     """
     try:
         discovery = Discovery(Path(job_directory), program)

@@ -1,7 +1,7 @@
-"""Hashes files to detect changes, with a cache so that large files are not read in each run.
+"""Hashes files to detect changes, caching the digests of large files between runs.
 
-A program may read a data set of 100 GB to make its calls.  To compute its digest takes minutes.  So
-the digests of large files are kept in the job directory for the next run.
+A program may read a large data set to prepare its jobs, and hashing it on every run would be slow.
+The cache is stored in the job directory and validated by each file's inode, size and timestamps.
 """
 
 from __future__ import annotations
@@ -17,38 +17,38 @@ from pyboinc import disk
 from pyboinc.app.content_key import content_key
 
 _MIN_BYTES_KEPT = 16_000_000
-"""The digest of a smaller file is not kept, because it is computed quickly."""
+"""Digests of smaller files are quick to compute, and are not saved between runs."""
 
 _RECENT_NANOSECONDS = 2_000_000_000
-"""If a file was changed so recently, it could change again and keep its dates."""
+"""A file modified this recently could change again without getting new timestamps."""
 
 _TICK_SECONDS = 0.01
-"""The longest tick of the clock by which Linux dates files."""
+"""The coarsest resolution of the clock that Linux uses for file timestamps."""
 
 _DIGESTS_FILE = "large_files.json"
 
 _digests: dict[str, list[int | str]] = {}
-"""For each path that was read: inode, size and dates of the file, and then its digest."""
+"""Maps each path hashed in this run to ``[inode, size, mtime, ctime, digest]``."""
 
 _earlier_digests: dict[str, list[int | str]] = {}
-"""The same from an earlier run."""
+"""The entries saved by an earlier run, in the format of ``_digests``."""
 
 
 def key_of_content(path: str) -> str | None:
-    """Return the SHA-256 of a file, or size and date of a large one; None if it can't be read."""
+    """Return the SHA-256 of a file, or size and mtime of a large one; None if it can't be read."""
     try:
         if not os.path.isfile(path):
-            return None  # to read a pipe or a device could change it, or never end
+            return None  # reading a pipe or a device could consume its data, or block forever
         return content_key(path, _digest_of)
     except OSError:
         return None
 
 
 def _digest_of(path: str) -> str:
-    """Return the digest of a file, from an earlier reading if the file was not changed since."""
+    """Return the digest of a file, from the cache if the file is unchanged."""
     status = os.stat(path)
     signature = [status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns]
-    # This is decided before the file is read, because that may take long.
+    # Decide this first: hashing may take so long that a recent change no longer looks recent.
     is_cacheable = are_dates_reliable(status)
     entry = _digests.get(path) or _earlier_digests.get(path) or []
     if entry[:-1] != signature:
@@ -71,12 +71,12 @@ def _compute_digest(path: str, status: os.stat_result) -> str:
 
 
 def open_descriptor(status: os.stat_result) -> int | None:
-    """Return a descriptor by which this process can read the file with this *status*, if any.
+    """Return a readable descriptor that this process already has for the file with *status*.
 
-    If we opened and closed another one, the program would lose its locks on the file.
+    Opening and closing a second descriptor would release the program's POSIX locks on the file.
     """
     for descriptor in map(int, os.listdir("/dev/fd")):
-        with suppress(OSError):  # the list has its own descriptor, which is closed now
+        with suppress(OSError):  # the listing includes listdir's own descriptor, now closed
             if os.path.samestat(os.fstat(descriptor), status):
                 os.pread(descriptor, 1, 0)  # fails if it is open only for writing
                 return descriptor
@@ -84,34 +84,33 @@ def open_descriptor(status: os.stat_result) -> int | None:
 
 
 def are_dates_reliable(status: os.stat_result) -> bool:
-    """Return whether the next change of a file with this *status* will give it other dates.
+    """Return whether the next change to the file with *status* is sure to alter its timestamps.
 
-    It may not if the last change was a moment ago: two changes in one tick of the clock get the
-    same date.
+    Two changes within one clock tick get the same timestamp, so a recent timestamp is unreliable.
     """
     return max(status.st_mtime_ns, status.st_ctime_ns) < time.time_ns() - _RECENT_NANOSECONDS
 
 
 def wait_for_new_dates(*paths: str) -> None:
-    """Wait for the next tick if any of these files was changed in this one."""
+    """Wait for the next clock tick if any of *paths* was modified during the current one."""
     for path in paths:
         with suppress(OSError):
             seconds_left = os.stat(path).st_mtime + _TICK_SECONDS - time.time()
-            if 0 < seconds_left <= _TICK_SECONDS:  # otherwise the date is old, or wrong
+            if 0 < seconds_left <= _TICK_SECONDS:  # otherwise the timestamp is old or in the future
                 time.sleep(seconds_left)
 
 
 def load_digests(state: Path) -> None:
-    """Load the digests that the last run has kept in the folder *state*."""
+    """Load the digests that the previous run saved in the folder *state*."""
     if not _earlier_digests:
         try:
             _earlier_digests.update(json.loads((state / _DIGESTS_FILE).read_bytes()))
         except (OSError, ValueError):
-            pass  # there is no such file, or it is damaged; then large files are read again
+            pass  # the cache is missing or damaged, so large files are hashed again
 
 
 def save_digests(state: Path) -> None:
-    """Keep the digests of large files in the folder *state* for the next run."""
+    """Save the digests of large files in the folder *state* for the next run."""
     large = {path: entry for path, entry in _digests.items() if int(entry[1]) >= _MIN_BYTES_KEPT}
     if large and large != _earlier_digests:
         disk.publish(state / _DIGESTS_FILE, json.dumps(large).encode())

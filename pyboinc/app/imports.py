@@ -1,8 +1,8 @@
-"""Finds what a Python file imports, by reading its text.
+"""Finds the imports of a Python file by reading its source.
 
-Every import counts, also inside functions, ``try`` and ``if``, but not below ``if TYPE_CHECKING:``,
-which never runs.  ``import_module(name)`` counts if the text has the name.  If a program computes
-the name, or lists the modules of a package to find plug-ins, it may import all modules of the
+Every import counts, including those inside functions, ``try`` and ``if``, except under
+``if TYPE_CHECKING:``.  ``import_module(name)`` counts if the name can be read from the source.  A
+program that computes the name, or lists a package to find plug-ins, may import any module of that
 package: see :data:`ALL_MODULES`.
 """
 
@@ -32,13 +32,13 @@ class Import(NamedTuple):
 
 
 def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[Import]:
-    """Return every import of a file, in the order of its text.
+    """Return every import of a file, in source order.
 
-    Relative imports start in *package*; if that is empty, they are left out.  *outer_package* is
-    the package around it, which relative imports with several dots may lead to.
+    Relative imports are resolved against *package*, and then against the enclosing *outer_package*
+    if they climb higher.  Imports that can't be resolved are omitted.
     """
     imports: list[Import] = []
-    texts = StringEvaluator(tree, package)
+    evaluator = StringEvaluator(tree, package)
     for node, is_deferred in walk_in_order(tree):
         if isinstance(node, ast.Import):
             imports += [Import(alias.name, (), is_deferred) for alias in node.names]
@@ -46,25 +46,25 @@ def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[
             module = _full_name("." * node.level + (node.module or ""), package, outer_package)
             imports.append(Import(module, tuple(alias.name for alias in node.names), is_deferred))
         elif isinstance(node, ast.Call) and node.args:
-            for module, names in _imports_by_call(node, package, texts):
+            for module, names in _imports_by_call(node, package, evaluator):
                 imports.append(Import(module, names, is_deferred))
     return [statement for statement in imports if statement.module]
 
 
 def _imports_by_call(
-    call: ast.Call, package: str, texts: StringEvaluator
+    call: ast.Call, package: str, evaluator: StringEvaluator
 ) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """Yield the modules that *call* imports, each with the names that it takes from there."""
-    function, first = last_name(call.func), call.args[0]
-    if function in _LISTING_FUNCTIONS and last_name(first) == "__path__":
-        name = ast.unparse(first).removesuffix("__path__").removesuffix(".")
-        listed_package = texts.modules.get(name, name or package)
+    """Yield (module, imported names) for each module that *call* imports dynamically."""
+    function, argument = last_name(call.func), call.args[0]
+    if function in _LISTING_FUNCTIONS and last_name(argument) == "__path__":
+        name = ast.unparse(argument).removesuffix("__path__").removesuffix(".")
+        listed_package = evaluator.modules.get(name, name or package)
         if listed_package.startswith(MODULE_FOLDER):
             listed_package = _full_name(listed_package.replace(f"{MODULE_FOLDER}/", "."), package)
         yield listed_package, (ALL_MODULES,)
     elif function in _IMPORTING_FUNCTIONS:
         start = _package_argument(call) or package
-        for text in texts.evaluate(first):
+        for text in evaluator.evaluate(argument):
             name, has_unknown_end, _ = text.partition(UNKNOWN)
             parent, dot, _ = name.rpartition(".")
             if not has_unknown_end:
@@ -93,7 +93,7 @@ def _full_name(name: str, package: str, outer_package: str = "") -> str:
 
 
 def names_in_all(package: ast.Module) -> list[str] | None:
-    """Return the ``__all__`` of a package's __init__.py; None if it is no literal list."""
+    """Return the ``__all__`` of a package's __init__.py, or None if it is not a literal."""
     names: list[str] = []
     for node in package.body:
         targets: list[ast.expr] = node.targets if isinstance(node, ast.Assign) else []

@@ -1,4 +1,4 @@
-"""Finds the files that the setting ``include`` names: single files, folders or patterns."""
+"""Resolves the ``include`` setting: extra files, folders or patterns to send to hosts."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from pyboinc.app.syntax import called_names, parse
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import printable_line, shorten_list
 
-#: The functions by which we recognise a master.
+#: A program that calls one of these functions is a master: it submits jobs.
 MASTER_FUNCTIONS = frozenset({"pyboinc_master", "pyboinc_call"})
 
 _WILDCARD = re.compile(r"[*?\[]")
@@ -30,12 +30,12 @@ _MAX_NAMES_SHOWN = 3
 
 
 class IncludedFiles:
-    """The files of the job directory *root* that match *patterns*, and which of them travel."""
+    """The files in the job directory *root* that match *patterns*, split into sent and withheld."""
 
     def __init__(self, root: Path, patterns: Sequence[str]) -> None:
-        #: the files that travel, in the order of *patterns*
+        #: the files to send, as an ordered set that follows the order of *patterns*
         self.files: dict[Path, None] = {}
-        #: the files that match a pattern or are in a folder, but do not travel, with the reason
+        #: the files that match but are not sent, each with the reason
         self.files_left_out: dict[Path, str] = {}
         self._root = root
         for pattern in patterns:
@@ -62,9 +62,9 @@ class IncludedFiles:
                 self.files[path] = None
 
     def note_on_files_left_out(self, sent: Container[str]) -> str | None:
-        """Return a line about files that match a pattern but do not travel, if there are any.
+        """Return a one-line warning about files that match but are not sent, or None.
 
-        Files whose names are in *sent* travel for another reason.
+        *sent* names the files that are sent anyway for another reason, and need no warning.
         """
         reasons = {
             _hidden_folder_or_name(path.relative_to(self._root).as_posix(), reason): reason
@@ -81,10 +81,10 @@ class IncludedFiles:
 
 
 def _hidden_folder_or_name(name: str, reason: str) -> str:
-    """Return only the hidden folder that *name* is in, if it is in one.
+    """Return the hidden folder that contains *name*, or *name* itself if there is none.
 
-    Such a folder may have thousands of files, and one line for all is enough.  But a private key is
-    always named.
+    A hidden folder may hold thousands of files, so it is reported once.  Private keys are always
+    reported individually.
     """
     folders = name.split("/")[:-1]
     hidden = next((index for index, part in enumerate(folders) if part.startswith(".")), None)
@@ -127,9 +127,9 @@ def _tree_of_master(root: Path, path: Path) -> ast.Module | None:
 
 
 def _matching_files(root: Path, pattern: str, relative_pattern: str) -> list[Path]:
-    """Return the files in the job directory that *pattern* matches, sorted; raise if none does.
+    """Return the sorted files that match *relative_pattern*; raise if there are none.
 
-    *relative_pattern* is the pattern as a path from the job directory.
+    *pattern* is the user's original spelling, for error messages.
     """
     try:
         matches = [root / relative_pattern]
@@ -153,7 +153,7 @@ def _matching_files(root: Path, pattern: str, relative_pattern: str) -> list[Pat
 
 
 def _path_from_root(root: Path, pattern: str) -> str:
-    """Return *pattern* as a path from the job directory, with slashes."""
+    """Return *pattern* relative to the job directory, with forward slashes."""
     if not pattern.strip():
         raise ConfigurationError("include has an empty name, which is not a pattern; drop it")
     relative_pattern = os.path.normpath(pattern.replace("\\", "/"))
@@ -175,6 +175,6 @@ def _folders_before_wildcard(relative_pattern: str) -> str:
 
 
 def _glob_all_spellings(root: Path, pattern: str) -> list[Path]:
-    """Return what *pattern* matches, even if the disk spells accents in another way."""
+    """Return the matches of *pattern*, whichever Unicode normal form the disk uses for accents."""
     spellings = {pattern, *(normalize(form, pattern) for form in ("NFC", "NFD"))}
     return [path for spelling in spellings for path in root.glob(spelling)]

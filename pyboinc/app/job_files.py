@@ -1,6 +1,6 @@
-"""Finds programs in the job directory, and reads files only from there.
+"""Locates and reads the user's files, refusing any that lie outside the job directory.
 
-That matters because what is read here is sent to strangers' computers.
+The restriction matters because these files are sent to strangers' computers.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pyboinc.typed.spelling import suggest_name
 
 
 def program_path(root: Path, program: str) -> Path:
-    """Return the file of *program* in the job directory *root*, whose links are resolved.
+    """Return the path of *program* in the job directory *root*, which must be a resolved path.
 
     Raises ``ConfigurationError`` if there is no such file, or if it is outside *root*.
     """
@@ -45,7 +45,7 @@ def program_path(root: Path, program: str) -> Path:
 
 
 def _is_of_another_language(path: Path) -> bool:
-    """Return whether a program is compiled, or a script for another interpreter than Python."""
+    """Return whether a program is a binary, or a script for an interpreter other than Python."""
     with path.open("rb") as file:
         start = file.read(1 << 10)
     return b"\0" in start or (start[:2] == b"#!" and b"python" not in start.partition(b"\n")[0])

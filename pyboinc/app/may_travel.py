@@ -1,21 +1,20 @@
-"""Decides which files may be sent to volunteers.  No other module decides that.
+"""Decides which files may "travel", that is, be sent to volunteers.
 
-:mod:`pyboinc.app.program_files` finds the files that a program needs, :mod:`pyboinc.app.bundle`
-packs them.
+:mod:`pyboinc.app.program_files` applies these rules to the files that a program needs.
 
-Everybody who attaches a computer to the project can read what is sent.  So it matters how a file is
-asked for.  ``include`` may have its full name, or only a pattern or a folder that matches it.  Or
-the text of the slave names it.
+Anyone who attaches a computer to the project can read what is sent, so a riskier file needs a more
+explicit request.  The ``include`` setting can give a file's exact name, or a pattern or folder that
+matches it.  The source code of the slave (the program that runs on hosts) can also refer to it.
 
-===================================  ========  =======  ============  ====
-the file                             its name  pattern  both of them  text
-===================================  ========  =======  ============  ====
-PyBOINC's own, or a private key      no        no       no            no
-named like a password, or in .git    yes       no       no            no
-hidden                               yes       no       yes           no
-named like a log, or very large      yes       yes      yes           no
-any other                            yes       yes      yes           yes
-===================================  ========  =======  ============  ====
+===================================  ====  =======  ================  ======
+is it sent if requested by ...       name  pattern  pattern + source  source
+===================================  ====  =======  ================  ======
+PyBOINC's own, or a private key      no    no       no                no
+named like a password, or in .git    yes   no       no                no
+hidden                               yes   no       yes               no
+named like a log, or very large      yes   yes      yes               no
+any other file                       yes   yes      yes               yes
+===================================  ====  =======  ================  ======
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from pyboinc.jobdir.ownership import is_left_by_runs
 #: Directories of a job directory that never hold the user's modules.
 SKIPPED_FOLDERS = frozenset({".pyboinc", "new", "old", ".venv", "__pycache__"})
 
-#: The largest file (bytes) that travels if only the text of a slave names it.
+#: The size limit for a file that is sent only because the slave's source refers to it.
 MAX_AUTOMATIC_BYTES = 16_000_000
 
 _SECRET_FOLDERS = frozenset({".git", ".ssh", ".gnupg", ".aws"})
@@ -41,7 +40,7 @@ _SECRET_NAME = re.compile(
     re.IGNORECASE,
 )
 
-#: Names of secrets, but as often of data: certificates, parameters, vocabularies.
+#: Names used for secrets, but just as often for data such as certificates or vocabularies.
 _POSSIBLY_SECRET_NAME = re.compile(
     r".*\.(pem|key|log)|(.*[._ -])?tokens?([._ -].*)?", re.IGNORECASE
 )
@@ -51,14 +50,14 @@ _PRIVATE_KEY = re.compile(
     rb"|PuTTY-User-Key-File-"
 )
 
-#: A private key is searched in so many bytes of a file, because certificates may come first.
+#: How much of a file is searched for a private key, which may follow a chain of certificates.
 _BYTES_SEARCHED = 1 << 16
 
 PRIVATE_KEY_REASON = "it is a private key"
 
 
 class RequestedBy(Flag):
-    """How a file is asked for: by its name or a pattern in ``include``, or in the slave's text."""
+    """How a file is requested: by a name or a pattern in ``include``, or by the slave's source."""
 
     NAME = auto()
     PATTERN = auto()
@@ -68,10 +67,10 @@ class RequestedBy(Flag):
 def reason_not_to_send(
     name: str, path: Path, requested_by: RequestedBy, folder: str = ""
 ) -> str | None:
-    """Return why the file *path* does not travel; None if it may.
+    """Return why the file *path* must not be sent, or None if it may be.
 
-    *name* is its path in the job directory.  *folder* is the part of *name* that ``include`` spells
-    out, so hidden folders in that part don't count.
+    *name* is its path in the job directory.  *folder* is the prefix of *name* that ``include``
+    spells out; hidden folders in that prefix don't make the file hidden.
     """
     if is_pyboinc_file(name):
         return "it is PyBOINC's own"
@@ -97,7 +96,7 @@ def is_pyboinc_file(name: str) -> bool:
 
 
 def is_secret(path: Path) -> bool:
-    """Return whether a file holds a key, or has the name of one, of a password or of a log."""
+    """Return whether a file holds a private key, or is named like a key, a password or a log."""
     return (
         _has_secret_name(path.name)
         or _POSSIBLY_SECRET_NAME.fullmatch(path.name) is not None
@@ -128,7 +127,7 @@ def has_private_key(path: Path) -> bool:
 
 
 def fault_in_name(name: str) -> str | None:
-    """Return why no host can have a file called *name*, and what to do; None if all can."""
+    """Return why *name* is not a portable file name and how to fix it, or None if it is."""
     try:
         name.encode()
     except UnicodeEncodeError:

@@ -25,7 +25,7 @@ class FoundModule(NamedTuple):
 
 
 class ModuleSearch:
-    """Searches *directories*, one after the other, for the modules that *program* imports.
+    """Searches *directories* in order for the modules that *program* imports.
 
     *root* is the job directory.
     """
@@ -37,19 +37,20 @@ class ModuleSearch:
         self._names: dict[Path, frozenset[str]] = {}
 
     def find(self, name: str, directories: tuple[Path, ...] | None = None) -> FoundModule | None:
-        """Return the module or package *name* in *directories*, or in all that are searched."""
+        """Find the module or package *name* in *directories*, by default the whole search path."""
         if directories is None:
             directories = self.directories
         for directory in directories:
             module = self._module_in(directory, name)
             if module:
                 return module
+        # Directories without an __init__.py together form a namespace package.
         portions = tuple(folder / name for folder in directories if name in self.names_in(folder))
         portions = tuple(filter(Path.is_dir, portions))
         return FoundModule(None, portions) if portions else None
 
     def modules_named(self, name: str) -> Iterator[FoundModule]:
-        """Yield the module or package called *name* of each directory that has one."""
+        """Yield every module or package called *name* on the search path."""
         return filter(None, (self._module_in(directory, name) for directory in self.directories))
 
     def _module_in(self, directory: Path, name: str) -> FoundModule | None:
@@ -84,7 +85,7 @@ class ModuleSearch:
 
 
 def package_name_at(directory: Path) -> str:
-    """Return the full name that *directory* has as a package, with the packages around it."""
+    """Return the dotted name of *directory* as a package, including its parent packages."""
     names = [directory.name]
     for parent in directory.parents:
         if not parent.joinpath("__init__.py").exists():
@@ -94,7 +95,7 @@ def package_name_at(directory: Path) -> str:
 
 
 def is_installed(top_level: str, without: Iterable[Path]) -> bool:
-    """Return whether Python finds a *top_level* module in ``sys.path`` *without* these folders."""
+    """Return whether *top_level* is importable from ``sys.path`` minus the folders in *without*."""
     skipped = {str(directory) for directory in without}
     path = [entry for entry in sys.path if os.path.realpath(entry or ".") not in skipped]
     spec = PathFinder.find_spec(top_level, path)
@@ -102,7 +103,7 @@ def is_installed(top_level: str, without: Iterable[Path]) -> bool:
 
 
 def search_folders_below(root: Path) -> list[Path]:
-    """Return the directories below *root* in which this Python finds modules of the user's."""
+    """Return the subdirectories of *root* that are on ``sys.path`` and hold the user's modules."""
     folders = []
     for path in dict.fromkeys(Path(os.path.realpath(entry)) for entry in sys.path if entry):
         if path == root or not path.is_relative_to(root) or not path.is_dir():

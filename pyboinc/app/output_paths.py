@@ -1,7 +1,7 @@
-"""Finds the variables and items whose values programs use only as paths of files that they write.
+"""Finds the variables and dictionary keys that are only ever used as paths to write to.
 
-A master may share a module with its slaves that has ``OUTPUT = "sum.txt"``.  The slaves don't need
-this file, although a text of theirs names it.
+A master (which submits jobs) may share a module containing ``OUTPUT = "sum.txt"`` with its slaves
+(which compute them).  That file need not be sent to hosts, although a slave's module mentions it.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ _PATH_FUNCTIONS = frozenset(
     {"Path", "str", "fspath", "join", "joinpath", "format", "with_suffix", "with_name"}
     | {"abspath", "realpath", "absolute", "resolve", "expanduser", "dirname"}
 )
-"""Functions and methods that return another form of the path that they get."""
+"""Functions and methods that derive a new path from the path they are given."""
 
 _FUNCTIONS_THAT_DONT_READ = frozenset(
     {"exists", "isfile", "isdir", "is_file", "is_dir", "getsize", "stat"}
     | {"print", "debug", "info", "warning"}
 )
-"""Functions and methods that get a path, but do not read the file or folder."""
+"""Functions and methods that take a path without reading the file or folder."""
 
 _READ_FILE, _WRITTEN_FILE = "<read>", "<written>"
-"""Where the value of a name may end: in a file that may be read, or in one that is written."""
+"""The two sinks of the flow graph: a path that may be read, and a path that is written."""
 
 
 def output_names(trees: Iterable[ast.Module]) -> set[str]:
-    """Return the names whose values the programs *trees* use only as paths to write to.
+    """Return the names that the modules in *trees* use only as paths to write to.
 
-    They are ``.results`` for an attribute, a key of a dictionary or a variable of a module, and
-    ``fit.results`` for a parameter of ``fit``.
+    An attribute, dictionary key or global variable is returned as ``.results``.  A parameter or
+    local variable of the function ``fit`` is returned as ``fit.results``.
     """
     destinations: dict[str, set[str]] = defaultdict(set)
     for tree in trees:
@@ -48,7 +48,7 @@ def output_names(trees: Iterable[ast.Module]) -> set[str]:
 
 
 def _names_leading_to(sinks: set[str], destinations: Mapping[str, set[str]]) -> set[str]:
-    """Return *sinks*, and all names whose values reach one of them, maybe through other names."""
+    """Return *sinks* and all names whose values reach a sink, directly or through other names."""
     names = sinks
     while new_names := {name for name, targets in destinations.items() if targets & names} - names:
         names = names | new_names
@@ -57,7 +57,7 @@ def _names_leading_to(sinks: set[str], destinations: Mapping[str, set[str]]) -> 
 
 @cache
 def _names_bound(function: ast.AST) -> set[str]:
-    """Return the parameters and variables of *function*, and of those inside it."""
+    """Return the parameters and local variables of *function* and of its nested functions."""
     nodes = list(ast.walk(function))
     names = {node.arg for node in nodes if isinstance(node, ast.arg)}
     return names | {
@@ -66,7 +66,7 @@ def _names_bound(function: ast.AST) -> set[str]:
 
 
 def _key_in_call(node: ast.AST) -> str:
-    """Return the key in ``config.get("key")`` or ``os.getenv("KEY")``; empty for all else."""
+    """Return the key in ``config.get("key")`` or ``os.getenv("KEY")``, or an empty string."""
     match node:
         case ast.Call(func=function, args=[ast.Constant(value=str(key)), *_]):
             return key if last_name(function) in ("get", "getenv") else ""
@@ -74,7 +74,7 @@ def _key_in_call(node: ast.AST) -> str:
 
 
 class _ValueFlow:
-    """Finds where the value of each name in a program goes: to another name, or into a file."""
+    """Traces where the value of each name in a module flows: to another name, or to a sink."""
 
     def __init__(self, tree: ast.Module) -> None:
         self._nodes = list(ast.walk(tree))
@@ -86,7 +86,7 @@ class _ValueFlow:
         }
 
     def add_to(self, destinations: dict[str, set[str]]) -> None:
-        """Add the destinations of each name."""
+        """Add this module's edges to the graph *destinations*, which maps names to targets."""
         for node in self._nodes:
             if isinstance(getattr(node, "ctx", None), ast.Load) or _key_in_call(node):
                 destinations[self._name(node)] |= self._destinations(node)
@@ -134,8 +134,8 @@ class _ValueFlow:
     def _destinations_of_argument(
         self, call: ast.AST, node: ast.AST, keyword: str | None
     ) -> set[str]:
-        """Return the destinations of *node*, an argument of *call* or the object of this method."""
-        if not isinstance(call, ast.Call):  # it is the metaclass of a class
+        """Return the destinations of *node*, which is an argument or the receiver of *call*."""
+        if not isinstance(call, ast.Call):  # a keyword in a class definition, such as metaclass=
             return {_READ_FILE}
         function = last_name(call.func) or ""
         if path_written(call) is node:

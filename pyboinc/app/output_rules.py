@@ -1,18 +1,16 @@
-"""Decides which outputs are valid, and which of them agree.
+"""Decides whether a job's output is valid, and whether the outputs of two hosts agree.
 
-An output is valid if the loader accepts it: then it is made of built-in types and classes of the
-slave's own modules only.  Two outputs agree if they are the same value.  An app may add rules in
-``app_types.py``:
+By default an output is valid if it can be decoded, which allows only built-in types and classes
+from the app's own modules, and two outputs agree if they are the same value.  An app may add its
+own rules in ``app_types.py``:
 
     def validate(output):
         return 0 <= output.share <= 1
 
     compare = pyboinc.close_to(relative=1e-6)
 
-The validators of the emulator, of the simulated project and of real projects
-(:mod:`pyboinc.backends.boinc.setup.validate`) use this module.  The rules are code of the app's
-author: they run in the validator's process, and whatever they raise is caught.
-docs/validation.md explains them to users.
+The validators of emulated, simulated and real projects all use this module.  The app's rules run in
+the validator's process, so any exception they raise is caught.  See docs/validation.md.
 """
 
 from __future__ import annotations
@@ -40,11 +38,11 @@ _RULE_PARAMETERS = {"validate": ("output",), "compare": ("a", "b")}
 """The functions that an app may define, and their parameters."""
 
 _MAX_ERRORS_SHOWN = 20
-"""So many different errors of an app's functions are shown."""
+"""The maximum number of distinct errors from an app's ``compare`` that are printed."""
 
 
-class Undecided(Exception):  # no error: the author's computer decides later
-    """It is not known whether two outputs agree, as long as the file *question* is there."""
+class Undecided(Exception):  # not an error: the app author's computer decides later
+    """The comparison of two outputs is pending for as long as the file *question* exists."""
 
     def __init__(self, question: Path) -> None:
         super().__init__(question)
@@ -52,7 +50,7 @@ class Undecided(Exception):  # no error: the author's computer decides later
 
 
 class Judgement(Protocol):
-    """What an emulated validator needs: :class:`Rules`, or an object that forwards to them."""
+    """The interface that an emulated validator needs: :class:`Rules`, or a proxy for it."""
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""
@@ -69,7 +67,7 @@ class AppRules:
     compare: Callable[[Any, Any], object] | None = None
 
     def refusal(self, output: Any) -> str | None:
-        """Return why ``validate`` says that a loaded output is not valid; None if it is."""
+        """Return why ``validate`` rejects the decoded *output*, or None if it is accepted."""
         if self.validate is None:
             return None
         try:
@@ -84,32 +82,31 @@ class AppRules:
 
 
 class Rules:
-    """Judges outputs that are made of *classes*, also by the rules of the app.
+    """Validates and compares encoded outputs, using the default checks and the app's rules.
 
-    An output of more than *max_output* bytes is not valid.
+    A valid output contains only objects of *classes*, and is at most *max_output* bytes long.
     """
 
     def __init__(self, classes: Classes, max_output: int, app_rules: AppRules) -> None:
         self._classes = classes
         self._budget = codec.Budget(bytes=max_output)
         self._app_rules = app_rules
-        self._shown: set[str] = set()
+        self._errors_shown: set[str] = set()
 
     @classmethod
     def load(cls, job_directory: Path, modules: Iterable[str], max_output: int) -> Rules:
-        """Return the rules of a job directory, for outputs made of classes of these *modules*.
+        """Load the rules of a job directory, allowing outputs to use the classes of *modules*.
 
-        Raises :class:`ConfigurationError`, naming file and line, if the app's own rules can not
-        be used.
+        Raises :class:`ConfigurationError`, with file and line, if the app's rules are unusable.
         """
         classes = Classes(job_directory)
         classes.add(modules)
         return cls(classes, max_output, load_app_rules(job_directory))
 
     def missing(self, everything: bool = False) -> str:
-        """Return which modules with classes of outputs can't be imported here, and why.
+        """Describe the modules with output classes that failed to import; empty if none did.
 
-        Without *everything* only modules count that an output has needed so far.
+        By default only the modules needed so far are covered; *everything* tries to import all.
         """
         if everything:
             self._classes.import_modules()
@@ -127,8 +124,8 @@ class Rules:
     def same(self, a: bytes, b: bytes) -> bool:
         """Return whether two outputs agree.
 
-        Equal bytes always agree, whatever the app's ``compare`` says.  Different bytes don't agree
-        if one of them can't be loaded, or if ``compare`` raises an exception.
+        Identical bytes always agree, regardless of the app's ``compare``.  Other outputs disagree
+        if either can't be decoded, or if ``compare`` raises an exception.
         """
         if a == b or self._app_rules.compare is bitwise:
             return a == b
@@ -148,13 +145,13 @@ class Rules:
         return self._classes.decode(data, self._budget)
 
     def _say_once(self, description: str) -> None:
-        if description not in self._shown and len(self._shown) < _MAX_ERRORS_SHOWN:
-            self._shown.add(description)
+        if description not in self._errors_shown and len(self._errors_shown) < _MAX_ERRORS_SHOWN:
+            self._errors_shown.add(description)
             say(f"pyboinc: {description}; the outputs do not agree")
 
 
 def _describe_error(name: str, error: BaseException) -> str:
-    """Return a line that says what an app's function has raised, and where."""
+    """Return a one-line description of the *error* that the app's function *name* raised."""
     location, trace = "", error.__traceback__
     while trace is not None:
         if Path(trace.tb_frame.f_code.co_filename).name == TYPES_FILE:
@@ -170,8 +167,8 @@ def _describe_error(name: str, error: BaseException) -> str:
 def load_app_rules(job_directory: Path) -> AppRules:
     """Return the rules in the ``app_types.py`` of a job directory.
 
-    The file is imported only if its text defines rules.  Raises :class:`ConfigurationError` if the
-    import fails, or if the rules can't be used.
+    The file is imported only if its source defines rules.  Raises :class:`ConfigurationError` if
+    the import fails, or if the rules are unusable.
     """
     path = job_directory / TYPES_FILE
     lines = defined_rules(path)
@@ -180,7 +177,7 @@ def load_app_rules(job_directory: Path) -> AppRules:
     module = _import_types(job_directory, path, min(lines.values()))
     rules = {name: getattr(module, name, None) for name in _RULE_PARAMETERS}
     for name, function in rules.items():
-        # This is checked before any job is made, because the validator would refuse every output.
+        # Fail before any job is created; otherwise the validator would reject every output.
         if function is not None and (problem := _problem_with_rule(name, function)):
             code = getattr(function, "__code__", None)
             line = lines.get(name, 1)
@@ -191,10 +188,10 @@ def load_app_rules(job_directory: Path) -> AppRules:
 
 
 def defined_rules(path: Path) -> dict[str, int]:
-    """Return the line of ``validate`` and of ``compare`` in a module, if it defines them.
+    """Return the line numbers at which a module defines ``validate`` and ``compare``, by name.
 
-    ``from x import *`` may define both, so its line is returned with the name ``*``.  The module is
-    read, not run.
+    ``from x import *`` may define both, so its line is returned under the key ``*``.  The module is
+    parsed, not executed.
     """
     try:
         tree = ast.parse(path.read_bytes())
@@ -244,7 +241,7 @@ def _problem_with_rule(name: str, function: object) -> str | None:
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):
-        return None  # some functions that are written in C do not tell their parameters
+        return None  # some functions implemented in C have no signature
     try:
         signature.bind(*[None] * len(parameters))
     except TypeError as error:

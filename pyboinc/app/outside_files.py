@@ -1,7 +1,7 @@
-"""Finds the user's files outside the job directory that a slave uses, but no volunteer has.
+"""Finds the user's files that a slave uses from outside the job directory, which hosts won't have.
 
-In an emulated project slaves find these files, and their results depend on them.  So the slave's
-archive has a digest of each file, to notice changes.  It never has the file itself.
+An emulated project runs slaves on the user's own computer, where these files exist and affect the
+results.  The slave's archive therefore records their digests to detect changes, never the contents.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ _MAX_NOTES = 3
 
 
 class OutsideFiles:
-    """The user's ``files`` outside that a program uses, by their names in its text.
+    """The outside files that a program uses (``files``), and warnings about them (``notes``).
 
-    They are outside the job directory, or in it but named by an absolute path.  ``notes`` has lines
-    for the user.  Modules in *seen_modules* are skipped.
+    A file inside the job directory also counts if the source refers to it by an absolute path.
+    Modules in *seen_modules* are skipped, which ends the recursion for circular imports.
     """
 
     def __init__(self, program_files: ProgramFiles, seen_modules: set[str] | None = None) -> None:
@@ -49,7 +49,7 @@ class OutsideFiles:
                 self.files[name] = path
 
     def _add_modules(self, program: Discovery) -> list[Path]:
-        """Add the user's modules outside, with all that they use; return the imported ones."""
+        """Add the outside modules that *program* imports, recursively; return the direct ones."""
         file_by_module: dict[str, Path] = {}
         for statement in program.external_imports:
             module_name = statement.module.partition(".")[0]
@@ -63,7 +63,7 @@ class OutsideFiles:
             try:
                 self._add_used_files(search_folder, file, module_name, program)
             except ConfigurationError:
-                continue  # the files that it needs can't be found; the module's own text is enough
+                continue  # its dependencies can't be determined, so track only the module itself
         return [
             file.parent if file.name == "__init__.py" else file for file in file_by_module.values()
         ]
@@ -71,7 +71,7 @@ class OutsideFiles:
     def _add_used_files(
         self, search_folder: Path, file: Path, module_name: str, program: Discovery
     ) -> None:
-        """Add what *program* uses of a module in *search_folder*, which is no job directory."""
+        """Add the dependencies of an outside module, searching *search_folder* as their root."""
         module_files = ProgramFiles(Discovery(search_folder, str(file)))
         for statement in program.external_imports:
             if statement.module.partition(".")[0] == module_name:
@@ -85,10 +85,10 @@ class OutsideFiles:
 
 
 def _module_outside(name: str, folders: Sequence[Path]) -> Path | None:
-    """Return the file of the top-level module *name* if it is the user's, and not installed.
+    """Return the file of the top-level module *name* if it is the user's code, not a library.
 
-    It may be in *folders*, or wherever this Python finds modules.  That includes packages that were
-    installed with ``pip install -e``: these stay where they are, and mostly have their own finder.
+    Searches *folders* and ``sys.path``, and then the other import finders, because a package
+    installed with ``pip install -e`` stays in the user's folder and usually has its own finder.
     """
     spec = PathFinder.find_spec(name, [*map(str, folders), *sys.path])
     if spec is None:
@@ -102,7 +102,7 @@ def _module_outside(name: str, folders: Sequence[Path]) -> Path | None:
 
 
 def digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
-    """Return the members of an archive that have the digests of *files* outside."""
+    """Return the archive members that record the digests of the outside *files*."""
     if len(files) > MAX_FILES_COMPARED:
         return {}
     return {
@@ -113,7 +113,7 @@ def digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
 
 
 def _digest_text(path: Path) -> str | None:
-    """Return the digest of a file; for a module a second line, which comments don't change."""
+    """Return the digest of a file, plus for a module a second line that ignores comments."""
     digest = key_of_content(str(path))
     if digest and path.suffix == ".py":
         return f"{digest}\n{key_of_file(path.name, path.read_bytes())}"
@@ -123,7 +123,7 @@ def _digest_text(path: Path) -> str | None:
 def _notes_on_outside_files(
     program: str, data: Mapping[str, Path], modules: Iterable[Path]
 ) -> list[str]:
-    """Return lines for the user about *data* files and *modules* outside that *program* uses."""
+    """Return warnings about the outside *data* files and *modules* that *program* uses."""
     notes = [
         f"{program} names {name}, which no volunteer has: put it, or a copy, beside the slave, and"
         f" name it {path.name}"

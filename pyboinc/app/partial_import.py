@@ -1,8 +1,8 @@
-"""Imports a module of the user's for a class in it, even if the import fails half-way.
+"""Imports a user's module to get at its classes, even if the import fails partway through.
 
-The module may need packages that only hosts have, it may read a slave's input, or it may be a
-master's program.  We can use the classes that it has defined before it fails.  A call of
-``pyboinc_master`` ends the import, and starts nothing.
+The module may need packages that only hosts have, read a job's input, or be a master program that
+submits jobs.  The classes defined before the failure are still usable.  A call to
+``pyboinc_master`` aborts the import instead of submitting jobs.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from pyboinc.errors import NoMasterHere
 from pyboinc.in_slave import IN_SLOT, master_only_stub
 
 _modules_being_imported: list[str] = []
-"""The modules that are being imported for a class, the innermost last."""
+"""The stack of modules that :func:`import_for_class` is currently importing."""
 
 
 def check_master_may_start() -> None:
-    """Raise :class:`NoMasterHere` in a slave, and in a module that is imported for a class."""
+    """Raise :class:`NoMasterHere` in a slave process, or during :func:`import_for_class`."""
     if IN_SLOT in os.environ or _modules_being_imported:
         master_only_stub("pyboinc_master")()
 
@@ -32,14 +32,14 @@ def check_master_may_start() -> None:
 def import_for_class(
     name: str, spec: ModuleSpec | None = None
 ) -> tuple[ModuleType | None, str | None]:
-    """Import the module *name*; return it, maybe half imported, and the error that has stopped it.
+    """Import the module *name*; return the possibly incomplete module and the error, if any.
 
     *spec* is needed if Python can't find the module by its name.
     """
     package = name.rpartition(".")[0]
     if package and package not in sys.modules:
         parent, _ = import_for_class(package)
-        # If the package can't be imported, the module may still work in an empty one.
+        # If the package fails to import, the module may still work inside an empty stand-in.
         sys.modules[package] = parent or module_from_spec(
             ModuleSpec(package, None, is_package=True)
         )
@@ -53,7 +53,7 @@ def import_for_class(
         if spec.loader is not None:
             spec.loader.exec_module(module)
         return sys.modules.get(name, module), None
-    except (Exception, SystemExit, NoMasterHere) as error:  # noqa: BLE001  # of the user's code
+    except (Exception, SystemExit, NoMasterHere) as error:  # noqa: BLE001  # from the user's code
         sys.modules.pop(name, None)
         return module, f"{type(error).__name__}: {first_line(error)}"
     finally:
@@ -61,15 +61,15 @@ def import_for_class(
 
 
 def first_line(error: BaseException) -> str:
-    """Return the first line of the message of *error*, cut if it is long."""
+    """Return the first line of the message of *error*, truncated if it is long."""
     return (str(error).splitlines() or [""])[0][:200]
 
 
 def import_as_package(directory: Path, package: str) -> None:
-    """Import *directory* as the package of this name, whatever its name on the disk is."""
+    """Import *directory* under the name *package*, regardless of its name on disk."""
     if package not in sys.modules:
-        start = directory / "__init__.py"
-        spec = spec_from_file_location(package, start) if start.exists() else None
+        init_file = directory / "__init__.py"
+        spec = spec_from_file_location(package, init_file) if init_file.exists() else None
         spec = spec or ModuleSpec(package, None, is_package=True)
         spec.submodule_search_locations = [str(directory)]
         module, _ = import_for_class(package, spec)
@@ -78,11 +78,10 @@ def import_as_package(directory: Path, package: str) -> None:
 
 
 def class_names(directory: Path, module: str) -> set[tuple[str, str]] | None:
-    """Return the names in the file of a local *module* that may be classes; it is not run.
+    """Return the names in *module* that may be classes, without executing the module.
 
-    With each name comes the module that it is imported from, or an empty text if it is defined
-    here; an imported name may be ``*``.  Return None if *directory* has no such file, or an
-    unreadable one.
+    Each item is (name, source module); the source is empty for a name that *module* defines itself,
+    and an imported name may be ``*``.  Return None if the file is missing or can't be parsed.
     """
     path = directory.joinpath(*module.split("."))
     for file in (path / "__init__.py", path.with_suffix(".py")):

@@ -1,7 +1,7 @@
-"""Finds the paths in a program's text, and what the program does with each.
+"""Finds the path expressions in a program's source, and classifies how each path is used.
 
-``open("power.txt")`` has one, and so has ``np.load(HERE / "tables" / f"{name}.npy")``.  The program
-is not run.  :mod:`pyboinc.app.data_files` finds out which of these files exist.
+Examples are ``open("power.txt")`` and ``np.load(HERE / "tables" / f"{name}.npy")``.  The program is
+never executed.  :mod:`pyboinc.app.data_files` matches the resulting paths against the disk.
 """
 
 from __future__ import annotations
@@ -31,9 +31,8 @@ _WRITING_METHODS = frozenset({"write_text", "write_bytes", "touch", "mkdir"})
 _WRITING_FUNCTION = re.compile(
     r"save\w*|imsave|imwrite|to_\w+|write_\w+|makedirs|mkdir|\w*FileHandler|basicConfig"
 )
-#: Names of the parameter for the path, in functions that write.
+#: Keyword names that the writing functions use for their path parameter.
 _PATH_PARAMETERS = frozenset({"file", "filename", "fname", "path", "path_or_buf", "excel_writer"})
-#: Functions and methods that tell whether a file exists.
 _EXISTENCE_CHECKS = frozenset({"exists", "lexists", "isfile", "is_file"})
 _MOVING_FUNCTIONS = frozenset(
     {"copy", "copy2", "copyfile", "move", "rename", "replace", "remove", "unlink"}
@@ -43,10 +42,10 @@ _UPDATING_MODES = frozenset({"r+", "r+b", "rb+", "r+t", "rt+", "+r"})
 _COMMAND_WORDS = re.compile(r"""(?<=")[^"]+(?=")|(?<=')[^']+(?=')|[^\s"'=<>;|&()]+""")
 _OUTPUT_OF_COMMAND = re.compile(r"""(?:>|(?:^|\s)(?:-o|--?out\w*)[\s=])\s*([^\s"'<>;|&()]+)""")
 
-#: After these functions and methods there is a folder or nothing at the path that they got.
+#: Functions and methods that leave a folder or nothing, rather than a file, at their path.
 _FUNCTIONS_LEAVING_NO_FILE = frozenset({"mkdir", "makedirs", "remove", "unlink"})
 _ANY_TEXT = f"[^{MODULE_FOLDER}{ANY_DEPTH}]*"
-#: A file below the program's directory that has a suffix, or whose folder is known.
+#: Matches a path below the program's directory that ends with a suffix or is in a known folder.
 _RESULT_FILE = re.compile(
     rf"(?!/|~|\.\./|{UNKNOWN}/){_ANY_TEXT}\w{_ANY_TEXT}(?:\.\w+|/[^/{ANY_DEPTH}]*{UNKNOWN}[^/{ANY_DEPTH}]*)"
 )
@@ -60,15 +59,15 @@ class PathUse(Enum):
     """What a program does with a path."""
 
     READ = auto()
-    #: It lists all files that match a pattern, as ``glob`` does.
+    #: All files that match a pattern are listed, as by ``glob``.
     LISTED = auto()
-    #: It writes the file, which need not exist before.
+    #: The file is written, and need not exist beforehand.
     WRITTEN = auto()
-    #: It changes the file, which has to exist before.
+    #: The file is modified, and must exist beforehand.
     UPDATED = auto()
-    #: It checks whether the file exists.  The same path may have another use, too.
+    #: The file's existence is checked.  The same path may also have another use.
     CHECKED = auto()
-    #: It removes the file, or makes a folder at this path.
+    #: The file is removed, or a folder is created at the path.
     NO_FILE = auto()
 
 
@@ -79,13 +78,13 @@ class PathExpression:
     use: PathUse
     #: Each string that the expression can evaluate to.
     texts: Sequence[str]
-    #: The caller of :func:`paths_in` sets this if the expression names a file.  Then the parts of
-    #: the expression are skipped.
+    #: Set by the caller of :func:`paths_in` if the expression matches a file, which makes
+    #: :func:`paths_in` skip its subexpressions.
     is_file: bool = False
 
 
 def paths_in(tree: ast.AST) -> Iterator[PathExpression]:
-    """Yield each expression of *tree* that may be a path, and then its parts."""
+    """Yield each expression in *tree* that may be a path, followed by its subexpressions."""
     evaluator = StringEvaluator(tree)
     pending: list[ast.AST] = [tree]
     while pending:
@@ -124,7 +123,7 @@ def _paths_in_call(call: ast.Call, evaluator: StringEvaluator) -> Iterator[PathE
 
 
 def _paths_in_command(command: ast.expr, evaluator: StringEvaluator) -> Iterator[PathExpression]:
-    """Yield the words of a command line as files that it reads; then ``> x`` and ``-o x``."""
+    """Yield a command's words as paths read, then its ``> x`` and ``-o x`` as paths written."""
     arguments = command.elts if isinstance(command, ast.List | ast.Tuple) else [command]
     choices = [evaluator.evaluate(argument) for argument in arguments]
     words = [word for text in chain(*choices) for word in _COMMAND_WORDS.findall(text)]
@@ -147,9 +146,9 @@ def sys_path_additions(tree: ast.AST) -> Iterator[str]:
 
 
 def results_left_behind(tree: ast.AST) -> list[str]:
-    """Return patterns of the files that the program writes and does not use afterwards.
+    """Return glob patterns for the files that the program writes and never uses otherwise.
 
-    Logs are left out, and so are all files if the program starts commands, which may read them.
+    Logs are omitted.  The list is empty if the program runs commands, which may read any file.
     """
     if called_names(tree) & _COMMAND_FUNCTIONS:
         return []
@@ -171,23 +170,23 @@ def results_left_behind(tree: ast.AST) -> list[str]:
 
 
 def paths_in_script(text: str) -> Iterator[PathExpression]:
-    """Yield each word of a shell script, as a path that may begin in the folder of the script."""
+    """Yield each word of a shell script as a path, possibly relative to the script's folder."""
     for line in text.splitlines():
         command = _SHELL_COMMENT.sub("", line)
         for _ in range(2):  # twice, because $(cd "$(dirname "$0")" && pwd) is nested
             command = _SHELL_VALUE.sub(UNKNOWN, command)
         written = set(_OUTPUT_OF_COMMAND.findall(command))
         for word in {*_COMMAND_WORDS.findall(command), *written}:
-            below = word.removeprefix(f"{UNKNOWN}/")
+            path = word.removeprefix(f"{UNKNOWN}/")
             use = PathUse.WRITTEN if word in written else PathUse.READ
-            yield PathExpression(use, (below, f"{MODULE_FOLDER}/{below}"))
+            yield PathExpression(use, (path, f"{MODULE_FOLDER}/{path}"))
 
 
 def optional_paths(tree: ast.AST) -> set[str]:
     """Return the paths of files whose absence may change what the program does.
 
-    The program names such a file, lists it, checks whether it exists, or continues if it can't be
-    opened.
+    These are the files that the program mentions by exact name, lists, checks for existence, or
+    uses inside a ``try`` that handles a missing file.
     """
     paths: set[str] = set()
     for expression in paths_in(tree):
@@ -217,7 +216,7 @@ def _catches_missing_file(handler: ast.ExceptHandler) -> bool:
 
 
 def _receiver_and_arguments(call: ast.Call) -> list[ast.expr]:
-    """Return all arguments of *call*, and before them the object if it calls a method."""
+    """Return the receiver of *call*, if it is a method call, followed by all arguments."""
     receiver = [call.func.value] if isinstance(call.func, ast.Attribute) else []
     return [*receiver, *call.args, *(keyword.value for keyword in call.keywords)]
 

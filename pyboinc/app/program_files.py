@@ -1,4 +1,8 @@
-"""Finds all files that a program needs: its modules, the data that these name, and ``include``."""
+"""Collects the files to send with a program: its modules, their data files, and ``include``.
+
+The program is normally a slave, which runs on hosts.  The masters (programs that submit jobs) in
+the job directory are read too, so that their output files are not mistaken for the slave's data.
+"""
 
 from __future__ import annotations
 
@@ -26,45 +30,44 @@ from pyboinc.printed import pluralize, printable_line, shorten_list
 from pyboinc.slave.files_left import STAYS_THERE
 
 _SHELL_SCRIPT = re.compile(rb"#![^\n]*\b(ba|da|k|z)?sh\b")
-"""It matches the first line of a shell script, whose name may not end with ``.sh``."""
+"""Matches the shebang line of a shell script, whose name need not end with ``.sh``."""
 
 _MAX_FILES_SHOWN = 5
-"""Notes name only so many files that are not sent, and count the others."""
+"""How many unsent files get a note of their own; the rest are only counted."""
 
 
 class ProgramFiles:
-    """What a program needs: the modules of its *discovery*, and the data files that these name."""
+    """The modules of a program, found by *discovery*, and the data files that they refer to."""
 
     def __init__(self, discovery: Discovery) -> None:
         self.discovery = discovery
         self.name = discovery.relative(discovery.program)
-        #: the data files that travel only because a text names them
+        #: the data files that are sent only because the source refers to them
         self.automatic_files: list[str] = []
-        #: lines for the user, to be printed before the first job is made
+        #: messages to show the user before the first job is created
         self.notes: list[str] = []
         self.data = DataFiles(discovery.root, discovery.start_folders)
-        #: how many files are not sent although a text names them
-        self._files_not_sent = 0
-        #: the program, and others that it starts
+        #: how many files the source refers to that are not sent
+        self._unsent_count = 0
+        #: the program, and the other Python programs that it starts
         self._programs = [discovery]
-        #: the modules whose texts were searched for data files
+        #: the modules that have already been searched for data files
         self._searched: set[Path] = set()
 
     @property
     def files(self) -> dict[str, bytes]:
-        """The contents of all files that travel, by their relative paths."""
+        """The contents of all files to send, by their relative paths."""
         return self.discovery.files
 
     @property
     def is_of_master(self) -> bool:
-        """Whether this is a master, which reads its data on this computer."""
+        """Whether the program is a master and not a slave, and so reads its data locally."""
         return bool(self.discovery.masters) and not self.discovery.is_slave
 
     def add(self, path: Path) -> None:
-        """Add a file of the job directory; if it is a module, also what it imports.
+        """Add a file from the job directory and, if it is a module, everything that it imports.
 
-        A master is added as data and not as a module, because an import of it would start its batch
-        again.
+        A master is added as data, because importing it would submit its jobs again.
         """
         if self.discovery.relative(path) not in self.files and (
             is_master(self.discovery.root, path) or not self.discovery.add_file(path)
@@ -84,7 +87,7 @@ class ProgramFiles:
                 self.data.add_from_module(module.tree, module.path)
 
     def learn_from_masters(self) -> None:
-        """Learn from the masters by which package name they import, and which files they write."""
+        """Read the masters to find the job directory's package name and the files they write."""
         for path, tree in masters_in(self.discovery.root):
             self.discovery.learn_package(tree)
             self._find_named_data()
@@ -97,7 +100,7 @@ class ProgramFiles:
                 self._learn_from_modules_of(path)
 
     def _exclude_outputs(self, names: Container[str]) -> None:
-        """Leave out the files that variables and items with these *names* have, as outputs."""
+        """Exclude the output files named by the variables and dictionary keys in *names*."""
         for module in self.discovery.parsed_modules if names else ():
             if not module.is_of_master:
                 self.data.add_outputs(names, module.tree, module.path)
@@ -111,11 +114,10 @@ class ProgramFiles:
             self.data.add_from_masters_module(module.tree, module.path)
 
     def add_named_data(self, matched: Container[Path] = ()) -> None:
-        """Add the data files that the program and its modules name in their texts.
+        """Add the data files that the source of the program and its modules refers to.
 
-        A pattern in ``include`` has matched those in *matched*, which alone was not enough to send
-        them.  Nothing is added for a master: it reads its files on this computer, and gives jobs
-        their part as input.
+        *matched* holds the files that match an ``include`` pattern but need a reference in the
+        source as well.  Nothing is added for a master, which reads its files locally.
         """
         if self.is_of_master:
             return
@@ -126,15 +128,17 @@ class ProgramFiles:
             seen_names |= new_names
             for name in sorted(new_names):
                 path = read[name]
-                if self._rename_if_included(name, path) or is_pyboinc_file(name):
+                self._adopt_spelling(name, path)
+                is_added = name in self.files or self.discovery.relative(path) in self.files
+                if is_added or is_pyboinc_file(name):
                     continue
                 requested_by = RequestedBy.TEXT
                 if path in matched:
                     requested_by |= RequestedBy.PATTERN
                 self._note_named_file(name, self._add_named_file(name, path, requested_by))
-            self._find_named_data()  # programs that were added now may name more files
-        if self._files_not_sent > _MAX_FILES_SHOWN:
-            count_text = pluralize(self._files_not_sent - _MAX_FILES_SHOWN, "more file")
+            self._find_named_data()  # newly added programs may refer to more files
+        if self._unsent_count > _MAX_FILES_SHOWN:
+            count_text = pluralize(self._unsent_count - _MAX_FILES_SHOWN, "more file")
             self.notes.append(f"{self.name} names {count_text} that are not sent")
         if self.automatic_files:
             size = sum(len(self.files[name]) for name in self.automatic_files)
@@ -142,30 +146,26 @@ class ProgramFiles:
             self.notes.append(f"{self.name} takes along {names_text} ({size:,} bytes)")
 
     def _note_named_file(self, name: str, reason: str | None) -> None:
-        """Note that the file *name* travels, or the *reason* why it does not."""
+        """Record that the file *name* is sent, or add a note with the *reason* why it is not."""
         if reason is None:
             self.automatic_files.append(name)
             return
-        self._files_not_sent += 1
-        if self._files_not_sent <= _MAX_FILES_SHOWN:
+        self._unsent_count += 1
+        if self._unsent_count <= _MAX_FILES_SHOWN:
             note = f"{self.name} names {name}, which is not sent: {reason}"
             self.notes.append(printable_line(note))
 
-    def _rename_if_included(self, name: str, path: Path) -> bool:
-        """Return whether the file *path* travels already.
-
-        If so, it gets the *name* that the text has for it, which may be another spelling.
-        """
+    def _adopt_spelling(self, name: str, path: Path) -> None:
+        """If *path* was added under its spelling on disk, rename it to the source's *name*."""
         on_disk, executable = self.discovery.relative(path), self.discovery.executable
         if on_disk != name and on_disk in self.files and path.suffix != ".py":
             self.files[name] = self.files.pop(on_disk)
             if on_disk in executable:
                 executable.remove(on_disk)
                 executable.add(name)
-        return name in self.files or on_disk in self.files
 
     def _add_named_file(self, name: str, path: Path, requested_by: RequestedBy) -> str | None:
-        """Add a file that a text calls *name*; return why it can't travel, or None if it can."""
+        """Add the file that the source calls *name*; return why it can't be sent, or None."""
         if reason := _reason_not_to_send_named(name, path, requested_by):
             return reason
         try:
@@ -187,7 +187,7 @@ class ProgramFiles:
         return None
 
     def note_written_results(self) -> None:
-        """Add a note if the slave writes results into files, because these stay on the host."""
+        """Add a note if the slave writes results to files, which are left behind on the host."""
         program = self.discovery.parsed_modules[0]
         if not program.is_of_master and (patterns := results_left_behind(program.tree)):
             names_text = shorten_list([*map(printable_line, patterns)], 3)
@@ -195,7 +195,7 @@ class ProgramFiles:
 
 
 def _reason_not_to_send_named(name: str, path: Path, requested_by: RequestedBy) -> str | None:
-    """Return why the file *path*, which a text calls *name*, can't travel; None if it can."""
+    """Return why the file that the source calls *name* can't be sent, with advice, or None."""
     if reason := reason_not_to_send(name, path, requested_by):
         advice = f'; if hosts are to have it: include = ["{name}"] in pyboinc.toml'
         return reason if reason == PRIVATE_KEY_REASON else reason + advice
@@ -205,7 +205,7 @@ def _reason_not_to_send_named(name: str, path: Path, requested_by: RequestedBy) 
 def find_program_files(
     job_directory: Path, program: str, include: Sequence[str] = ()
 ) -> ProgramFiles:
-    """Find all files that *program* needs, and those of *include*."""
+    """Find all files that *program* needs, plus the files matched by *include*."""
     program_files = ProgramFiles(Discovery(Path(job_directory), program))
     root = program_files.discovery.root
     types = root / TYPES_FILE
@@ -231,11 +231,10 @@ def describe_changes_since(
     programs: Iterable[str],
     include: Sequence[str] = (),
 ) -> list[str]:
-    """Return a phrase for each file of *programs* whose SHA-256 is not the *recorded* one.
+    """Describe each file of *programs* that differs from the SHA-256 digests in *recorded*.
 
-    A new data file that a slave names does not count as a change, because the jobs have failed
-    without it or did not need it.  A file that exists, but does not travel any more, does not count
-    either.
+    A newly found data file is not a change, because earlier jobs either failed without it or did
+    not need it.  Neither is a file that still exists but is no longer sent.
     """
     current: dict[str, str] = {}
     automatic_files: set[str] = set()

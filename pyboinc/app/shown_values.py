@@ -1,7 +1,8 @@
-"""Shows inputs and outputs of jobs as text, without the classes that they are made of.
+"""Renders the encoded inputs and outputs of jobs as text, without importing the user's classes.
 
-Somebody who looks at a batch may not have its program, and must not import it.  So we show the name
-of a class as it stands in the bytes, as in ``Output(square=49)``, and import no class ``Output``.
+Whoever inspects a batch may not have its program, and must not execute it.  Values are therefore
+decoded into placeholders that know only their class name, and print like ``Output(square=49)``.
+A job of ``pyboinc.Executor`` holds several function calls, which are rendered one per line.
 """
 
 from __future__ import annotations
@@ -23,31 +24,34 @@ from pyboinc.slave.calls.call_runner import calls_and_attachments
 from pyboinc.slave.calls.portable_paths import is_encoded_path
 
 MAX_CHARACTERS = 4_000
-"""A longer text of a value is cut."""
+"""The text of a value is truncated to this length."""
 
 MAX_CALLS = 100
-"""If a job has more calls, only so many are shown."""
+"""The maximum number of calls shown for one job."""
 
 MAX_VALUE_BYTES = 16 << 20
 """A larger value is not read; only its size is shown."""
 
 _BUDGET = codec.Budget(bytes=MAX_VALUE_BYTES, unfolded=200_000)
 _KEY_CHARACTERS = 33
-"""The name of a large value has its type, and then so many characters: a dash and 32 digits."""
+"""The length of the suffix (a dash and 32 digits) after the type in the name of a large value."""
 
 PICKLE_MARK = b"pickle "
 SEAL_BYTES = len(PICKLE_MARK) + 32
-"""The results of calls on this computer begin with so many bytes: a mark, and a digest by which a
-master recognises them."""
+"""The length of the header on locally computed results: a marker, and a digest by which a master
+recognises them."""
+
+_PRINTED_FIELD = 4  # the index of ``printed`` in a CallRecord
+_TRACEBACK_FIELD = 4  # the index of the traceback in the description of an exception
 
 _METHOD_CALLER = "pyboinc.slave.functions.call"
 _NAMED_CLASS = "NamedClass"
 _NAMELESS_FUNCTION = "_function"
-"""A call of it makes a function without a name; the third argument is the name of its code."""
+"""Rebuilds an anonymous function; its third argument is the name of the function's code."""
 
 
 class _NamedObject(Shape):
-    """Stands for a class or function that the bytes name, or for an object of such a class."""
+    """A placeholder for a class or function, or for an instance of a class if *args* is given."""
 
     def __init__(self, name: str, args: tuple[Any, ...] | None = None) -> None:
         self.cls, self.name, self.runs_setstate = _NamedObject, name, False
@@ -58,32 +62,32 @@ class _NamedObject(Shape):
         self.state: Any = None
 
     def new(self, args: tuple[Any, ...]) -> _NamedObject:
-        """Return an object of this class."""
+        """Return a placeholder for an instance of this class."""
         return _NamedObject(self.name, args)
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> _NamedObject:
-        """Return the result of a call with *args*, which is mostly a member of an enumeration."""
+        """Return a placeholder for the result of a call, usually an enum member."""
         return _NamedObject(self.name, args)
 
     def fill(self, instance: _NamedObject, state: Any, context: LoadContext) -> None:
-        """Give *instance* its *state*, in the form that its class has written."""
+        """Store the *state* of *instance* exactly as its class serialised it."""
         context.mark_filled(instance)
         instance.state = state
 
     def extend(self, instance: _NamedObject, items: Iterable[Any]) -> None:
-        """Give *instance* the items of a list of its class."""
+        """Store the items of a list-like *instance*."""
         instance.contents.append(list(items))
 
     def update(self, instance: _NamedObject, pairs: Iterable[tuple[Any, Any]]) -> None:
-        """Give *instance* the keys and values of a dictionary of its class."""
+        """Store the keys and values of a dict-like *instance*."""
         instance.contents.append(dict(pairs))
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """Return nothing, because here no two objects are the same."""
+        """Return no parts, because placeholders are hashed and compared by identity."""
         return ()
 
     def children(self, instance: _NamedObject) -> Sequence[Any]:
-        """Return what the object is made of."""
+        """Return the values that *instance* contains."""
         return [instance.args, instance.contents, instance.state]
 
     @recursive_repr()
@@ -106,22 +110,22 @@ class _NamedObject(Shape):
 
 
 class _RegistryOfNames(Registry):
-    """Has an entry for every class and function, which is only its name."""
+    """A registry that resolves every class and function to a placeholder."""
 
     def find_shape(self, module: str, name: str) -> Shape:
-        """Return what stands for the class or function *name*."""
+        """Return a placeholder for the class or function *name*."""
         return _NamedObject(name)
 
     def part(self, name: str) -> Any:
-        """Return the type of a large value, in the place of the value."""
-        if name.startswith("/"):  # on this computer large arrays are files
+        """Return a placeholder for a large value that is stored separately, or a decoded path."""
+        if name.startswith("/"):  # local jobs store large arrays as files
             return _NamedObject("<array>")
         if is_encoded_path(name):
             return name.partition(" ")[2]
         return _NamedObject(f"<{name[:-_KEY_CHARACTERS].rpartition('-')[2]}>")
 
     def method(self, instance: Any, name: str) -> Any:
-        """Return what stands for a method that is a value."""
+        """Return a placeholder for a bound method."""
         return _NamedObject(f"{instance!r}.{name}")
 
 
@@ -130,7 +134,7 @@ def _decode(data: bytes) -> Any:
 
 
 def _decode_or_describe(data: bytes) -> Any:
-    """Return the value in *data*, or a text in its place if we can't read it."""
+    """Return the value in *data*, or a placeholder if it can't be decoded."""
     try:
         return _decode(data)
     except RejectedResult:
@@ -154,7 +158,7 @@ def _arguments_text(arguments: Sequence[Any], keywords: dict[str, Any]) -> str:
 class JobTexts(NamedTuple):
     """A job's input and output as text, safe to print.
 
-    A job with calls of a function has *calls* instead of them.
+    For a job of function calls, *calls* is filled in instead of *input* and *output*.
     """
 
     input: str = ""
@@ -165,7 +169,7 @@ class JobTexts(NamedTuple):
     first_call: tuple[str, str] = ("", "")
     """The first call, and its result."""
     printed: str = ""
-    """What the calls have printed, if they ran on this computer."""
+    """What the calls printed, if they ran locally."""
 
 
 class _CallResults(NamedTuple):
@@ -173,7 +177,7 @@ class _CallResults(NamedTuple):
 
     returned: list[Any]
     raised: dict[int, str]
-    """The tracebacks of calls that raised an exception, by their numbers."""
+    """The tracebacks of the calls that raised an exception, by call index."""
     printed: str = ""
 
 
@@ -185,7 +189,7 @@ def texts_of_job(slave: str, job_input: bytes, output: bytes | None) -> JobTexts
                 slave, _read_calls(job_input), _read_results(output) if output else None
             )
         except (RejectedResult, IndexError, TypeError, ValueError):
-            pass  # no executor has written this, so it is shown as any other value
+            pass  # not written by an executor, so show it like any other value
     return JobTexts(_text_of_value(job_input), "" if output is None else _text_of_value(output))
 
 
@@ -196,7 +200,7 @@ def tracebacks_in(slave: str, output: bytes) -> dict[int, str]:
     try:
         return _read_results(output).raised
     except (RejectedResult, IndexError, TypeError, ValueError, AttributeError):
-        return {}  # a host has sent something else than results
+        return {}  # the host sent something other than call results
 
 
 def _read_calls(job_input: bytes) -> Sequence[Any]:
@@ -210,17 +214,19 @@ def _read_calls(job_input: bytes) -> Sequence[Any]:
 def _read_results(output: bytes) -> _CallResults:
     returned, raised = _decode(output)
     if type(returned) is bytes and returned.startswith(PICKLE_MARK):
-        ends, _files_written = _decode(returned[SEAL_BYTES:])
-        return _results_of_ends(ends)
+        records, _files_written = _decode(returned[SEAL_BYTES:])
+        return _results_of_records(records)
     if type(returned) is bytes:
         returned = _decode(returned)
-    return _CallResults(returned, {number: str(error[4]) for number, error in raised.items()})
+    tracebacks = {number: str(error[_TRACEBACK_FIELD]) for number, error in raised.items()}
+    return _CallResults(returned, tracebacks)
 
 
-def _results_of_ends(ends: Sequence[Any]) -> _CallResults:
-    """Return the results in *ends*: each a :class:`pyboinc.executor.program_calls.CallRecord`."""
-    results = _CallResults([], {}, "".join(text for end in ends for text in end.args[4]))
-    for number, (kind, value, *_) in enumerate(end.args for end in ends):
+def _results_of_records(records: Sequence[Any]) -> _CallResults:
+    """Extract results from placeholders for :class:`pyboinc.executor.program_calls.CallRecord`."""
+    printed = "".join(text for record in records for text in record.args[_PRINTED_FIELD])
+    results = _CallResults([], {}, printed)
+    for number, (kind, value, *_) in enumerate(record.args for record in records):
         if kind == "raised":
             results.raised[number] = str(_decode(value)[1])
         results.returned.append(value if kind == "plain" else _decode_or_describe(value))
@@ -271,14 +277,14 @@ def _text_of_call(name: str, call: tuple[Any, ...] | bytes, is_wrapped: bool) ->
 def _module_and_function(slave: str) -> tuple[str, str]:
     """Return the module and the name of the function that a *slave* calls.
 
-    The module is empty if the slave is a fork of the program on this computer.
+    The module is empty for a slave that runs as a local fork of the user's program.
     """
     module, _, function = slave.removesuffix(FUNCTION_SUFFIX).rpartition(".")
     return ("", module) if "-" in function else (module, function)
 
 
 def program_name(slave: str, directory: Path) -> str:
-    """Return what people call the program *slave*: ``app_slave.py``, or ``model() of fit.py``."""
+    """Return the display name of *slave*, such as ``app_slave.py`` or ``model() of fit.py``."""
     if not slave.endswith(FUNCTION_SUFFIX):
         return slave
     module, function = _module_and_function(slave)

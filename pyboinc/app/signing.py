@@ -1,12 +1,11 @@
-"""Makes the project's keys, reads them, and signs slaves' archives.
+"""Generates and loads the project's RSA keys, and signs the archives that volunteers run.
 
-The private key is a PEM file that only its owner can read; it may have a passphrase.  Whoever has
-it decides what runs on the volunteers' computers, so it is best kept on a computer without a
-network; ``pyboinc sign`` works there.  The public key is a short text that everybody may know;
-``pyboinc build`` puts it into what volunteers run.
+The private key is a PEM file that only its owner can read, optionally protected by a passphrase.
+Whoever holds it controls what runs on volunteers' computers, so it is best kept offline;
+``pyboinc sign`` needs no network.  The public key is a short text that ``pyboinc build`` embeds in
+the app, where :mod:`pyboinc.slave.archive` uses it to verify signatures.
 
-The package ``cryptography`` does the arithmetic; it is slow to import, so functions import it when
-they need it.  :mod:`pyboinc.slave.archive` checks signatures on volunteers' computers.
+The ``cryptography`` package is slow to import, so each function imports it on demand.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
 DEFAULT_SLAVE = "app_slave.py"
-"""The program of an archive that has such a file, if no other one is named."""
+"""The program to run if the archive contains this file and no other program is specified."""
 
 
 def generate() -> RSAPrivateKey:
-    """Make a new private key."""
+    """Generate a new private key."""
     from cryptography.hazmat.primitives.asymmetric import rsa
 
     return rsa.generate_private_key(public_exponent=65537, key_size=MIN_KEY_BITS)
@@ -44,8 +43,8 @@ def generate() -> RSAPrivateKey:
 def save(private_key: RSAPrivateKey, path: Path, passphrase: str = "") -> None:
     """Write *private_key* to the new file *path*, encrypted if there is a *passphrase*.
 
-    Only the owner may read it.  An existing file is never written over: what the old key has
-    signed could never be signed again.
+    Only the owner can read the file.  An existing file is never overwritten, because that would
+    destroy the old key.
     """
     from cryptography.hazmat.primitives import serialization
 
@@ -72,7 +71,7 @@ def save(private_key: RSAPrivateKey, path: Path, passphrase: str = "") -> None:
 
 
 def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
-    """Read a private key; :class:`~pyboinc.errors.ConfigurationError` says why it can not be."""
+    """Load a private key; raise :class:`~pyboinc.errors.ConfigurationError` if it is unusable."""
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -80,14 +79,14 @@ def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
     text = _private_text(path).encode()
     for spelling in _passphrases_to_try(passphrase):
         try:
-            # OpenSSL's own check takes fifty times as long as a signature, so _can_sign() does it.
+            # OpenSSL's validation takes fifty times as long as a signature; _can_sign() stands in.
             key = load_pem_private_key(
                 text, spelling.encode() or None, unsafe_skip_rsa_key_validation=True
             )
             break
         except TypeError:
-            has = "has no passphrase" if passphrase else "has a passphrase, and none was given"
-            raise ConfigurationError(f"the private key {path} {has}") from None
+            problem = "has no passphrase" if passphrase else "has a passphrase, and none was given"
+            raise ConfigurationError(f"the private key {path} {problem}") from None
         except (ValueError, UnsupportedAlgorithm):
             continue
     else:
@@ -97,7 +96,7 @@ def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
         )
     if not isinstance(key, RSAPrivateKey):
         raise ConfigurationError(f"{path} is no RSA key; pyboinc keygen makes one")
-    modulus_of(public_key(key))
+    modulus_of(public_key(key))  # raises if hosts would not accept this key
     if not _can_sign(key):
         raise ConfigurationError(
             f"{path} is damaged: nobody would accept what it signs; use a copy of this key"
@@ -106,7 +105,7 @@ def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
 
 
 def _can_sign(key: RSAPrivateKey) -> bool:
-    """Whether the public half of *key* confirms what the private half signs."""
+    """Return whether a signature made with *key* verifies against its own public key."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import padding
@@ -120,7 +119,7 @@ def _can_sign(key: RSAPrivateKey) -> bool:
 
 
 def _private_text(path: Path) -> str:
-    """Return the text of a private key, as any editor may have saved it."""
+    """Return the text of a private key file, in whichever encoding an editor saved it."""
     try:
         return decode_text(path.read_bytes(), path, any_letters=True)
     except OSError as error:
@@ -128,18 +127,18 @@ def _private_text(path: Path) -> str:
 
 
 def normalized_passphrase(passphrase: str) -> str:
-    """Return a new *passphrase* without blanks around it, and with é as one character.
+    """Strip surrounding whitespace from a new *passphrase* and normalise its accents to NFC.
 
-    So it does not matter later which keyboard or file it comes from.
+    The result does not depend on which keyboard or file the passphrase came from.
     """
     return normalize("NFC", passphrase.strip())
 
 
 def _passphrases_to_try(passphrase: str) -> list[str]:
-    """Return the passphrases that a key may have been made with, if *passphrase* is given now.
+    """Return the variants of *passphrase* that a key may have been encrypted with.
 
-    Keyboards and files differ in accents and in blanks at the end.  Some keys were made with the
-    byte-order mark of a file before the passphrase.
+    Keyboards and files differ in accents and trailing whitespace, and some keys were created with a
+    file's byte-order mark in front of the passphrase.
     """
     if not passphrase:
         return [""]
@@ -154,10 +153,10 @@ def is_encrypted(path: Path) -> bool:
 
 
 def read_public_key(path: Path) -> str:
-    """Return the public key in *path*, in its original form.
+    """Return the public key in *path*, restored to its canonical form.
 
-    An editor or a mail may have changed blanks, line ends and capitals, and put ``>`` before lines.
-    Raises :class:`~pyboinc.errors.RejectedArchive`, which names the file, if it is no public key.
+    An editor or mail client may have changed whitespace and case, or quoted lines with ``>``.
+    Raises :class:`~pyboinc.errors.RejectedArchive` if the file does not hold a public key.
     """
     words = decode_text(path.read_bytes(), path, any_letters=True).replace(">", " ").split()
     title, digits, exponent = words[:2], "".join(words[2:-1]), "".join(words[-1:])
@@ -175,17 +174,17 @@ def public_key(private_key: RSAPrivateKey) -> str:
 
 
 def checked_names(zipped: bytes) -> list[str]:
-    """Return the names of the files in the zip *zipped*; raise if it must not be signed.
+    """Return the file names in the zip archive *zipped*; raise if it must not be signed.
 
-    Whoever signs it decides by the printed list of these names, so no name may have characters that
-    erase or forge a line of the list.
+    The signer approves the archive from a printed list of these names, so no name may contain
+    control characters that could erase or forge a line of that list.
     """
     try:
         with ZipFile(BytesIO(zipped)) as archive:
             names = archive.namelist()
             for member in archive.infolist():
                 archive.read(member)  # raises an error if its checksum is wrong
-    except Exception as error:  # noqa: BLE001  # zipfile has a dozen kinds for damaged bytes
+    except Exception as error:  # noqa: BLE001  # zipfile raises many types for damaged data
         raise ConfigurationError(
             "what is to be signed is no archive of a slave, or was damaged on its way here; copy"
             f" it anew ({error!r})"
@@ -200,10 +199,10 @@ def checked_names(zipped: bytes) -> list[str]:
 
 
 def program_in(zipped: bytes, slave: str = "") -> str:
-    """Return which program in the archive *zipped* is to be run.
+    """Return the name of the program to run in the archive *zipped*.
 
-    That is *slave* if it is given, or else ``app_slave.py``, or else the only file that returns an
-    output: others are modules.
+    In order of preference: *slave*, ``app_slave.py``, the only file that returns an output, or the
+    only Python file.
     """
     names = checked_names(zipped)
     if slave and slave not in names:
@@ -212,23 +211,23 @@ def program_in(zipped: bytes, slave: str = "") -> str:
         )
     if slave or DEFAULT_SLAVE in names:
         return slave or DEFAULT_SLAVE
-    texts = [name for name in names if name.endswith(".py") and not name.startswith(PARTS_FOLDER)]
+    sources = [name for name in names if name.endswith(".py") and not name.startswith(PARTS_FOLDER)]
     with ZipFile(BytesIO(zipped)) as archive:
         programs = [
             name
-            for name in texts
+            for name in sources
             if name.endswith(FUNCTION_SUFFIX) or b"pyboinc_return_output" in archive.read(name)
         ]
-    if len(programs) == 1 or len(texts) == 1:
-        return (programs or texts)[0]
+    if len(programs) == 1 or len(sources) == 1:
+        return (programs or sources)[0]
     raise ConfigurationError(
         "it is not clear which program of the archive is to be run; name it: --slave PROGRAM, one "
-        f"of {', '.join(programs or texts or names)}"
+        f"of {', '.join(programs or sources or names)}"
     )
 
 
 def sign_archive(zipped: bytes, slave: str, private_key: RSAPrivateKey) -> bytes:
-    """Return the signed archive of the zip *zipped*, whose program is *slave*.
+    """Sign the zip archive *zipped*, with *slave* as its program, and return the signed archive.
 
     The same arguments always give the same bytes.
     """

@@ -1,10 +1,10 @@
-"""Explains errors that come from a user's file with the name of a standard module.
+"""Explains the errors that occur when a user's file shadows a standard library module.
 
-If there is a ``random.py`` beside the program, each ``import random`` gets that file, even in
-Python's own modules, and the error does not tell why.  We replace its message by one that names the
-file.  If the file is the program itself, nobody wants to import it, so imports get Python's module.
+With a ``random.py`` next to the program, every ``import random`` loads that file, even inside the
+standard library, and the resulting error is cryptic.  We replace it with a message that names the
+file.  If the shadowing file is the main program itself, imports get the standard module instead.
 
-This module itself imports next to nothing, because each import may get such a file.
+This module imports as little as possible, because any import could be shadowed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _PYBOINC_FOLDER = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 
 def explain_shadowing_errors() -> None:
-    """Install hooks so that errors from such a file end the program with a line that names it."""
+    """Install the import hook and the exception hook that deal with shadowed modules."""
     if any(isinstance(finder, _StandardModuleFinder) for finder in sys.meta_path):
         return
     sys.meta_path.insert(0, _StandardModuleFinder())
@@ -42,14 +42,14 @@ def explain_shadowing_errors() -> None:
             f"pyboinc: {file} has the name of the standard library's module"
             f" {name!r}, which PyBOINC needs and did not get; rename the file\n"
         )
-        if not (hasattr(sys, "ps1") or sys.flags.inspect):  # a prompt would end, too
+        if not (hasattr(sys, "ps1") or sys.flags.inspect):  # don't close an interactive prompt
             sys.exit(2)
 
     sys.excepthook = excepthook
 
 
 class _StandardModuleFinder:
-    """Finds Python's module if an import has the name of the program's file.
+    """Finds the standard library module when an import has the same name as the main program.
 
     Otherwise the import would run the program a second time.
     """
@@ -58,7 +58,7 @@ class _StandardModuleFinder:
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of Python's module *name*, if the program's file has this name."""
+        """Return the spec of the standard module *name*, if the main program shadows it."""
         program = getattr(sys.modules.get("__main__"), "__file__", None) or ""
         if name not in sys.stdlib_module_names or os.path.basename(program) != f"{name}.py":
             return None
@@ -72,7 +72,7 @@ class _StandardModuleFinder:
 def _find_shadowing_module(
     error: BaseException, trace: TracebackType | None
 ) -> tuple[str, str] | None:
-    """Return name and file of the user's module that has caused *error* in our code or Python's."""
+    """Return the name and file of the shadowing module that caused *error*, or None."""
     in_library = False
     while trace is not None:
         name, code = trace.tb_frame.f_globals.get("__name__", ""), trace.tb_frame.f_code

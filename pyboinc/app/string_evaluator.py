@@ -1,7 +1,7 @@
-"""Evaluates a program's expressions to the strings that they can have, without running it.
+"""Statically evaluates a program's expressions to the set of strings that they may produce.
 
-An unknown part can be any text.  So ``HERE / "tables" / f"{name}.npy"``, with ``HERE =
-Path(__file__).parent``, can be each ``*.npy`` in ``tables``.
+Parts that are only known at run time become placeholders.  With ``HERE = Path(__file__).parent``,
+``HERE / "tables" / f"{name}.npy"`` evaluates to a pattern for any ``*.npy`` file in ``tables``.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ TEXT_EXPRESSIONS = (
     | ast.Subscript
     | ast.Call
 )
-#: If an expression can have more texts, it counts as unknown.
+#: An expression with more possible values than this counts as unknown.
 MAX_TEXTS = 64
 _MAX_NESTING = 40
 
@@ -58,14 +58,14 @@ class StringEvaluator:
 
     def __init__(self, tree: ast.AST, package: str = "") -> None:
         self._tree = tree
-        #: a cache of the texts that names can have
+        #: a cache of the possible values of each variable
         self._cache: dict[str, tuple[str, ...]] = {"__file__": (f"{MODULE_FOLDER}/{UNKNOWN}",)}
         if package:
             self._cache |= dict.fromkeys(["__name__", "__package__"], (package,))
 
     @cached_property
     def _assignments(self) -> dict[str, list[ast.expr | None]]:
-        """The values that each name can get; None is an unknown one."""
+        """The expressions assigned to each variable; None stands for an unknown value."""
         values_by_name: dict[str, list[ast.expr | None]] = defaultdict(list)
         bound: set[int] = set()
         for node in ast.walk(self._tree):
@@ -83,18 +83,18 @@ class StringEvaluator:
 
     @cached_property
     def modules(self) -> dict[str, str]:
-        """The full names of imported modules, by their names in this module.
+        """Maps the local name of each imported module to its full name.
 
-        Those of relative imports begin with MODULE_FOLDER and a slash.
+        The full name of a relative import begins with MODULE_FOLDER and a slash.
         """
         imports = ast.Import | ast.ImportFrom
         nodes = [node for node in ast.walk(self._tree) if isinstance(node, imports)]
         return {name: module for node in nodes for name, module in _imported_modules(node)}
 
     def evaluate(self, node: ast.AST | None, depth: int = 0) -> tuple[str, ...]:
-        """Return each text that *node* can have, with UNKNOWN for unknown parts.
+        """Return the possible string values of *node*, with UNKNOWN for unknown parts.
 
-        *depth* counts the expressions around it that are being evaluated.
+        *depth* is the current recursion depth.
         """
         if node is None or depth > _MAX_NESTING:
             return (UNKNOWN,)
@@ -171,7 +171,7 @@ class StringEvaluator:
             return self.evaluate(receiver, depth)
         if name in ("getcwd", "cwd"):
             return ["."]
-        if name in ("get", "getenv") and len(call.args) == 2:  # as of os.environ, with a default
+        if name in ("get", "getenv") and len(call.args) == 2:  # os.environ.get(key, default)
             return [*self.evaluate(call.args[1], depth), UNKNOWN]
         if name == "dirname":
             return map(_parent_folder, self.evaluate(first_argument, depth))
@@ -192,7 +192,7 @@ class StringEvaluator:
         return []
 
     def _package_data_paths(self, arguments: Sequence[ast.expr], depth: int) -> Iterable[str]:
-        """Yield the paths that a package and a file in it name, as for ``importlib.resources``."""
+        """Yield the paths for (package, resource) *arguments*, as in ``importlib.resources``."""
         if not arguments:
             yield MODULE_FOLDER
             return
@@ -222,13 +222,13 @@ class StringEvaluator:
 
 
 def _unknown_if_many(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return *texts*, each once; or only UNKNOWN if there are many, or none."""
+    """Return *texts* without duplicates, or just UNKNOWN if there are none or too many."""
     distinct_texts = tuple(dict.fromkeys(islice(texts, MAX_TEXTS + 1)))
     return distinct_texts if 0 < len(distinct_texts) <= MAX_TEXTS else (UNKNOWN,)
 
 
 def _assignment_in(node: ast.AST) -> tuple[ast.AST | None, Sequence[ast.expr | None]]:
-    """Return the target of an assignment or a loop, and the values that it can get there."""
+    """Return the target of an assignment or a loop, and the values assigned to it."""
     match node:
         case ast.Assign(targets=[target], value=value) | ast.NamedExpr(target=target, value=value):
             return target, [value]
@@ -245,14 +245,14 @@ def _parameters(arguments: ast.arguments) -> Iterable[tuple[str, ast.expr | None
     """Return the name of each parameter of a function, and its default if it has one."""
     positional = [*arguments.posonlyargs, *arguments.args]
     defaults = [*[None] * (len(positional) - len(arguments.defaults)), *arguments.defaults]
-    others = [argument for argument in (arguments.vararg, arguments.kwarg) if argument]
-    pairs = [*zip(positional, defaults, strict=True), *((argument, None) for argument in others)]
+    starred = [argument for argument in (arguments.vararg, arguments.kwarg) if argument]
+    pairs = [*zip(positional, defaults, strict=True), *((argument, None) for argument in starred)]
     pairs += zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)
     return ((argument.arg, default) for argument, default in pairs)
 
 
 def _imported_modules(node: ast.Import | ast.ImportFrom) -> Iterable[tuple[str, str]]:
-    """Return, for each module that *node* imports, its name in this program and its full name."""
+    """Return (local name, full name) for each module that *node* imports."""
     if isinstance(node, ast.Import):
         return ((alias.asname or alias.name, alias.name) for alias in node.names)
     start = f"{MODULE_FOLDER}/" if node.level else ""
@@ -270,6 +270,6 @@ def _parent_folder(path: str) -> str:
 
 
 def _from_glob(text: str) -> str:
-    """Return a pattern of ``glob`` with UNKNOWN and ANY_DEPTH for its wildcards."""
+    """Replace the wildcards of a glob pattern with UNKNOWN and ANY_DEPTH."""
     with_any_depth = re.sub(r"(^|/)\*\*(?=/|$)", rf"\1{ANY_DEPTH}", text)
     return re.sub(r"\*+|\?|\[[^]]*\]", UNKNOWN, with_any_depth)

@@ -1,4 +1,4 @@
-"""Reads programs as syntax trees, and finds the functions and names in them."""
+"""Parses Python source, and finds the calls and names in its syntax tree."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _SCOPES = _FUNCTIONS | ast.ClassDef | ast.Lambda
 
 
 def parse(source: bytes, path: Path) -> ast.Module:
-    """Return the syntax tree of *source*; raise ``ConfigurationError`` if it is no valid Python."""
+    """Return the syntax tree of *source*; raise ``ConfigurationError`` if it is invalid Python."""
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # Python warns the user when it runs the program
@@ -29,10 +29,10 @@ def parse(source: bytes, path: Path) -> ast.Module:
 
 
 def walk_in_order(tree: ast.AST) -> Iterator[tuple[ast.AST, bool]]:
-    """Yield each node in the order of the text, and whether it is inside a function.
+    """Yield each node in source order, and whether it is inside a function.
 
-    This is a loop and no recursion, because generated code can be nested deeper than Python's
-    recursion limit.
+    The body of ``if TYPE_CHECKING:`` is skipped.  The walk is iterative, because generated code can
+    be nested deeper than Python's recursion limit.
     """
     stack = [(tree, False)]
     while stack:
@@ -58,12 +58,12 @@ def called_names(tree: ast.AST) -> set[str | None]:
 
 
 def literal_text(node: ast.AST | None) -> str:
-    """Return the text of a literal; empty for anything else."""
+    """Return the value of a string literal, or an empty string for any other node."""
     return node.value if isinstance(node, ast.Constant) and isinstance(node.value, str) else ""
 
 
 def module_level_nodes(tree: ast.Module | ast.ClassDef) -> Iterator[ast.AST]:
-    """Yield each node of a module, or of a class, that is not inside a function or class in it."""
+    """Yield the nodes of a module or class, without entering nested functions or classes."""
     pending: list[ast.AST] = [*reversed(tree.body)]
     while pending:
         node = pending.pop()
@@ -85,9 +85,9 @@ def names_bound(node: ast.AST) -> list[str]:
 
 
 def names_used_by(start: Iterable[ast.AST], modules: Iterable[ast.Module]) -> set[str]:
-    """Return the names in *start*, and those in the definitions of these names in *modules*.
+    """Return the names used in *start* and, transitively, in their definitions in *modules*.
 
-    The scope of a name is ignored, so the result may have too many names, but never too few.
+    Scopes are ignored, so the result may contain too many names, but never too few.
     """
     defined: dict[str, list[ast.AST]] = defaultdict(list)
     for statement in (node for tree in modules for node in module_level_nodes(tree)):
@@ -99,7 +99,7 @@ def names_used_by(start: Iterable[ast.AST], modules: Iterable[ast.Module]) -> se
     pending = [*start]
     while pending:
         for node in ast.walk(pending.pop()):
-            for field in ("id", "attr", "name", "value"):  # "value": getattr() takes a text
+            for field in ("id", "attr", "name", "value"):  # "value" covers getattr(x, "name")
                 name = getattr(node, field, None)
                 if isinstance(name, str) and name not in names:
                     names.add(name)

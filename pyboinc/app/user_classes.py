@@ -1,4 +1,4 @@
-"""Loads and checks the classes that inputs and outputs may be made of."""
+"""Encodes and decodes the inputs and outputs of jobs, loading the user's classes on demand."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from pyboinc.codec.shapes import Shape
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.slave.calls import portable_paths
 
-#: Where the design puts the classes of inputs and outputs: it travels with every slave.
+#: The conventional home of input and output classes; it is sent with every slave.
 TYPES_FILE = "app_types.py"
 
 _T = TypeVar("_T")
 
 
 class Classes:
-    """The classes that inputs and outputs may be made of: those of the slave's own modules.
+    """The classes allowed in inputs and outputs: those from the modules of the slave program.
 
-    A slave's modules may do anything when they are imported.  So if this program has not imported
-    one of them, that happens only when a value needs a class that is defined there.
+    Importing a slave's module can have arbitrary side effects, so a module that is not loaded yet
+    is imported only when a value needs one of its classes.
     """
 
     def __init__(self, job_directory: Path) -> None:
@@ -35,17 +35,17 @@ class Classes:
         #: the importable names of the slave's modules
         self._module_names: set[str] = set()
         self._installed_classes: dict[tuple[str, str], type] = {}
-        #: None if there are more classes since it was built
+        #: a cache that is reset to None whenever classes are added
         self._registry: _Registry | None = None
-        #: the slave's modules that were imported; None for one that could not be
+        #: the slave's modules imported so far; None marks a module that failed to load
         self._modules: dict[str, ModuleType | None] = {}
         #: a cache of :func:`class_names` for each module
         self._class_names_by_module: dict[str, set[tuple[str, str]] | None] = {}
-        #: the errors that have stopped the import of modules, by their names
+        #: the error message of each failed import, by module name
         self.import_errors: dict[str, str] = {}
 
     def add(self, modules: Iterable[str]) -> None:
-        """Let the classes that are defined in these local *modules* travel.
+        """Allow the classes that are defined in the local *modules*.
 
         A name that ends with a slash is a directory to search for the modules.
         """
@@ -57,15 +57,14 @@ class Classes:
         self._registry = None
 
     def add_installed(self, classes: Iterable[type]) -> None:
-        """Let these classes of installed packages travel, because the program's own calls do."""
+        """Allow *classes* from installed packages, which the program's own calls use."""
         self._installed_classes |= {(cls.__module__, cls.__qualname__): cls for cls in classes}
         self._registry = None
 
     def call_with_registry(self, action: Callable[[codec.Registry], _T]) -> _T:
-        """Return the result of *action*, a function of a registry of these classes.
+        """Call *action* with a registry of the allowed classes, and return its result.
 
-        If it fails because a class is unknown, import the module that defines the class, and call
-        *action* again.
+        If it fails because a class is unknown, import the module that defines the class and retry.
         """
         while True:
             registry = self._registry or self._build_registry()
@@ -86,15 +85,15 @@ class Classes:
     def import_modules(self) -> None:
         """Import all modules that define classes, whether a value needs them or not."""
         for name in sorted(self._module_names):
-            defines = any(not source for _, source in self._class_names(name) or ())
-            if name not in self._modules and defines:
+            defines_classes = any(not source for _, source in self._class_names(name) or ())
+            if name not in self._modules and defines_classes:
                 self._modules[name] = self._import_module(name)
         self._registry = None
 
     def encode(self, value: Any, what: str) -> bytes:
-        """Return the bytes of a value, which may have objects of any of these classes.
+        """Encode *value*, which may contain instances of the allowed classes.
 
-        Raises :class:`EncodeError`, which calls the value *what* and names the part at fault.
+        Raises :class:`EncodeError`, whose message calls the value *what* and names the faulty part.
         """
         return self.call_with_registry(lambda registry: codec.encode(value, what, registry))
 
@@ -103,7 +102,7 @@ class Classes:
         return self.call_with_registry(lambda registry: codec.decode(data, registry, budget))
 
     def same(self, a: bytes, b: bytes, budget: codec.Budget = codec.DEFAULT) -> bool:
-        """Return whether *a* and *b* encode one value, type for type."""
+        """Return whether *a* and *b* encode equal values of identical types."""
         return self.call_with_registry(lambda registry: codec.same_value(a, b, registry, budget))
 
     def _build_registry(self) -> _Registry:
@@ -118,7 +117,7 @@ class Classes:
         return registry
 
     def _import_unknown(self, unknown_classes: Iterable[tuple[str, str]]) -> bool:
-        """Import the modules that define the *unknown_classes*; return whether there are any."""
+        """Import the modules that define *unknown_classes*; return whether any import was tried."""
         has_imported = False
         for module, name in unknown_classes:
             if module not in self._modules and self._may_define(module, name):
@@ -128,9 +127,9 @@ class Classes:
         return has_imported
 
     def _may_define(self, module: str, name: str) -> bool:
-        """Return whether the text of *module* may define the class *name*, or import it.
+        """Return whether the source of *module* may define or import the class *name*.
 
-        It imports the class if somebody has moved it to another module since.
+        Imports count because the class may have been moved after the value was encoded.
         """
         names, top = self._class_names(module), name.partition(".")[0]
         return names is None or any(
@@ -139,7 +138,7 @@ class Classes:
         )
 
     def _is_module_of_slave(self, module: str) -> bool:
-        """Return whether *module*, as an import names it, may be one of the slave's modules."""
+        """Return whether *module*, as spelt in an import, may be one of the slave's modules."""
         return any(f".{name}".endswith(f".{module}") for name in self._module_names)
 
     def _class_names(self, module: str) -> set[tuple[str, str]] | None:
@@ -153,9 +152,9 @@ class Classes:
         return next((names for names in names_by_folder if names is not None), None)
 
     def _package_prefix_of(self, module: str) -> str:
-        """Return the package name of the job directory in *module*; mostly there is none.
+        """Return the prefix of *module* that is the job directory's package name; usually empty.
 
-        After ``python -m campaign.app_master`` it is the package ``campaign``, which has no file.
+        After ``python -m campaign.app_master`` it is ``campaign``, a package with no file inside.
         """
         parts = module.split(".")
         packages = [".".join(parts[:end]) for end in range(1, len(parts) + 1)]
@@ -196,11 +195,11 @@ class _Registry(codec.Registry):
         self.folder = ""
 
     def add(self, classes: Mapping[tuple[str, str], type]) -> None:
-        """Add *classes* that no module of the slave's defines."""
+        """Add *classes* that are defined outside the slave's modules."""
         self._classes.update(classes)
 
     def part(self, name: str) -> Any:
-        """Return the path that a result of a pool names, as seen from the job directory."""
+        """Resolve a reference in a result; an encoded path is relative to the job directory."""
         if portable_paths.is_encoded_path(name):
             return portable_paths.decode_path(name, self.folder)
         return super().part(name)
