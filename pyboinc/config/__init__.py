@@ -1,15 +1,14 @@
-"""Gives each setting its value, and remembers where the value came from.
+"""Resolves the value of each setting, and records where the value came from.
 
-A setting can be given in several places, and the first of them wins::
+A setting can be given in several places, in this order of precedence::
 
     argument of pyboinc_master  >  flag  >  environment  >  pyboinc.toml  >  default
 
-A wrong value is an error even if another place wins, so that a mistake in ``pyboinc.toml`` is
-found on the day it is made.  An empty environment variable and the argument None count as not
-given.
+An invalid value is an error even if it is overridden, so that a mistake in ``pyboinc.toml`` shows
+up immediately.  An empty environment variable and an argument of None count as unset.
 
-Every master imports this module, so it avoids argparse, and imports a TOML parser only if there is
-a ``pyboinc.toml``.
+Every master (the user's program that submits jobs) imports this module.  To keep startup fast it
+avoids argparse, and imports a TOML parser only if there is a ``pyboinc.toml``.
 """
 
 from __future__ import annotations
@@ -55,8 +54,8 @@ __all__ = [
     "usage",
 ]
 
-#: The flags of ``pyboinc run``, which the program does not see.  They count as if they stood before
-#: the program's own flags.
+#: The flags given to ``pyboinc run`` itself.  The program does not see them, and they are treated
+#: as if they preceded the program's own flags.
 flags_of_run: list[str] = []
 
 
@@ -70,10 +69,10 @@ class Row(NamedTuple):
 
 
 class Settings:
-    """All settings, each in its proper type; immutable.
+    """The parsed values of all settings; immutable.  :mod:`pyboinc.config.table` describes each.
 
-    ``settings.origin("seed")`` says who gave it: "argument", "--seed", "PYBOINC_SEED",
-    "pyboinc.toml" or "default".
+    ``settings.origin("seed")`` tells where a value came from: "argument", "--seed",
+    "PYBOINC_SEED", "pyboinc.toml" or "default".
     """
 
     backend: str
@@ -83,7 +82,7 @@ class Settings:
     batch_user: str | None
     project_timeout: float | None
     signing_key: Path | None
-    #: None if it was not given: then the master draws one and records it.
+    #: None if unset, in which case the master picks a random seed and records it.
     seed: int | None
     failure_rate: float
     fault: Mapping[FaultKind, float]
@@ -112,15 +111,15 @@ class Settings:
     quiet: bool
     no_progress: bool
     verbose: bool
-    #: The limits of a job whose call sets none.
+    #: The default limits of a job, which ``pyboinc_call`` can override.
     limits: Limits
-    #: Lines for stderr about what is no error, such as a flag that is nearly one of ours.
+    #: Warnings to print on stderr, for example about a flag that looks like a typo of ours.
     notes: tuple[str, ...]
-    #: Whether colours may be used: NO_COLOR is not set, and the terminal is not a dumb one.
+    #: Whether colours may be used: NO_COLOR is unset and TERM is not "dumb".
     color: bool
     #: Whether progress is shown at all.
     progress: bool
-    #: Whether progress may be a live display if stderr is a terminal; not in CI.
+    #: Whether progress may use a live display when stderr is a terminal; false in CI.
     live: bool
 
     def __init__(
@@ -145,12 +144,12 @@ class Settings:
         raise AttributeError(f"settings can not be changed: {name}")
 
     def origin(self, name: str) -> str:
-        """Return who gave the setting *name*; ``KeyError`` if there is no such setting."""
+        """Return where the setting *name* came from; raise ``KeyError`` if it does not exist."""
         origin: str = vars(self)["_origins"][name]
         return origin
 
     def given(self, names: Iterable[str]) -> dict[str, Any]:
-        """Return the value of each setting in *names* that is not at its default."""
+        """Return the values of those settings in *names* that were set explicitly."""
         return {name: getattr(self, name) for name in names if self.origin(name) != "default"}
 
     @property
@@ -178,12 +177,11 @@ def load(
     argv: Sequence[str] = (),
     environ: Mapping[str, str] | None = None,
 ) -> Settings:
-    """Return the settings of a master in *job_directory*.
+    """Load the settings for a master that runs in *job_directory*.
 
-    *argv* is what follows the program's name on its command line; flags that are not
-    PyBOINC's are left to the program.  *environ* is ``os.environ`` if not given.
-    An impossible value raises ``ConfigurationError``, which names the place it came from; so does
-    an unknown name in *arguments* or in the file.
+    *argv* is the command line without the program's name; unknown flags are left to the program.
+    *environ* defaults to ``os.environ``.  Raises ``ConfigurationError``, naming the source, for an
+    invalid value and for an unknown name in *arguments* or in the settings file.
     """
     environ = os.environ if environ is None else environ
     from_arguments = _settings_from_arguments(arguments or {})
@@ -226,10 +224,10 @@ def _read_value(setting: Setting, given: GivenValue) -> tuple[Any, str]:
 
 
 def _choose_backend(values: dict[str, Any], origins: dict[str, str]) -> None:
-    """Set the backend if none was given: the lab, boinc if a project was given, else local.
+    """Choose the backend if none was given: lab if requested, boinc if a project is set, or local.
 
-    BOINC_PROJECT_DIR alone does not count, because many administrators have it in their
-    environment all the time: a trial run must not go to a real project for that.
+    BOINC_PROJECT_DIR alone does not select boinc.  Many administrators always have it in their
+    environment, and a trial run must not reach a real project by accident.
     """
     if values["lab"]:
         if values["backend"] not in (None, "lab"):

@@ -1,4 +1,4 @@
-"""PyBOINC's flags on a master's command line, which belongs to the program as well."""
+"""Parses PyBOINC's flags from a command line that it shares with the user's own program."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ from pyboinc.typed.spelling import find_misspelt
 _FLAG = re.compile(r"--?[^\W\d_]")  # -5 is a number
 
 _typed_arguments: list[str] = []
-"""The arguments of the program as they were typed, when :func:`take_flags` removed some."""
+"""The original arguments, saved by :func:`take_flags` before it edits ``sys.argv``."""
 
 _remaining_arguments: list[str] = []
 """The arguments that :func:`take_flags` left to the program."""
 
 
 class SplitArguments(NamedTuple):
-    """A command line as :func:`split_argv` has split it."""
+    """The result of :func:`split_argv`."""
 
     flags: list[tuple[Setting, str]]
     """PyBOINC's flags, each with the text of its value."""
     others: list[str]
-    """All other words, in their order."""
+    """All other arguments, in their original order."""
 
 
 def take_flags() -> None:
-    """Remove PyBOINC's flags from the command line of the program that runs in this process.
+    """Remove PyBOINC's flags from ``sys.argv``, because the program's own parser would reject them.
 
-    The program's own parser would refuse them.  Flags that the program names as well stay.
+    Flags that the program also defines are kept.
     """
     global _typed_arguments, _remaining_arguments
     argv = sys.argv[1:]
     if any(word.partition("=")[0] in BY_FLAG for word in argv):
         program = read_program_text(include_unimported=True)
         if program.name:
-            with suppress(ConfigurationError):  # the master will say what is wrong
+            with suppress(ConfigurationError):  # reported later, when the settings are loaded
                 _remaining_arguments = split_argv(argv, not_ours=program.flags).others
                 _typed_arguments = argv
                 sys.argv[1:] = _remaining_arguments
 
 
 def typed_behind_program() -> list[str]:
-    """Return the program's arguments as they were typed, with PyBOINC's flags."""
+    """Return the program's arguments as originally typed, including PyBOINC's flags."""
     arguments = sys.argv[1:]
     return list(_typed_arguments) if arguments == _remaining_arguments else arguments
 
@@ -59,12 +59,12 @@ def typed_behind_program() -> list[str]:
 def split_argv(
     argv: Sequence[str], shared: Container[str] = (), not_ours: Container[str] = ()
 ) -> SplitArguments:
-    """Separate PyBOINC's flags in *argv*, with their values, from all other words.
+    """Separate PyBOINC's flags in *argv*, with their values, from all other arguments.
 
-    A flag is written ``--flag=value`` or ``--flag value``, and never abbreviated.  Nothing after
-    ``--`` is read.  A flag without its value raises ``ConfigurationError``, unless it is *shared*:
-    then it is left to the program, which has a flag of this name, too.  Flags in *not_ours* always
-    belong to the program.
+    A flag is written ``--flag=value`` or ``--flag value``, and never abbreviated.  Parsing stops at
+    ``--``.  A flag that lacks its value raises ``ConfigurationError``, unless it is in *shared*
+    (the flags that the program also defines), in which case it is left to the program.  Flags in
+    *not_ours* always belong to the program.
     """
     flags: list[tuple[Setting, str]] = []
     others: list[str] = []
@@ -92,19 +92,19 @@ def split_argv(
 
 
 def flag_with_plain_dashes(name: str) -> str:
-    """Return the flag *name* with two plain dashes, if a word processor or a web page changed them.
+    """Repair the dashes of a flag that was pasted from a word processor or a web page.
 
-    Return an empty text if the dashes are plain: ``-seed`` may be another flag than ``--seed``.
+    Return an empty string if there is nothing to repair; ``-seed`` is not taken to mean ``--seed``.
     """
     text = plain_characters(name)
     return "--" + text.lstrip("-") if text != name and text.startswith("-") else ""
 
 
 def as_argv(values: Mapping[str, object]) -> list[str]:
-    """Return the flags that give these settings again: the reverse of :func:`split_argv`.
+    """Convert setting *values* back to flags; the inverse of :func:`split_argv`.
 
-    A command that has read the flags itself needs them to start a master.  None, False and an
-    empty sequence count as not given.  Each item of a sequence gets a flag of its own.
+    A command that parses the flags itself uses this to pass them on to a master.  None, False and
+    empty sequences are omitted.  Each item of a sequence gets its own flag.
     """
     words = []
     for name, value in values.items():
@@ -119,7 +119,7 @@ def as_argv(values: Mapping[str, object]) -> list[str]:
 
 
 def settings_from_flags(flags: Iterable[tuple[Setting, str]]) -> dict[str, GivenValue]:
-    """Return the settings that these flags give; the last of several equal flags counts."""
+    """Return the settings given by *flags*.  A repeated flag overrides, unless it is `multiple`."""
     texts: dict[str, str] = {}
     for setting, text in flags:
         text = unquoted(text)
@@ -135,10 +135,10 @@ def settings_from_flags(flags: Iterable[tuple[Setting, str]]) -> dict[str, Given
 def select_flags_for_pyboinc(
     flags: Iterable[tuple[Setting, str]], program: ProgramText, settled: Container[str]
 ) -> tuple[list[tuple[Setting, str]], list[str]]:
-    """Return the *flags* that count for PyBOINC, and notes on those that *program* has, too.
+    """Return the *flags* that apply to PyBOINC, and warnings about those *program* also defines.
 
-    Such a flag is left to the program if its setting is *settled*, by an argument of pyboinc_master
-    or before the program's name, or if PyBOINC can not read the value.
+    A flag that both define is left to the program if PyBOINC can't parse its value, or if the
+    setting is *settled*: already given as an argument of pyboinc_master or to ``pyboinc run``.
     """
     flags_for_pyboinc, notes = [], []
     for setting, text in flags:
@@ -160,7 +160,7 @@ def select_flags_for_pyboinc(
 
 
 def notes_on_flags(argv: Sequence[str], program: ProgramText) -> Iterator[str]:
-    """Yield a line for each flag that is nearly one of ours."""
+    """Yield a warning for each flag that looks like a typo of a PyBOINC flag."""
     for word in takewhile("--".__ne__, argv):
         typed = word.partition("=")[0]
         name, repaired = plain_characters(typed), flag_with_plain_dashes(typed)

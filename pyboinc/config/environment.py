@@ -1,4 +1,4 @@
-"""Settings from the environment: ``PYBOINC_SEED=7``."""
+"""Reads settings from environment variables such as ``PYBOINC_SEED=7``, and detects typos."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from pyboinc.typed.spelling import find_misspelt
 
 _PREFIX = "PYBOINC_"
 
-# Whoever writes PYBOINC_ and one of these names means that variable.  The name of a setting is
-# among them even if its variable is called otherwise.
+# Maps what a user may write after PYBOINC_ to the variable that is meant.  Setting names are
+# included even where the variable is named differently, so project_dir leads to PYBOINC_DIR.
 _VARIABLES_BY_ENDING = {
     **{setting.name: setting.variables[0] for setting in SETTINGS},
     **{name.removeprefix(_PREFIX): name for name in BY_VARIABLE if name.startswith(_PREFIX)},
 }
 
-# How the names of variables begin that are no settings.  They belong to slaves, to `pyboinc
-# replay`, to the simulator and to our own tests.
+# Prefixes of variables that are not settings.  They are used internally by slave processes,
+# `pyboinc replay`, the simulator and our own tests.
 _INTERNAL_PREFIXES = (
     "PYBOINC_SLOT",
     "PYBOINC_REPLAY",
@@ -39,14 +39,14 @@ def _unknown_variables(environ: Mapping[str, str]) -> Iterator[str]:
 
 
 def settings_from_environment(environ: Mapping[str, str]) -> dict[str, GivenValue]:
-    """Return the settings that variables give; a misspelt variable raises an error."""
+    """Return the settings given in *environ*; raise for a misspelt ``PYBOINC_`` variable."""
     for variable in _unknown_variables(environ):
         if variable.upper().startswith(_PREFIX):
-            near = find_misspelt(variable[len(_PREFIX) :], _VARIABLES_BY_ENDING)
-            if near:
+            suggestion = find_misspelt(variable[len(_PREFIX) :], _VARIABLES_BY_ENDING)
+            if suggestion:
                 raise ConfigurationError(
                     f"the environment variable {variable} means nothing; did you mean"
-                    f" {_VARIABLES_BY_ENDING[near]}?"
+                    f" {_VARIABLES_BY_ENDING[suggestion]}?"
                 )
     settings: dict[str, GivenValue] = {}
     for variable, setting in BY_VARIABLE.items():
@@ -57,11 +57,11 @@ def settings_from_environment(environ: Mapping[str, str]) -> dict[str, GivenValu
 
 
 def notes_on_variables(environ: Mapping[str, str]) -> Iterator[str]:
-    """Yield a line for each unknown variable that seems to be meant for PyBOINC."""
+    """Yield a warning for each unknown variable that seems to be meant for PyBOINC."""
     for variable in _unknown_variables(environ):
         if "PYBOINC" in variable.upper() or find_misspelt(variable.partition("_")[0], ["PYBOINC"]):
-            near = find_misspelt(variable, BY_VARIABLE)
-            hint = f" (not {near}?)" if near else ""
+            suggestion = find_misspelt(variable, BY_VARIABLE)
+            hint = f" (not {suggestion}?)" if suggestion else ""
             yield (
                 f"the environment variable {variable} means nothing{hint}; python app_master.py"
                 " --help shows the settings"

@@ -1,4 +1,4 @@
-"""Messages about an instance that has reached a limit: which one, its value, how to raise it."""
+"""Formats the messages for a job that hit a limit: which limit, its value, and how to raise it."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ _TITLES = {"memory": "memory", "disk": "disk", "max_output": "output", "delay_bo
 
 
 def size_text(number: float) -> str:
-    """Return a number of bytes with a unit: "500 MB" for 500000000."""
+    """Format a number of bytes with a unit: "500 MB" for 500000000."""
     rounded = float(f"{number:.3g}")
     power = min(len(_UNITS_OF_SIZE) - 1, int(log10(max(1.0, rounded)) / 3))
     return f"{rounded / 1000**power:.10g} {_UNITS_OF_SIZE[power]}"
 
 
 def _time_text(seconds: float) -> str:
-    """Return a time with a unit: "7 days" for 604800."""
-    length, name = _time_unit(seconds)
-    rounded = float(f"{seconds / length:.4g}")
-    return f"{rounded:.10g} {name}"
+    """Format a duration with a unit: "7 days" for 604800."""
+    unit_seconds, unit = _time_unit(seconds)
+    rounded = float(f"{seconds / unit_seconds:.4g}")
+    return f"{rounded:.10g} {unit}"
 
 
 def _time_unit(seconds: float) -> tuple[int, str]:
-    """Return length and name of the largest unit that fits twice into a time."""
-    for length, name in (86_400, "days"), (3_600, "hours"):
-        if seconds >= 2 * length:
-            return length, name
+    """Return the length and name of the largest unit that fits at least twice into *seconds*."""
+    for unit_seconds, unit in (86_400, "days"), (3_600, "hours"):
+        if seconds >= 2 * unit_seconds:
+            return unit_seconds, unit
     return 1, "s"
 
 
 def _larger_size(needed: float) -> str:
-    """Return a round size with some room above what was needed, as it is typed."""
+    """Suggest a round size of at least 1.5 times *needed*, as a flag value such as "1GB"."""
     minimum = 1.5 * max(1.0, needed)
     power = 10 ** floor(log10(minimum))
     number = next(step * power for step in (1, 2, 5, 10) if step * power >= minimum)
@@ -40,13 +40,13 @@ def _larger_size(needed: float) -> str:
 
 
 def _longer_time(needed: float) -> str:
-    """Return about twice the time that was needed, as it is typed."""
-    length, name = _time_unit(needed)
-    return f"{max(1, round(2 * needed / length))}{name[0]}"
+    """Suggest about twice the time *needed*, as a flag value such as "14d"."""
+    unit_seconds, unit = _time_unit(needed)
+    return f"{max(1, round(2 * needed / unit_seconds))}{unit[0]}"
 
 
 def _how_to_set(name: str, value: str, in_program: bool) -> str:
-    """Return the flag that sets a limit; or the keyword, if the program has it: it beats flags."""
+    """Return the flag that sets a limit, or the keyword argument if one overrides the flag."""
     if in_program:
         return f'{name}="{value}" in the program'
     return f"--{name.replace('_', '-')} {value}"
@@ -55,8 +55,8 @@ def _how_to_set(name: str, value: str, in_program: bool) -> str:
 def limit_message(name: str, limit: float, used: float = 0.0, in_program: bool = False) -> str:
     """Return a line about the limit *name*: "memory limit 500 MB reached (it used 612 MB); ...".
 
-    *used* is what the instance took, 0 if that is not known.  With *in_program* the limit is a
-    keyword of the call or of the master, so no flag changes it.
+    *used* is the amount that the job consumed, or 0 if unknown.  *in_program* means that the limit
+    was set by a keyword argument in the user's program, so a flag would have no effect.
     """
     is_time = name == "delay_bound"
     as_text, enlarge = (_time_text, _longer_time) if is_time else (size_text, _larger_size)

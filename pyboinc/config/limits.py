@@ -1,7 +1,7 @@
-"""What one job may take: time, memory, disk, retries, and how often it is done.
+"""Defines and validates the limits of a job: time, memory, disk, retries and redundancy.
 
-The names are BOINC's (``delay_bound``, quorum) with one exception: ``max_errors`` is
-``max_error_results``, and the two other maxima follow from it.
+An *instance* is one attempt at a job on one host.  The names follow BOINC, except that
+``max_errors`` is BOINC's ``max_error_results``; the other two result maxima are derived from it.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import BYTES, OPERATIONS, SECONDS
 from pyboinc.typed.spelling import suggest_name
 
-#: The reader of each limit.  The maxima are far beyond any real job: they refuse typing errors,
-#: and numbers that have no room in a column of BOINC's database.
+#: The parser for each limit.  The maxima are far beyond any real job; they only catch typos, and
+#: numbers that would overflow a column of BOINC's database.
 LIMIT_READERS: dict[str, Reader] = {
-    "delay_bound": positive_number(315_360_000, SECONDS),  # ten years; sent_time + this is an int
+    "delay_bound": positive_number(315_360_000, SECONDS),  # ten years; deadlines must fit an int
     "max_errors": whole_number(1, 1_000_000),  # BOINC's create_work refuses 0
     "quorum": whole_number(1, 1_000),
     "priority": whole_number(-(2**31), 2**31 - 1),
@@ -28,26 +28,26 @@ LIMIT_READERS: dict[str, Reader] = {
 }
 
 _MAX_HOST_FLOPS = 1e15
-"""Operations per second that no host is said to exceed, so no client ends a job too early.
+"""A speed that no host is expected to be credited with, so that no client aborts a job too early.
 
-A client ends a job after ``rsc_fpops_bound`` operations.  It does not count them: it multiplies the
-time by the host's speed, which the scheduler estimates from the host's last jobs, of any program.
-After some jobs that took a second each, the estimate can be a thousand times too high.
+A client aborts a job after ``rsc_fpops_bound`` operations.  Rather than counting operations, it
+multiplies the elapsed time by the host's speed, which the scheduler estimates from the host's
+recent jobs.  After a few one-second jobs, that estimate can be a thousand times too high.
 """
 
 _INTERPRETER_BYTES = 250_000_000
-"""Bytes of a slot that the interpreter and packages like numpy take, beside the job's own files."""
+"""Disk space allowed for the interpreter and packages like numpy, on top of the job's files."""
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The limits of one job; an impossible value raises ``ConfigurationError``.
+    """The limits of one job; an invalid value raises ``ConfigurationError``.
 
-    * ``delay_bound`` (s): how long an instance may take from being sent to its report;
-    * ``max_errors``: the job fails when *more* than so many instances ended in an error;
-    * ``quorum``: how many instances must agree on the output; so many are made at first;
-    * ``priority``: jobs with a larger one are sent first;
-    * ``memory``, ``disk`` (bytes): what an instance may use at most;
+    * ``delay_bound`` (s): the time allowed between sending an instance and receiving its report;
+    * ``max_errors``: the job fails once *more* than this many instances have ended in an error;
+    * ``quorum``: how many instances are created initially and must agree on the output;
+    * ``priority``: jobs with a higher priority are sent first;
+    * ``memory``, ``disk`` (bytes): the most that an instance may use;
     * ``fpops``: the estimated number of floating-point operations of an instance.
 
     The defaults are those of BOINC's ``create_work``, except that it retries nothing.
@@ -66,18 +66,18 @@ class Limits:
             object.__setattr__(self, name, _read_limit(name, getattr(self, name)))
 
     def replace(self, **changes: object) -> Limits:
-        """Return these limits with some changed; :func:`read_limits` reads the *changes*."""
+        """Return a copy with *changes* applied, which are parsed by :func:`read_limits`."""
         new_limits = read_limits(changes)
         return replace(self, **new_limits) if new_limits else self  # type: ignore[arg-type]  # int or float
 
     def asdict(self) -> dict[str, float | int]:
-        """Return each limit by its name: ``Limits(**limits.asdict())`` is equal to *limits*."""
+        """Return the limits as a dictionary: ``Limits(**limits.asdict()) == limits``."""
         return {name: getattr(self, name) for name in LIMIT_READERS}
 
     def workunit(self) -> dict[str, float | int]:
         """Return the columns of BOINC's workunit table that these limits set.
 
-        They fulfil what create_work demands: target_nresults <= max_success_results <=
+        They satisfy the constraints of create_work: target_nresults <= max_success_results <=
         max_total_results, and max_error_results <= max_total_results.
         """
         max_results = max_instances(self.quorum, self.max_errors)
@@ -97,14 +97,14 @@ class Limits:
 
 
 def max_instances(quorum: int, max_errors: int) -> int:
-    """Return how many instances a job may have; the 10 are for late and for lost ones."""
+    """Return the maximum number of instances of a job, with 10 spare for late and lost ones."""
     return quorum + max_errors + 10
 
 
 def read_limits(changes: Mapping[str, object]) -> dict[str, float | int]:
-    """Return the limits in *changes*, by their names, as plain numbers; leave out those of None.
+    """Parse the limits in *changes* into plain numbers, omitting those that are None.
 
-    Raises ``ConfigurationError`` for a name that is no limit, and for an impossible value.
+    Raises ``ConfigurationError`` for an unknown name or an invalid value.
     """
     return {name: _read_limit(name, value) for name, value in changes.items() if value is not None}
 

@@ -1,4 +1,4 @@
-"""Finds the flags that the source of a master program names, so that PyBOINC leaves them to it."""
+"""Scans the source of the running program for its own flags, so that PyBOINC leaves them alone."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from pyboinc.users_files import is_users_file, users_file
 _FLAG_IN_TEXT = re.compile(r"""["'](--?[^\W\d_][\w-]*)""")
 
 _MAX_MODULES_IN_FOLDER = 200
-"""How many modules of a folder are looked at, at most."""
+"""The maximum number of modules, and of packages, that are considered in one folder."""
 
 
 class ProgramText(NamedTuple):
-    """The name of a program, and the flags that its source names."""
+    """The name of a program, and the flags found in its source."""
 
     name: str
-    """The file's name; empty if the process runs no program of the user's, as in a notebook."""
+    """The file name; empty if the process is not running a user's script, as in a notebook."""
     flags: frozenset[str] = frozenset()
-    """The flags that the text names: literals that begin with a dash."""
+    """The string literals in the source that look like flags."""
 
     def has(self, flag: str) -> bool:
-        """Return whether the program has *flag*, maybe abbreviated, or with a value as ``-n5``."""
+        """Return whether *flag* is one of these flags, possibly abbreviated or as in ``-n5``."""
         short = flag[:2] if not flag.startswith("--") else flag
         return any(own.startswith(flag) or own == short for own in self.flags)
 
@@ -35,8 +35,8 @@ class ProgramText(NamedTuple):
 def read_program_text(include_unimported: bool = False) -> ProgramText:
     """Return the flags in the source of the running program and of the user's modules.
 
-    The modules are those that it has imported; with *include_unimported* also those beside it that
-    it may import later.
+    By default only imported modules are scanned.  *include_unimported* adds the user's modules that
+    the program may import later.
     """
     main = users_file(sys.modules["__main__"])
     if not os.path.isfile(main):
@@ -46,7 +46,7 @@ def read_program_text(include_unimported: bool = False) -> ProgramText:
 
 
 def _read_sources(main: str, include_unimported: bool) -> list[str]:
-    """Return the texts of this process's program, the file *main*, and of the user's modules."""
+    """Return the source of the program *main* and of the user's modules that belong to it."""
     folder = os.path.join(os.path.dirname(main), "")
     imported = {users_file(module) for module in list(sys.modules.values())}
     files = {main} | {file for file in imported if file.startswith(folder)}
@@ -55,8 +55,8 @@ def _read_sources(main: str, include_unimported: bool) -> list[str]:
         places = map(os.path.abspath, sys.path)
         candidates |= _modules_in({os.path.dirname(main), *filter(is_users_file, places)})
     texts = [*map(_read_source, files)]
-    # A candidate counts only if a text names it.  Others, such as slaves and tests, may have flags
-    # that are not the program's.
+    # Add a candidate only if the source read so far mentions it.  Unrelated files, such as slaves
+    # and tests, may define flags that are not the program's.
     while named_files := {file for file in candidates - files if _mentions_module(texts, file)}:
         texts += map(_read_source, named_files)
         files |= named_files
@@ -67,7 +67,7 @@ def _read_sources(main: str, include_unimported: bool) -> list[str]:
 
 
 def _modules_in(folders: Iterable[str]) -> set[str]:
-    """Return the user's modules and packages in *folders*, but not all if a folder has many."""
+    """Return the user's modules and packages in *folders*, up to a limit per folder."""
     files: set[str] = set()
     for folder in folders:
         for pattern in "*.py", "*/__init__.py":
@@ -76,7 +76,7 @@ def _modules_in(folders: Iterable[str]) -> set[str]:
 
 
 def _mentions_module(texts: list[str], file: str) -> bool:
-    """Return whether a text names the module *file*, as ``table``, and not only as ``table.py``."""
+    """Return whether any of *texts* mentions *file* as a module (``table``, not ``table.py``)."""
     path = file.removesuffix(".py").removesuffix("/__init__")
     name = os.fsencode(os.path.basename(path)).decode("latin-1")  # as _read_source() does
     pattern = re.compile(rf"(?<!\w){re.escape(name)}(?!\w|\.py\b)")
@@ -84,9 +84,9 @@ def _mentions_module(texts: list[str], file: str) -> bool:
 
 
 def _read_source(file: str) -> str:
-    """Return the text of *file*, with a letter for each byte; empty if it can't be read.
+    """Return the content of *file* decoded as Latin-1, or an empty string if it can't be read.
 
-    Only flags are looked for, and these are ASCII in any encoding.
+    Latin-1 never fails to decode, and is sufficient for finding ASCII flags.
     """
     try:
         with open(file, encoding="latin-1") as program:

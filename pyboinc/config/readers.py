@@ -1,11 +1,11 @@
-"""Readers turn what a user wrote for a setting into the value that the program uses.
+"""Parsers ("readers") that convert what a user wrote for a setting into a typed value.
 
-A reader takes the text of a flag or an environment variable, or a value from Python or
-TOML, and returns it in its one proper type.  If it can't, it raises ``ValueError`` with the
-second half of a sentence, such as "is not a probability; give a number from 0 to 1".  The
-caller adds the first half, because it knows where the value came from.
+A reader takes a string from a flag or an environment variable, or a value from Python or TOML.  On
+invalid input it raises ``ValueError`` with the second half of a sentence, such as "is not a
+probability; give a number from 0 to 1".  The caller, which knows where the value came from,
+supplies the first half.
 
-True and False are not numbers here (``quorum=True`` is a mistake); numpy's numbers are.
+True and False are not accepted as numbers (``quorum=True`` is a mistake); numpy's numbers are.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ from pyboinc.typed.quantities import COUNT, SECONDS, SHARE, Units, parse_number
 
 Reader = Callable[[object], Any]
 
-# A reader may take 1.125 for 1125, but not 1.1250.
+# In some locales 1.125 means 1125, so format_value() writes the unambiguous 1.1250 instead.
 _LOOKS_LIKE_THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 
 MAX_COUNT = 1_000_000
-"""The largest count that is accepted where nothing sets a limit, such as that of runs."""
+"""The upper bound for counts that have no natural limit, such as the number of runs."""
 
 _WORDS_FOR_TRUE = frozenset({"1", "true", "yes", "on"})
 _WORDS_FOR_FALSE = frozenset({"0", "false", "no", "off"})
 
 
 _EXAMPLES = {"b": "64MB", "d": "3d", "gflop": "3600 GFLOP", "%": "20%"}
-"""For one unit of each kind, an example of a value with such a unit."""
+"""Example values for error messages, keyed by a unit that identifies the kind of quantity."""
 
 
 def positive_number(high: float, units: Units) -> Callable[[object], float]:
-    """Return a reader of a number above 0 and at most *high*, which may have one of *units*."""
+    """Return a reader for a number above 0 and at most *high*, optionally with one of *units*."""
     allowed = f"give a number above 0 and at most {high:.10g}{_example(units)}"
 
     def read(value: object) -> float:
@@ -57,7 +57,7 @@ def _example(units: Units) -> str:
 
 
 def whole_number(low: int, high: int, units: Units = COUNT) -> Callable[[object], int]:
-    """Return a reader of a whole number from *low* to *high*; 64e6 and 3.0 are whole."""
+    """Return a reader for a whole number from *low* to *high*; 64e6 and 3.0 count as whole."""
 
     def read(value: object) -> int:
         number = parse_number(value, units, whole=True)
@@ -76,7 +76,7 @@ def _as_float(value: object, units: Units, *, whole: bool = False) -> float | No
     number = parse_number(value, units, whole=whole)
     try:
         return None if number is None else float(number)
-    except OverflowError:  # an int of 400 digits
+    except OverflowError:  # an int that is too large for a float
         return None
 
 
@@ -89,7 +89,7 @@ def probability(value: object) -> float:
 
 
 def boolean(value: object) -> bool:
-    """Read true or false, or another word for one of them."""
+    """Read a boolean: true/false, yes/no, on/off or 1/0."""
     text = str(value).strip().lower()  # works for True, 1 and numpy's True as well
     if text in _WORDS_FOR_TRUE:
         return True
@@ -99,7 +99,7 @@ def boolean(value: object) -> bool:
 
 
 def choice(*names: str) -> Callable[[object], str]:
-    """Return a reader that takes one of *names* only."""
+    """Return a reader that accepts only one of *names*."""
 
     def read(value: object) -> str:
         text = value.strip().lower() if isinstance(value, str) else ""
@@ -111,7 +111,7 @@ def choice(*names: str) -> Callable[[object], str]:
 
 
 def word(value: object) -> str:
-    """Read a name, which is a text without blanks."""
+    """Read a single word, without whitespace."""
     if not isinstance(value, str) or len(value.split()) != 1:
         raise ValueError("is not a name; give one word")
     return value.strip()
@@ -134,7 +134,7 @@ def _path(value: object, kind: str) -> Path:
 
 
 def address(value: object) -> str:
-    """Read where a server listens: a port alone, or localhost or a numeric address with a port."""
+    """Read a listening address: PORT, localhost:PORT or IP:PORT."""
     text = str(value).strip()
     host, colon, port = text.rpartition(":")
     if not (port.isascii() and port.isdigit() and int(port) < 2**16) or (colon and not host):
@@ -155,11 +155,11 @@ _URL = re.compile(
     re.ASCII | re.IGNORECASE,
 )
 _MAX_URL_CHARACTERS = 150
-"""BOINC's clients have room for 255 characters, and the names of files follow the URL."""
+"""BOINC clients allow 255 characters, which must also hold the file names appended to the URL."""
 
 
 def url(value: object) -> str:
-    """Read a project's URL, and return it with a slash at its end: https://boinc.example.org/."""
+    """Read a project's URL, and normalise it to end with a slash: https://boinc.example.org/."""
     match = _URL.fullmatch(str(value).strip())
     if match is None or len(match[0]) > _MAX_URL_CHARACTERS or int(match[3] or 1) >= 2**16:
         raise ValueError(
@@ -173,7 +173,7 @@ def url(value: object) -> str:
 
 
 def file_names(value: object) -> tuple[str, ...]:
-    """Read file names or glob patterns: a list, or a text in which commas separate them."""
+    """Read file names or glob patterns, given as a list or as a comma-separated string."""
     names = value.split(",") if isinstance(value, str) else value
     names = [names] if isinstance(names, PurePath) else names
     if not isinstance(names, Iterable) or not all(
@@ -208,7 +208,7 @@ def _fault_probability(kind: FaultKind, value: object) -> float:
 
 
 def latency(value: object) -> Latency:
-    """Read a distribution of delays: a text as "uniform:0.1,2", a number of seconds, a Latency."""
+    """Read a delay distribution: a string like "uniform:0.1,2", plain seconds, or a Latency."""
     if isinstance(value, Latency):
         return value
     try:
@@ -223,7 +223,7 @@ def latency(value: object) -> Latency:
 
 
 def format_value(value: object) -> str:
-    """Return the text that the value's own reader reads back; empty for None, "not given"."""
+    """Format *value* so that its reader can parse it again; None gives an empty string."""
     if value is None:
         return ""
     if isinstance(value, bool):

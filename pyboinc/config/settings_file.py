@@ -1,4 +1,4 @@
-"""Settings from the file ``pyboinc.toml`` in the job directory."""
+"""Finds and reads the settings file, ``pyboinc.toml``, in the job directory."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ from pyboinc.faults import FaultKind
 from pyboinc.typed.files import parse_toml
 from pyboinc.typed.spelling import find_misspelt, suggest_name
 
-#: The file of settings in a job directory.
 FILE_NAME = "pyboinc.toml"
 
-# The names that editors, and file managers that hide endings, make of FILE_NAME.
+# Names that FILE_NAME can end up with in editors, or in file managers that hide extensions.
 _VARIANT_OF_NAME = re.compile(r"\.?pyboinc\.toml(\.txt|\.toml)?", re.IGNORECASE)
 _ANY_SETTINGS_FILE = re.compile(
     r"\.?([\w ()-]+)\.(?:toml|tml|ini|cfg|conf|json|ya?ml|txt)(?:\.txt)?", re.IGNORECASE
@@ -26,17 +25,17 @@ _ANY_SETTINGS_FILE = re.compile(
 _TOOL_TABLE = re.compile(rb"^\s*\[tool\.\W?pyboinc\b", re.MULTILINE)
 
 _NAMES_IN_LIMITS = (*limits.LIMIT_READERS, "max_output")
-"""The settings that the table [limits] may have."""
+"""The settings allowed in the [limits] table."""
 
 _PATH_SETTINGS = ("project_dir", "signing_key", "tls_certificate", "tls_key")
-"""The settings whose values are paths."""
+"""The settings whose values are paths, which are resolved relative to the settings file."""
 
 
 def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
-    """Return the file of settings in *directory*, and lines about similar files that are not read.
+    """Return the settings file in *directory*, and warnings about similar files that are ignored.
 
-    The file need not exist.  Editors and file managers change names, as into ``PyBOINC.toml`` or
-    ``pyboinc.toml.txt``: a file of such a name is read if it is the only one.
+    The file need not exist.  A mangled name such as ``PyBOINC.toml`` or ``pyboinc.toml.txt`` is
+    accepted if it is the only candidate.
     """
     names = _names_in(directory)
     variants = [name for name in names if _VARIANT_OF_NAME.fullmatch(name)]
@@ -77,9 +76,9 @@ def _has_tool_table(path: Path) -> bool:
 
 
 def _files_in_current_directory(job_directory: Path) -> list[str]:
-    """Return the files of settings in the current directory, if that is not the job directory.
+    """Return the settings files in the current directory, unless it is the job directory.
 
-    They count only for masters that lie there.
+    A user may expect these files to apply, but they only affect programs in that directory.
     """
     try:
         cwd = Path.cwd()
@@ -91,7 +90,7 @@ def _files_in_current_directory(job_directory: Path) -> list[str]:
 
 
 def settings_from_file(path: Path) -> dict[str, GivenValue]:
-    """Return the settings in the file *path*; none if there is no such file."""
+    """Return the settings in the file *path*, or an empty dictionary if it does not exist."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:
@@ -110,7 +109,7 @@ def settings_from_file(path: Path) -> dict[str, GivenValue]:
 
 
 def _entries(document: Mapping[str, object], path: Path) -> Iterator[tuple[str, object, str]]:
-    """Yield name and value of each setting in the file *path*, and its place for messages."""
+    """Yield the name, value and location (for messages) of each setting in *document*."""
     for key, value in document.items():
         if key == "limits":
             for name, limit in _check_table(path, key, value, _NAMES_IN_LIMITS).items():
@@ -122,7 +121,7 @@ def _entries(document: Mapping[str, object], path: Path) -> Iterator[tuple[str, 
 
 
 def _check_table(path: Path, key: str, value: object, names: Iterable[str]) -> dict[str, object]:
-    """Return *value*, the table [*key*] of the file; raise if it has others than these *names*."""
+    """Return *value*, the table [*key*], after checking that all its keys are in *names*."""
     if not isinstance(value, dict):
         raise ConfigurationError(
             f"{key} in {path} is not a table; write [{key}], then name = value"
@@ -136,7 +135,7 @@ def _check_table(path: Path, key: str, value: object, names: Iterable[str]) -> d
 
 
 def _check_name(name: str, place: str, settings: Mapping[str, GivenValue]) -> None:
-    """Raise unless the file may have the setting *name*, and has not given it already."""
+    """Raise if the setting *name* is not allowed in the file, or is already in *settings*."""
     possible = [setting.name for setting in SETTINGS if setting.in_file]
     if name in BY_NAME and name not in possible:
         flag = BY_NAME[name].flag

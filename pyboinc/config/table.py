@@ -1,7 +1,7 @@
-"""The table of settings, which has every name, flag and variable that PyBOINC reads.
+"""Declares every setting, with its name, parser, default and help text.
 
-``python app_master.py --seed 7``, ``pyboinc run --seed 7 app_master.py``, PYBOINC_SEED,
-``pyboinc.toml`` and the tables of the documentation are all made from this table.
+The flag (``--seed 7``), the environment variable (PYBOINC_SEED), the key in ``pyboinc.toml`` and
+the tables in the documentation are all derived from :data:`SETTINGS`.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from pyboinc.typed import quantities
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One setting: its names, its reader, its default and its explanation."""
+    """The declaration of one setting."""
 
     name: str
-    #: Turns a text or a Python value into the proper type; ValueError says why it can't.
+    #: Parses a string or a Python value; raises ValueError if it is invalid.
     read: readers.Reader
     default: Any
     help: str
-    #: The word for the value in a help text; empty for a flag without a value.
+    #: The placeholder for the value in help texts; empty for a flag that takes no value.
     metavar: str = ""
-    #: Whether the flag may be given several times; commas join the texts then.
+    #: Whether the flag may be repeated, in which case the values are joined with commas.
     multiple: bool = False
-    #: Its environment variables, if PYBOINC_<NAME> is not the only one; the first counts.
+    #: The environment variables to use instead of PYBOINC_<NAME>, in order of precedence.
     environment: tuple[str, ...] = ()
-    #: Whether pyboinc.toml may have it; a setting for a single run has no place there.
+    #: Whether the setting is allowed in pyboinc.toml; settings meant for a single run are not.
     in_file: bool = True
-    #: Whether the flag is left to a program that has a flag of this name, too.
+    #: Whether PyBOINC ignores the flag if the user's program defines one with the same name.
     yields_to_program: bool = False
-    #: Explains the default if its value depends on the machine.
+    #: Describes the default in words, for cases where the bare value would not be helpful.
     default_text: str = ""
 
     @property
@@ -45,16 +45,16 @@ class Setting:
 
     @property
     def variables(self) -> tuple[str, ...]:
-        """The environment variables; the first that is not empty counts."""
+        """The environment variables; the first one that is not empty wins."""
         return self.environment or ("PYBOINC_" + self.name.upper(),)
 
     @property
     def is_flag(self) -> bool:
-        """True if it is switched on by its name alone."""
+        """Whether the setting is a switch that takes no value."""
         return not self.metavar
 
     def default_value(self) -> Any:
-        """Return the default, which is computed now if it depends on the machine."""
+        """Return the default, calling it first if it is a function."""
         return self.default() if callable(self.default) else self.default
 
     @property
@@ -64,13 +64,13 @@ class Setting:
 
 
 class GivenValue(NamedTuple):
-    """A value as somebody gave it."""
+    """An unparsed value, together with its source."""
 
     value: object
     origin: str
-    """Where it was given, in short, as ``pyboinc config`` shows it."""
+    """The source in short form, as ``pyboinc config`` shows it."""
     place: str
-    """Where exactly it was given, for an error message."""
+    """The exact location, for error messages."""
 
 
 def count_cores() -> int:

@@ -1,4 +1,4 @@
-"""The help text of ``python app_master.py --help``, with the flags that PyBOINC reads."""
+"""Builds the ``--help`` text that lists PyBOINC's flags for a user's program (a master)."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from pyboinc.typed.characters import plain_characters
 _WIDTH = 100
 _TEXT_COLUMN = 26
 _HELP_WORDS = ("-h", "-help", "-?", "/?", "help")
-"""Words that ask for help if nothing else is typed."""
+"""Arguments that request help when they are the only argument."""
 
 
 def asks_for_help(argv: Sequence[str]) -> bool:
     """Return whether the command line asks for the help text, as ``--help`` does.
 
-    A program with a help text of its own has already shown it, and ended.  ``-h`` counts only if it
-    stands alone and is no flag of the program's.
+    A program with its own help text will already have shown it and exited.  ``-h`` counts only if
+    it is the sole argument and the program does not define it.
     """
     words = [plain_characters(word) for word in takewhile("--".__ne__, argv)]
     if any(word.lstrip("-") == "help" and word.startswith("--") for word in words):

@@ -1,5 +1,5 @@
-"""What people type and save, read as they mean it: characters, numbers with units, text files.
+"""Lenient parsing of what people type: lookalike characters, numbers with units, and text files.
 
-All that users write passes through here: flags, variables, settings, tables, keys.  What
-can mean two things is asked about, and never guessed.
+Flags, environment variables, settings, tables and keys all pass through this package.  Ambiguous
+input is reported to the user, never guessed at.
 """

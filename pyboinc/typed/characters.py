@@ -1,4 +1,4 @@
-"""Plain characters, and what word processors, phones and web pages put in their place."""
+"""Undoes the character substitutions made by word processors, phones and web pages."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _LOOKALIKES = {
     "": "\u00ad\u200b\u200c\u200d\u200e\u200f\u202a\u202b\u202c\u2060\u2066\u2067\u2068\u2069"
     "\ufeff",
 }
-"""Characters that stand for a plain one, by that; behind the empty text are invisible ones."""
+"""Maps each ASCII character to its lookalikes, and the empty string to invisible characters."""
 
 _PLAIN_BY_LOOKALIKE = str.maketrans(
     {letter: plain for plain, letters in _LOOKALIKES.items() for letter in letters}
@@ -25,15 +25,15 @@ _QUOTES = ('"', "'")
 
 
 def plain_characters(text: str) -> str:
-    """Return *text* with plain dashes, quotes and blanks, and without invisible characters."""
+    """Return *text* with ASCII punctuation and spaces, and without invisible characters."""
     return text if text.isascii() else text.translate(_PLAIN_BY_LOOKALIKE)
 
 
 def unquoted(text: str) -> str:
-    """Return *text* without the blanks and the quotes around it.
+    """Strip surrounding whitespace and quotes from *text*.
 
-    A shell removes quotes, but some values still have them: those of ``set NAME="7"`` on Windows,
-    those from files of variables, and those from web pages, whose curly quotes no shell knows.
+    A shell normally removes quotes, but they survive in ``set NAME="7"`` on Windows, in environment
+    files, and when curly quotes are pasted from a web page.
     """
     text = text.strip()
     first, last = plain_characters(text[:1]), plain_characters(text[-1:])

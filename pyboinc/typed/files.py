@@ -1,4 +1,4 @@
-"""Text files as people save them: by Notepad, a spreadsheet, a shell on Windows, or by mail."""
+"""Reads text and TOML files in whichever encoding Notepad, a spreadsheet or a shell saved them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters
 from pyboinc.typed.quantities import WrittenFloat
 
-_BYTE_ORDER_MARKS = {  # long ones first, because that of UTF-32 begins like that of UTF-16
+_BYTE_ORDER_MARKS = {  # longest first, because the UTF-32 mark begins with the UTF-16 mark
     b"\xff\xfe\x00\x00": "utf-32",
     b"\x00\x00\xfe\xff": "utf-32",
     b"\xef\xbb\xbf": "utf-8-sig",
@@ -20,9 +20,9 @@ _BYTE_ORDER_MARKS = {  # long ones first, because that of UTF-32 begins like tha
 
 
 def find_spelling_on_disk(path: Path) -> Path:
-    """Return *path* as it is spelled on disk, if it is there in another spelling.
+    """Return *path* in the Unicode normal form in which it exists on disk, if any.
 
-    A Mac may write é as an e and an accent: people see the same name, but it is another file.
+    macOS may store é as an e plus a combining accent, which looks the same but is a different name.
     """
     if str(path).isascii() or path.exists():
         return path
@@ -37,12 +37,12 @@ def find_spelling_on_disk(path: Path) -> Path:
 
 
 def decode_text(data: bytes, path: Path, *, any_letters: bool = False, secret: bool = False) -> str:
-    """Return the text that the file *path* holds as *data*, its lines ended by ``\\n``.
+    """Decode *data*, the content of the file *path*, and normalise its line endings to ``\\n``.
 
-    It reads UTF-8 and UTF-16, with or without a byte-order mark.  Any other encoding raises
-    ``ConfigurationError``, which names the line, and shows it unless it is *secret*.  With
-    *any_letters* it reads other encodings, too: letters outside ASCII may come out as other
-    letters, but the same letter always comes out the same.
+    UTF-8 and UTF-16 are accepted, with or without a byte-order mark.  Any other encoding raises
+    ``ConfigurationError``, which quotes the offending line unless *secret* is set.  With
+    *any_letters*, invalid UTF-8 is decoded as Latin-1 instead, so non-ASCII characters may come out
+    wrong, but consistently so.
     """
     encoding = _detect_encoding(data)
     try:
@@ -60,7 +60,7 @@ def _detect_encoding(data: bytes) -> str:
         if data.startswith(mark):
             return encoding
     if b"\x00" in data:
-        # In UTF-16 one of the two bytes of each plain letter is 0.
+        # In UTF-16, one of the two bytes of each ASCII character is zero.
         even, odd = data[::2], data[1::2]
         if _is_mostly_zero(odd) and 0 not in even:
             return "utf-16-le"
@@ -86,10 +86,10 @@ def _encoding_error(
 
 
 def parse_toml(data: bytes, path: Path) -> dict[str, Any]:
-    """Return the tables of the TOML file *path*, which holds *data*.
+    """Parse *data*, the content of the TOML file *path*.
 
-    If it is no TOML, it is read again with plain characters in the place of those that a word
-    processor has put in.
+    If parsing fails, it is retried with lookalike characters, such as a word processor's curly
+    quotes, replaced by ASCII.
     """
     import tomllib  # slow to import, and most job directories have no such file
 
@@ -106,10 +106,10 @@ def parse_toml(data: bytes, path: Path) -> dict[str, Any]:
 
 
 def _line_and_advice(text: str, error: Exception) -> str:
-    """Return the line at fault, and what may be wrong with it."""
+    """Return the line that caused the TOML *error*, with advice on how to fix it."""
     place = re.search(r"at line (\d+)", str(error))
     lines = text.splitlines()
-    number = int(place[1]) if place else len(lines)  # else it says "at end of document"
+    number = int(place[1]) if place else len(lines)  # the error may say "at end of document"
     if not 0 < number <= len(lines):
         return ""
     advice = 'write numbers as 0.3, and texts and values with a unit in quotes, as "4GB"'

@@ -1,8 +1,8 @@
-"""A BOINC project's XML files, read as BOINC's own programs read them: byte by byte.
+"""Helps to read a BOINC project's XML files the way BOINC's own programs do: as raw bytes.
 
-These programs ignore the encoding of ``config.xml``: they take its bytes as they are for the
-password of the database and for names of files.  So we tell a parser that each byte is a letter,
-and turn what it finds back into bytes here.
+Those programs ignore the declared encoding of ``config.xml``, and use its bytes unchanged for the
+database password and for file names.  To match them, callers parse the XML as Latin-1, which maps
+each byte to one character, and convert the resulting strings with the functions in this module.
 """
 
 from __future__ import annotations
@@ -10,18 +10,18 @@ from __future__ import annotations
 from pyboinc.errors import ConfigurationError
 
 BYTE_ENCODING = "iso-8859-1"
-"""The encoding to give a parser, whatever the file says: each byte becomes one letter."""
+"""The encoding to force on the XML parser, regardless of what the file declares."""
 
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
-"""Editors on Windows put it before a text in UTF-8.  Remove it before the parser reads bytes."""
+"""Windows editors put this before UTF-8 text.  It must be removed before parsing as Latin-1."""
 
 
 def decode_letters(letters: str) -> str:
-    """Return the text that a parser found as *letters*; :func:`encode_text` gives its bytes."""
+    """Convert a string parsed as Latin-1 to text; :func:`encode_text` recovers its bytes."""
     if letters.isascii():
         return letters
     data = b"".join(
-        # A letter that is no byte was written as a number in the file, as &#1055; is.
+        # A character above 0xFF came from a character reference such as &#1055;.
         letter.encode(BYTE_ENCODING if letter <= "\xff" else "utf-8")
         for letter in letters
     )
@@ -29,7 +29,7 @@ def decode_letters(letters: str) -> str:
 
 
 def encode_text(text: str) -> bytes:
-    """Return the bytes that stand in the file for *text*."""
+    """Return the bytes that represent *text* in the file."""
     return text.encode("utf-8", "surrogateescape")
 
 

@@ -1,9 +1,8 @@
-"""Numbers as people type them: 64e6, 4GB, 3 days, 20%, 0,3 or 1 000.
+"""Parses numbers as people type them: 64e6, 4GB, 3 days, 20%, 0,3 or 1 000.
 
-The decimal mark is a point or a comma.  Blanks, apostrophes and the other mark may group
-thousands.  ``1,000`` is a thousand to some people and one to others, so it is an error that asks
-which of them is meant.  ``1.000`` is the same error where a whole number is wanted; elsewhere its
-point is a decimal point.
+The decimal separator is a point or a comma.  Spaces, apostrophes and the other separator may group
+thousands.  ``1,000`` means a thousand to some people and one to others, so it is rejected as
+ambiguous.  ``1.000`` is also rejected where a whole number is expected; elsewhere it means 1.0.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from typing import NamedTuple
 from pyboinc.typed.characters import plain_characters, unquoted
 
 Units = Mapping[str, tuple[int, int]]
-"""Units that may follow a number, in small letters, each with its factor as a fraction."""
+"""Maps each lower-case unit name to its conversion factor, as (numerator, denominator)."""
 
 _PREFIXES = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 """Each prefix of a unit, and the power of 1000 or 1024 that it means."""
@@ -79,14 +78,14 @@ _PLAIN_DIGITS = re.compile(r"\d*|\d+(?:_\d+)+")
 _GROUPED_DIGITS = re.compile(r"\d{1,3}(?:([ '.,])\d{3})(?:\1\d{3})*")
 _INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
 _MAX_CHARACTERS = 1_000
-"""No number that people type is longer."""
+"""Longer input is rejected without being parsed."""
 
 
 class WrittenFloat(float):
-    """A number from a TOML file that still knows how it was written there."""
+    """A float from a TOML file that keeps its original spelling in ``text``."""
 
     def __new__(cls, text: str) -> WrittenFloat:
-        """Return the number that *text* is."""
+        """Parse *text* as a float."""
         number = super().__new__(cls, text)
         number.text = text
         return number
@@ -95,18 +94,18 @@ class WrittenFloat(float):
 
 
 class _Digits(NamedTuple):
-    """A decimal number: all its digits as one whole number, and how many of them are decimals."""
+    """An exact decimal number, whose value is ``digits / 10**decimals``."""
 
     digits: int
     decimals: int
 
 
 def parse_number(value: object, units: Units = COUNT, *, whole: bool = False) -> float | None:
-    """Return the number that *value* is, or that is written in it; None if there is none.
+    """Parse *value*, a number or a string, and return None if it is not a valid number.
 
-    A whole number is returned as an int, exact to the last digit.  True, False and NaN are no
-    numbers.  *whole* says that a fraction makes no sense here, so that ``1.000`` may be a thousand.
-    A text that can mean two numbers raises ``ValueError`` with the second half of a sentence.
+    Whole numbers are returned as exact ints.  True, False and NaN are not valid.  Set *whole* where
+    fractions make no sense, so that ``1.000`` counts as ambiguous.  Ambiguous input raises
+    ``ValueError`` with the second half of a sentence, which the caller completes.
     """
     if isinstance(value, str):
         return _parse_text(value, units, whole)
@@ -123,7 +122,7 @@ def parse_number(value: object, units: Units = COUNT, *, whole: bool = False) ->
 
 
 def _parse_text(value: str, units: Units, whole: bool) -> float | None:
-    """Return the number in a text, which is the sum of its parts: ``1h30m`` has two."""
+    """Parse a string as the sum of its parts; ``1h30m`` has two parts."""
     text = plain_characters(unquoted(value))
     if len(text) > _MAX_CHARACTERS:
         return None
@@ -166,10 +165,10 @@ def _parse_part(part: re.Match[str], units: Units, whole: bool) -> float | None:
 
 
 def _parse_digits(text: str, whole: bool) -> _Digits | None:
-    """Return the decimal number in *text*, which has no sign, exponent or unit."""
+    """Parse the decimal number in *text*, which has no sign, exponent or unit."""
     marks = [letter for letter in text if letter in ".,"]
     before, mark, after = text, "", ""
-    if marks and marks.count(marks[-1]) == 1:
+    if marks and marks.count(marks[-1]) == 1:  # a mark that repeats can only group thousands
         before, mark, after = text.rpartition(marks[-1])
     if not _PLAIN_DIGITS.fullmatch(after) or (mark == "," and not after):
         return None

@@ -1,11 +1,11 @@
-"""Finds what a misspelt name was meant to be, for messages such as "did you mean crash?"."""
+"""Suggests corrections for misspelt names, for messages such as "did you mean crash?"."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
 _MIN_SIMILARITY = 0.75
-"""The share of letters that a typo keeps at least: "sead" has three of the four of "seed"."""
+"""The minimum share of letters that a typo keeps: "sead" keeps three of the four in "seed"."""
 
 
 def nearest(name: str, possible: Iterable[str], cutoff: float = 0.6) -> str | None:
@@ -18,20 +18,20 @@ def nearest(name: str, possible: Iterable[str], cutoff: float = 0.6) -> str | No
 
 
 def suggest_name(name: str, possible: Iterable[str]) -> str:
-    """Return what to write instead of *name*: the nearest of *possible*, or all of them."""
+    """Return a hint that suggests the closest of *possible* to *name*, or else lists them all."""
     names = list(possible)
     near = nearest(name, names)
     return f"did you mean {near}?" if near else f"possible are {', '.join(names)}"
 
 
 def find_misspelt(name: str, possible: Iterable[str]) -> str | None:
-    """Return which of *possible* somebody has mistyped as *name*, or None.
+    """Return the word in *possible* that *name* is a typo of, or None.
 
     This is stricter than :func:`nearest`, because *name* may well belong to another program.  It
-    ignores case and punctuation, and allows about one wrong letter, or a missing end.
+    ignores case and punctuation, and allows about one wrong letter or a truncated ending.
     """
     typed = _letters(name)
-    # People seldom mistype the first letter, so --risk is no --disk.
+    # People seldom mistype the first letter, so --risk is not taken for --disk.
     words = {_letters(word): word for word in possible if _letters(word)[0] == typed[:1]}
     if not words:
         return None
@@ -42,7 +42,7 @@ def find_misspelt(name: str, possible: Iterable[str]) -> str | None:
 
 
 def _abbreviates(typed: str, word: str) -> bool:
-    """Return whether *typed* is *word* without a short end, as ``mem`` is for ``memory``."""
+    """Return whether *typed* is *word* with a short ending cut off, like ``mem`` for ``memory``."""
     has_most_letters = len(word) - len(typed) <= 3 or len(typed) > 0.6 * len(word)
     return len(typed) > 2 and word.startswith(typed) and has_most_letters
 
