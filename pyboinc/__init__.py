@@ -1,6 +1,6 @@
 """PyBOINC: from a Python function and a thousand inputs to volunteers' computers.
 
-The public names, and nothing else: each is imported when it is first used.
+This module only exports the public API.  Each name is imported lazily, on first use.
 """
 
 from __future__ import annotations

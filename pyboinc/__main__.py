@@ -1,4 +1,4 @@
-"""``python -m pyboinc`` is ``pyboinc``."""
+"""Makes ``python -m pyboinc`` equivalent to the ``pyboinc`` command."""
 
 from pyboinc.cli import main
 

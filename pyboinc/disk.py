@@ -1,13 +1,14 @@
-"""Every step that a master takes on the disk: writing, moving, removing, syncing.
+"""Crash-safe file operations: writing, moving, removing and syncing.
 
-A file appears whole or not at all.  It is written under a temporary name in the same file system,
-fsynced and renamed, and then its directory is fsynced.  Pillai et al., "All file systems are not
-created equal" (OSDI 2014), shows what goes wrong without each of these steps.  A failed fsync
-is never tried again, because the kernel may have dropped the data.
+The master (the user's program that submits jobs) makes its changes on disk through this module.
+To *publish* a file is to replace it atomically: write it under a temporary name, fsync it, rename
+it, and fsync its directory.  Pillai et al., "All file systems are not created equal" (OSDI 2014),
+show why each step is needed.  A failed fsync is never retried, because the kernel may have dropped
+the data.
 
-Each operation first calls :func:`crash_point`, which does nothing in an ordinary run.  Tests set
-:data:`before_step` to a function that kills the process there, or raises an ``OSError``.  The
-faults ``master_killed`` and ``disk_full`` are injected in the same way.
+Operations call :func:`crash_point` before each step, which normally does nothing.  Tests set
+:data:`before_step` to a function that kills the process or raises an ``OSError`` at that point.
+The emulated faults ``master_killed`` and ``disk_full`` are injected in the same way.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ before_step: Callable[[str, str], None] = _ignore_step
 """Called at each crash point with the name of the step and its subject: a path, or a job's name."""
 
 _MIN_FREE_BYTES = 1 << 20
-"""A disk with less room than this counts as full."""
+"""A disk with less free space than this counts as full."""
+
+_CHUNK_BYTES = 1 << 20
+"""How much is read at a time, and how much a log buffers before it writes."""
 
 _ADVICE_BY_ERRNO = {
     errno.ENOSPC: "the disk is full; nothing is lost: free some space and run the same command",
@@ -55,7 +59,7 @@ def crash_point(step: str, subject: object = "") -> None:
 
 
 def job_directory_error(action: str, path: object, error: OSError) -> JobDirectoryError:
-    """Return the error to raise for *error*: what failed, why, and what to do next."""
+    """Convert *error* into an exception that says what failed, why, and what to do next."""
     cause = os.strerror(error.errno) if error.errno else str(error)
     advice = _ADVICE_BY_ERRNO.get(
         error.errno or 0, "mend that and run the same command; it resumes"
@@ -65,7 +69,7 @@ def job_directory_error(action: str, path: object, error: OSError) -> JobDirecto
 
 @contextmanager
 def wrap_os_errors(action: str, path: object) -> Iterator[None]:
-    """Turn an ``OSError`` of the body into a :func:`job_directory_error`."""
+    """Re-raise any ``OSError`` in the ``with`` block as a :func:`job_directory_error`."""
     try:
         yield
     except JobDirectoryError:
@@ -75,13 +79,13 @@ def wrap_os_errors(action: str, path: object) -> Iterator[None]:
 
 
 def close(descriptor: int) -> None:
-    """Close a descriptor and ignore errors, because all that matters has been synced before."""
+    """Close a descriptor, ignoring errors: important data has already been synced."""
     with suppress(OSError):
         os.close(descriptor)
 
 
 def make_directory(path: Path) -> None:
-    """Make the directory *path* and its parents if they are missing, durable."""
+    """Create the directory *path* and any missing parents, and sync its parent."""
     with wrap_os_errors("make the directory", path):
         if path.is_dir():
             return
@@ -91,15 +95,16 @@ def make_directory(path: Path) -> None:
 
 
 def make_private_directory(path: Path) -> None:
-    """Make the directory *path* as :func:`make_directory` does, and let only its owner read it.
+    """Create the directory *path* like :func:`make_directory`, accessible only to its owner.
 
-    If the directory exists and belongs to another user, its mode stays as it is.
+    An existing directory that belongs to another user keeps its permissions.
     """
     make_directory(path)
     with wrap_os_errors("protect", path):
         status = path.stat()
-        if status.st_mode & 0o077 and status.st_uid == os.geteuid():
-            path.chmod(stat.S_IMODE(status.st_mode) & 0o7700)
+        group_and_others = stat.S_IRWXG | stat.S_IRWXO
+        if status.st_mode & group_and_others and status.st_uid == os.geteuid():
+            path.chmod(stat.S_IMODE(status.st_mode) & ~group_and_others)
 
 
 def sync_directory(path: Path | str) -> None:
@@ -109,14 +114,14 @@ def sync_directory(path: Path | str) -> None:
         try:
             os.fsync(descriptor)
         except OSError as error:
-            if error.errno != errno.EINVAL:  # VirtualBox's shared folders sync files alone
+            if error.errno != errno.EINVAL:  # VirtualBox's shared folders can't sync directories
                 raise
         finally:
             close(descriptor)
 
 
 def sync_file_system(path: Path | str) -> None:
-    """Sync the whole file system of *path*: for many files it is cheaper than an fsync of each."""
+    """Sync the whole file system of *path*, which is cheaper than an fsync for many files."""
     crash_point("sync", path)
     sync_now(path)
 
@@ -124,10 +129,10 @@ def sync_file_system(path: Path | str) -> None:
 def sync_now(path: Path | str) -> bool:
     """Sync the file system of *path* without a crash point, so that any thread may call this.
 
-    Return whether the system would have reported lost data.  If not, only an fsync of each file
-    does.
+    Return whether this system reports write errors for such a sync.  If it does not, only an fsync
+    of each file can detect lost data.
     """
-    import ctypes
+    import ctypes  # the os module has no syncfs()
 
     with wrap_os_errors("sync the file system of", path):
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -136,9 +141,9 @@ def sync_now(path: Path | str) -> bool:
             if hasattr(library, "syncfs"):
                 if library.syncfs(descriptor) == 0:
                     return syncfs_reports_errors(sys.platform, os.uname().release)
-                number = ctypes.get_errno()
-                if number not in (errno.ENOSYS, errno.EPERM):  # a sandbox may forbid it
-                    raise OSError(number, os.strerror(number))
+                error_code = ctypes.get_errno()
+                if error_code not in (errno.ENOSYS, errno.EPERM):  # a sandbox may forbid syncfs
+                    raise OSError(error_code, os.strerror(error_code))
             os.sync()
             return False
         finally:
@@ -161,17 +166,17 @@ def _write_all(descriptor: int, data: bytes | bytearray) -> None:
 
 
 def publish(path: Path, data: bytes) -> None:
-    """Write *data* to *path*, whole or not at all, durable when this returns.
+    """Write *data* to *path* atomically and durably.
 
-    A crash leaves the old content, or none, and a temporary file (:func:`remove_temporaries`).
+    A crash leaves the previous state, and possibly a temporary file (:func:`remove_temporaries`).
     """
     publish_all({path: data})
 
 
 def publish_all(files: Mapping[Path, bytes]) -> None:
-    """Write *files*, all of one directory, each as :func:`publish` does.
+    """Write each of *files* like :func:`publish`.  They must all be in the same directory.
 
-    Several files are synced together, because a disk takes milliseconds for each single one.
+    Multiple files share one sync, because each sync takes milliseconds.
     """
     if not files:
         return
@@ -182,7 +187,7 @@ def publish_all(files: Mapping[Path, bytes]) -> None:
             with wrap_os_errors("write", path):
                 crash_point("write", path)
                 _write_temporary(path, temporary, files[path], sync=len(files) == 1)
-        # This comes before the rename, or a power cut could leave the new name without content.
+        # Sync before renaming, or a power cut could leave the new name without its content.
         if len(files) > 1:
             sync_file_system(directory)
         for path, temporary in temporaries.items():
@@ -199,7 +204,7 @@ def publish_all(files: Mapping[Path, bytes]) -> None:
 def mode_for_new_file(path: Path | str) -> int:
     """Return the mode of a new file: files in ``.pyboinc`` are private, as inputs may be secret.
 
-    ``run.json`` is not private, because it has only digests, and a project's validator reads it.
+    ``run.json`` is an exception: it holds only digests, and a project's validator must read it.
     """
     folder, name = os.path.split(path)
     return 0o600 if ".pyboinc" in folder.split(os.sep) and name != "run.json" else 0o666
@@ -219,23 +224,23 @@ def _write_temporary(path: Path, temporary: Path, data: bytes, sync: bool) -> No
 
 
 def remove_temporaries(directory: Path, name: str = "*") -> None:
-    """Remove the temporary files that :func:`publish` left when its process was killed."""
+    """Remove the temporary files that a killed process left behind in :func:`publish`."""
     for temporary_name in fnmatch.filter(listing_if_any(directory), f".{name}.*.tmp"):
         if temporary_name.split(".")[-2].isdigit():
             remove(directory / temporary_name)
 
 
 def read_bounded(path: Path | str, limit: int) -> bytes:
-    """Return the content of the plain file *path*, of at most *limit* bytes.
+    """Read an untrusted regular file of at most *limit* bytes, without blocking or following links.
 
-    Raises :class:`RejectedResult` for a link, a directory, a pipe, or too many bytes, and
-    ``FileNotFoundError`` if there is no file.  It neither blocks nor follows a link.
+    Raises :class:`RejectedResult` for a link, a directory, a pipe or an oversized file, and
+    ``FileNotFoundError`` if the file does not exist.
     """
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     try:
         descriptor = os.open(path, flags)
     except FileNotFoundError:
-        raise  # not by _refuse_to_open(): its traceback would keep the variables of all callers
+        raise  # directly: via _refuse_to_open(), its traceback would keep callers' variables alive
     except OSError as error:
         _refuse_to_open(path, error)
     try:
@@ -260,12 +265,12 @@ def _refuse_to_open(path: object, error: OSError) -> NoReturn:
 
 
 def _read_all(descriptor: int, size: int, limit: int) -> bytes:
-    """Read a file of *size* bytes to its end, which may be further if somebody is still writing."""
+    """Read a file that is expected to have *size* bytes, but may still be growing."""
     data = os.read(descriptor, size + 1)
     if len(data) == size:
         return data
     while len(data) <= limit:
-        part = os.read(descriptor, 1 << 20)
+        part = os.read(descriptor, _CHUNK_BYTES)
         if not part:
             return data
         data += part
@@ -273,11 +278,11 @@ def _read_all(descriptor: int, size: int, limit: int) -> bytes:
 
 
 def move(step: str, source: Path | str, target: Path | str) -> None:
-    """Rename *source* to *target*, also across file systems.
+    """Move *source* to *target*, even across file systems; *step* names the crash point.
 
-    The caller syncs the directories, once for many files.  A directory that is in the way of a file
-    is renamed.  ``FileNotFoundError`` is raised as it is, because only the caller knows whether
-    *source* may be missing.
+    The caller must sync the directories, so that many moves can share one sync.  A directory that
+    occupies *target* is renamed out of the way.  ``FileNotFoundError`` is not wrapped, because only
+    the caller knows whether *source* is allowed to be missing.
     """
     try:
         crash_point(step, source)
@@ -286,7 +291,7 @@ def move(step: str, source: Path | str, target: Path | str) -> None:
         except IsADirectoryError:
             os.rename(target, f"{os.fspath(target)}.displaced-{time.time_ns()}")
             _rename(source, target)
-        # A power cut may have left a file with both names.  Then the rename did nothing.
+        # After a power cut the file may exist under both names, which makes rename() a no-op.
         if os.path.lexists(source) and same_file(source, target):
             os.unlink(source)
     except FileNotFoundError:
@@ -308,7 +313,7 @@ def _rename(source: Path | str, target: Path | str) -> None:
 
 
 def _copy(source: Path | str, target: Path | str, is_plain_file: bool) -> None:
-    """Copy a file or a link, whole or not at all; the copy is durable."""
+    """Copy a file or a link atomically, syncing a file's content first."""
     import shutil  # rarely needed, and slow to import
 
     temporary = f"{os.path.dirname(target)}/.{os.path.basename(target)}.{os.getpid()}.tmp"
@@ -320,10 +325,7 @@ def _copy(source: Path | str, target: Path | str, is_plain_file: bool) -> None:
 
 
 def move_all(step: str, names: Iterable[str], source: Path, target: Path) -> None:
-    """Move the files *names* from the directory *source* to *target*; durable when this returns.
-
-    Files that are missing are left out.
-    """
+    """Durably move the files *names* from the directory *source* to *target*, if they exist."""
     moved = False
     for name in names:
         with suppress(FileNotFoundError):
@@ -340,14 +342,14 @@ def same_file(path: Path | str, other: Path | str) -> bool:
 
 
 def remove(path: Path) -> None:
-    """Remove the file *path* if it is there."""
+    """Remove the file *path* if it exists."""
     with wrap_os_errors("remove", path):
         crash_point("remove", path)
         path.unlink(missing_ok=True)
 
 
 def remove_tree(path: Path) -> None:
-    """Remove *path*, if it is there, with all that is in it."""
+    """Remove *path* recursively if it exists."""
     with wrap_os_errors("remove", path):
         crash_point("remove", path)
         if path.is_symlink() or path.exists():
@@ -367,7 +369,7 @@ def remove_empty(path: Path) -> None:
 
 
 def check_space(path: Path | str) -> None:
-    """Raise :class:`JobDirectoryError` if there is no room left where *path* is."""
+    """Raise :class:`JobDirectoryError` if the file system of *path* is full."""
     with wrap_os_errors("look at the disk of", path):
         status = os.statvfs(path)
     if status.f_blocks and status.f_bavail * status.f_frsize < _MIN_FREE_BYTES:
@@ -375,15 +377,15 @@ def check_space(path: Path | str) -> None:
 
 
 def listing(path: Path) -> list[str]:
-    """Return the names in the directory *path*, in no order."""
+    """Return the names in the directory *path*, in arbitrary order."""
     with wrap_os_errors("list", path):
         return os.listdir(path)
 
 
 def listing_if_any(path: Path) -> list[str]:
-    """Return the names in the directory *path*; none if there is no directory.
+    """Return the names in the directory *path*, or an empty list if it does not exist.
 
-    For readers beside a running master, which may remove the directory at any moment.
+    This suits readers that run alongside a master, which may remove the directory at any moment.
     """
     with wrap_os_errors("list", path), suppress(FileNotFoundError):
         return os.listdir(path)
@@ -393,8 +395,8 @@ def listing_if_any(path: Path) -> list[str]:
 class AppendLog:
     """An append-only file: :meth:`append` fills a buffer, :meth:`sync` makes it durable.
 
-    After a crash the part after the last sync may be torn.  Only the caller knows the format: it
-    finds the last whole record and calls :meth:`truncate`.
+    After a crash, the data since the last sync may be incomplete.  Only the caller knows the record
+    format, so it must find the last complete record and call :meth:`truncate`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -405,22 +407,22 @@ class AppendLog:
             self._written = os.fstat(self._descriptor).st_size
             sync_directory(path.parent)
         self._buffer = bytearray()
-        # A process that was killed may not have synced what it has written.
+        # Treat existing content as unsynced: a previous writer may have been killed before syncing.
         self._synced = 0
 
     @property
     def size(self) -> int:
-        """The bytes appended so far, those in the buffer included."""
+        """The size of the log in bytes, including the buffer."""
         return self._written + len(self._buffer)
 
     def append(self, data: bytes) -> None:
         """Append *data*; durable only after :meth:`sync`."""
         self._buffer += data
-        if len(self._buffer) > 1 << 20:
+        if len(self._buffer) > _CHUNK_BYTES:
             self.flush()
 
     def flush(self) -> None:
-        """Write everything appended so far: it outlives this process, but not a power cut."""
+        """Write out the buffer, so that it survives a process crash, though not a power cut."""
         if not self._buffer:
             return
         with wrap_os_errors("append to", self.path):
@@ -441,7 +443,7 @@ class AppendLog:
         self._synced = self._written
 
     def truncate(self, size: int) -> None:
-        """Remove everything from byte *size* on."""
+        """Discard everything after the first *size* bytes."""
         if size >= self._written:
             del self._buffer[size - self._written :]
             return
@@ -459,16 +461,16 @@ class AppendLog:
             return os.pread(self._descriptor, length, offset)
 
     def close(self) -> None:
-        """Close the file; what was not synced may be lost."""
+        """Close the file without flushing; unsynced data may be lost."""
         if self._descriptor >= 0:
             close(self._descriptor)
             self._descriptor = -1
 
 
 class ReadOnlyLog(AppendLog):
-    """A log that is only read, because another process may be writing it.
+    """A read-only view of a log that another process may be writing.
 
-    If it does not exist yet, it is read as empty.
+    A missing file is treated as empty.
     """
 
     def __init__(self, path: Path) -> None:
@@ -487,4 +489,4 @@ class ReadOnlyLog(AppendLog):
         raise JobDirectoryError(f"{self.path} was opened to be read only")
 
     def truncate(self, size: int) -> None:
-        """Do nothing, because what looks torn may be what the other process is writing now."""
+        """Do nothing: an incomplete record may be one that the other process is still writing."""

@@ -1,50 +1,51 @@
-"""Every error that PyBOINC raises, and the exit code each one ends a program with.
+"""PyBOINC's exceptions, each with the exit code that it gives a program that does not catch it.
 
     PyboincError
-    |-- ConfigurationError          a wrong setting, an unknown backend or fault              2
-    |-- EncodeError                 an input or output that can not travel                    2
+    |-- ConfigurationError          an invalid setting, an unknown backend or fault           2
+    |-- EncodeError                 an input or output that can not be serialised             2
     |-- RejectedResult              bytes that the safe loader refused                        1
-    |-- RejectedArchive             a slave's code that the project's key has not signed      2
-    |-- RejectedRequest             a message that is no client's request                     1
-    |-- SlaveError                  a slave used the library in a way that can not work       1
+    |-- RejectedArchive             a slave's code that is not signed by the project's key    2
+    |-- RejectedRequest             a message that is not a BOINC client's request            1
+    |-- SlaveError                  a slave misused the library                               1
     |-- JobDirectoryError           the job directory can not be used                         2
     |   |-- DirectoryBusy           another master holds it                                   3
     |   `-- DirectoryDamaged        what is on disk is not what was written                   2
-    |-- CheckpointMismatch          of another program, another input, or another directory   4
-    |   `-- ReplayMismatch          handle_result made other calls on replay                  4
-    |-- JobsFailed                  some jobs can not be done                                 1
-    |-- FirstJobsFailed             the first jobs failed alike, the rest is not tried        1
+    |-- CheckpointMismatch          the saved state belongs to another program or input       4
+    |   `-- ReplayMismatch          handle_result submitted different jobs on replay          4
+    |-- JobsFailed                  some jobs failed for good                                 1
+    |-- FirstJobsFailed             the first jobs all failed, so the rest were not tried     1
     |-- BackendError                the project behind the backend can not be reached         3
     `-- Interrupted                 ^C; also a KeyboardInterrupt                            130
 
-:class:`NoMasterHere` is not among them, because programs must not catch it.
+A *master* is the user's program that submits jobs; a *slave* is the program that computes one.
+:class:`NoMasterHere` is outside this hierarchy, because programs must not catch it.
 
-A message names the object, the cause and the next step.  Each class also has a built-in base, such
-as ``ValueError`` or ``OSError``, so that programs can catch it without an import from PyBOINC.
+Each message names the object, the cause and the next step.  Most classes also derive from a
+built-in exception, such as ``ValueError``, so that programs can catch them without importing them.
 
-This file travels to volunteers with the slave half: standard library, Python 3.8.
+This file is sent to volunteers, so it must run on Python 3.8 with only the standard library.
 """
 
 from __future__ import annotations
 
 
 class PyboincError(Exception):
-    """The base of everything that PyBOINC raises.
+    """The base class of PyBOINC's errors.
 
-    ``exit_code`` is what a program that does not catch it ends with.
+    ``exit_code`` is the exit status of a program that does not catch the error.
     """
 
     exit_code = 1
 
 
 class ConfigurationError(PyboincError, ValueError):
-    """A setting, flag, backend or fault that does not exist, or a value that it can not have."""
+    """An unknown setting, flag, backend or fault, or an invalid value for one."""
 
     exit_code = 2
 
 
 class EncodeError(PyboincError, TypeError):
-    """A value that can not travel to a slave or back, with the path of the attribute at fault."""
+    """A value that can not be sent to or from a slave; ``path`` names the offending attribute."""
 
     exit_code = 2
 
@@ -54,7 +55,7 @@ class EncodeError(PyboincError, TypeError):
 
 
 class RejectedResult(PyboincError, ValueError):
-    """Bytes that the safe loader refused: why (``reason``) and where (``offset``, bytes)."""
+    """Bytes that the safe loader refused, with the ``reason`` and the byte ``offset``."""
 
     def __init__(self, reason: str, offset: int | None = None) -> None:
         where = "" if offset is None else " (at byte %d)" % offset
@@ -64,13 +65,13 @@ class RejectedResult(PyboincError, ValueError):
 
 
 class RejectedArchive(PyboincError, ValueError):
-    """A slave's archive that was not signed by the project's key, or a file that is no key."""
+    """A slave's archive that is not signed by the project's key, or an invalid key file."""
 
     exit_code = 2
 
 
 class RejectedRequest(PyboincError, ValueError):
-    """A message to a served project that is no request of a BOINC client."""
+    """An HTTP message to a served project that is not a valid request from a BOINC client."""
 
 
 class SlaveError(PyboincError, RuntimeError):
@@ -78,11 +79,11 @@ class SlaveError(PyboincError, RuntimeError):
 
 
 class NoMasterHere(BaseException):
-    """``pyboinc_master`` was called where it may not start anything, such as in a slave.
+    """``pyboinc_master`` was called where it must not submit jobs, such as in a slave.
 
-    That happens when a slave imports a function from the master's file, whose last lines call
-    ``pyboinc_master``.  The error ends the import there; everything above the call is defined.  It
-    is no ``Exception``, because a program that catches these would go on without any results.
+    This happens when a slave imports a function from the master's file, whose last lines call
+    ``pyboinc_master``.  The error stops the import with everything above the call defined.  It is
+    not an ``Exception``, because a program with ``except Exception`` would go on without results.
     """
 
 
@@ -109,11 +110,11 @@ class CheckpointMismatch(PyboincError, ValueError):
 
 
 class ReplayMismatch(CheckpointMismatch):
-    """On replay the program made a call that differs from the recorded one."""
+    """A restarted program submitted a job that differs from the one recorded earlier."""
 
 
 class JobsFailed(PyboincError):
-    """Some jobs can not be done; the message shows each distinct cause once.
+    """Some jobs failed for good; the message shows each distinct cause once.
 
     ``failures`` is the tuple of :class:`pyboinc.Failure` objects, one for each job.
     """
@@ -124,7 +125,7 @@ class JobsFailed(PyboincError):
 
 
 class FirstJobsFailed(PyboincError):
-    """The first jobs all failed alike, so the others are not tried until the cause is mended.
+    """The first jobs all failed in the same way, so the rest wait until the cause is fixed.
 
     ``failures`` is the tuple of :class:`pyboinc.Failure` objects of the jobs that were tried.
     """

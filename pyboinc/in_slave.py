@@ -1,19 +1,19 @@
-"""Tells a slave from a master, and replaces the names in a slave that only masters have."""
+"""Detects slave processes (which compute one job), and stubs out the master-only API in them."""
 
 from __future__ import annotations
 
 from importlib import import_module
 
 TYPE_CHECKING = False
-if TYPE_CHECKING:  # the module typing takes longer to import than a slave's half of this
+if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave's modules
     from typing import Any
 
 IN_SLOT = "PYBOINC_SLOT"
-"""The environment variable with the slave's slot; slaves and processes that they start have it."""
+"""The environment variable that holds a slave's slot directory; its child processes inherit it."""
 
 
 def master_only_stub(name: str) -> Any:
-    """Return what a slave gets for *name*, which only masters have: it raises when it is called."""
+    """Return a stand-in for the master-only *name*, which can be imported but raises if called."""
 
     def refuse(*_: Any, **__: Any) -> Any:
         errors = import_module("pyboinc.errors")

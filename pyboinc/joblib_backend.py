@@ -1,10 +1,10 @@
-"""A backend of joblib that has volunteers do the work, also for scikit-learn, which uses joblib.
+"""A joblib backend that runs the work on volunteers' computers, for example for scikit-learn.
 
     with joblib.parallel_config(backend=PyboincBackend()):
         search.fit(X, y)
 
-It takes the keywords of :class:`pyboinc.Executor`, and passes each call on to such an executor.  So
-results of earlier runs are used again, even if other calls are new.
+The backend takes the keyword arguments of :class:`pyboinc.Executor`, and forwards each call to such
+an executor.  Results of earlier runs are therefore reused, even when other calls are new.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBac
 from pyboinc.executor.executor import Executor
 
 _CLAIMED_PARALLEL_JOBS = 10_000
-"""We tell joblib that so many jobs run at once, so that the executor gets many calls together."""
+"""The parallelism that we report to joblib, so that it hands the executor many calls at once."""
 
 _CONTEXT_ARGUMENTS = frozenset({"callback_ctx", "caller", "candidate_progress", "split_progress"})
-"""Arguments of scikit-learn that tell a call its place in a search, for messages and callbacks."""
+"""Arguments by which scikit-learn tells a call its position in a search, for progress reports."""
 
 _NOTE_ON_LOST_WRITES = (
     "PyBOINC: a job has a copy of a part of a memory-mapped array, and what it writes there would "
@@ -34,7 +34,7 @@ _NOTE_ON_LOST_WRITES = (
 
 
 class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
-    """A backend that has an executor do the calls of each ``Parallel``."""
+    """Runs the calls of each ``joblib.Parallel`` on a :class:`pyboinc.Executor`."""
 
     supports_retrieve_callback = True
     default_n_jobs = -1
@@ -44,21 +44,21 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
         self._settings = settings
 
     def effective_n_jobs(self, n_jobs: int) -> int:
-        """Return how many calls run at once here; scikit-learn starts as many threads."""
+        """Return the local parallelism, from which scikit-learn derives its number of threads."""
         return 1 if n_jobs == 1 else os.cpu_count() or 1
 
     def configure(
         self, n_jobs: int = 1, parallel: Any = None, prefer: str | None = None, **_: object
     ) -> int:
-        """Prepare an executor for *parallel*, unless it prefers threads.
+        """Create an executor for *parallel*, or fall back to threads if it prefers them.
 
-        Steps of one fit, such as the trees of a forest, do: they share memory, so joblib runs them
-        in threads of this process.
+        The steps of a single fit, such as the trees of a forest, prefer threads because they share
+        memory.
         """
         if prefer == "threads":
             raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
         self.parallel = parallel
-        self._pool = Executor(**self._settings)
+        self._executor = Executor(**self._settings)
         return 1 if n_jobs == 1 else _CLAIMED_PARALLEL_JOBS
 
     def submit(
@@ -68,7 +68,7 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
         items = [_without_context(*item) for item in func.items]
         batch = _BatchResults(
             [
-                self._pool.submit(
+                self._executor.submit(
                     call,
                     *map(_as_shared, args),
                     **{name: _as_shared(value) for name, value in keywords.items()},
@@ -83,22 +83,22 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
     apply_async = submit  # its name before joblib 1.5
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
-        """Return the results of a batch, or raise what one of its calls has raised."""
+        """Return the results of a batch, or re-raise the exception of one of its calls."""
         return out.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        """Cancel all calls: one of them has raised an exception."""
-        self._pool.shutdown(wait=False, cancel_futures=True)
+        """Cancel all calls; joblib asks for this after one of them raises an exception."""
+        self._executor.shutdown(wait=False, cancel_futures=True)
         if ensure_ready:
-            self._pool = Executor(**self._settings)
+            self._executor = Executor(**self._settings)
 
     def terminate(self) -> None:
-        """Take no more calls; the project runs on for a moment, as another search may follow."""
-        self._pool.shutdown(wait=False)
+        """Stop accepting calls.  The project stays up briefly, in case another search follows."""
+        self._executor.shutdown(wait=False)
 
 
 class _BatchResults(Future[list[Any]]):
-    """The results of some calls, or the first exception."""
+    """A future for several calls, which resolves to their results or to the first exception."""
 
     def __init__(self, calls: list[Future[Any]]) -> None:
         super().__init__()
@@ -112,14 +112,14 @@ class _BatchResults(Future[list[Any]]):
             return
         try:
             self.set_result([call.result() for call in self._calls])
-        except BaseException as error:  # noqa: BLE001  # it is the answer
+        except BaseException as error:  # noqa: BLE001  # passed on to joblib through the future
             if isinstance(error, ValueError) and "read-only" in str(error):
                 error.add_note(_NOTE_ON_LOST_WRITES)
             self.set_exception(error)
 
 
 class _MappedFile:
-    """A memory-mapped file of the program; jobs map the file itself, as joblib's processes do."""
+    """Pickles as a ``numpy.memmap`` of the same file, so jobs share it as joblib's workers do."""
 
     def __init__(self, array: Any) -> None:
         self._arguments = str(array.filename), array.dtype, "r+", array.offset, array.shape
@@ -130,10 +130,10 @@ class _MappedFile:
 
 
 def _as_shared(value: Any) -> Any:
-    """Return *value* in the form that a call gets: it can write into a memory-mapped array.
+    """Prepare an argument for a job, so that writes to a memory-mapped array reach its file.
 
-    If *value* is only a part of such an array, the call gets a read-only copy, because the program
-    would not see what is written into a copy.
+    A slice of such an array can only be sent as a copy.  It is made read-only, because the program
+    would never see writes to the copy.
     """
     numpy = sys.modules.get("numpy")
     if numpy is None or not isinstance(value, numpy.memmap) or not value.flags.writeable:
@@ -148,11 +148,11 @@ def _as_shared(value: Any) -> Any:
 def _without_context(
     function: Any, arguments: Sequence[Any], keywords: Mapping[str, Any]
 ) -> tuple[Any, Sequence[Any], Mapping[str, Any]]:
-    """Return a call of scikit-learn's without what does not affect its result.
+    """Strip the details that don't affect the result from a call made by scikit-learn.
 
-    Its place in a search is left out: with it the same call would count as a new one as soon as the
-    search has more candidates.  The program's filters of warnings can't travel, so they are
-    replaced, too.  Other calls stay as they are.
+    The call's position in a search is dropped; otherwise adding candidates would make identical
+    calls look new.  The program's warning filters can't be serialised, so they are reset.  Calls
+    from other libraries are returned unchanged.
     """
     if not getattr(function, "__module__", "").startswith("sklearn."):
         return function, arguments, keywords

@@ -1,12 +1,11 @@
-"""PyBOINC's messages on stderr, and its log ``.pyboinc/log``.
+"""Writes PyBOINC's messages to stderr and to the log file ``.pyboinc/log`` in the job directory.
 
-A message that can't be written never stops the program, because the batch is worth more.  The
-terminal may be gone, the pipe may have no reader, and the disk may be full.
+A failure to write a message (a closed terminal, a broken pipe, a full disk) never stops the
+program, because finishing its jobs matters more.
 
-The log in the job directory says what happened and when.  Processes write to it with the standard
-library's ``logging``.  Keepers and fork servers must stay small, so they don't: the project's
-process writes for them.  The log has a line for each job only with ``--verbose``.  It never has
-anything secret: no keys, no inputs, no outputs.
+Several processes append to the log file through ``logging``.  The helper processes that start jobs
+(keepers and fork servers) must stay small, so the project's process logs on their behalf.  Jobs are
+logged individually only with ``--verbose``.  Keys, inputs and outputs are never logged.
 """
 
 from __future__ import annotations
@@ -19,65 +18,65 @@ from pathlib import Path
 from pyboinc.printed import printable
 
 MAX_LOG_BYTES = 1 << 20
-"""When the log is about as large as this, it is renamed to ``log.1``, and a new one begins."""
+"""Above this size the log is renamed to ``log.1``, and a new log is started."""
 
-# This logger does not come from getLogger().  So the user's program can't change its settings, and
-# our lines don't appear in the program's own logs.
+# Created directly rather than with getLogger(), so that the user's logging configuration does not
+# affect it, and our lines don't appear in the program's own logs.
 log = logging.Logger("pyboinc", logging.INFO)
 log.addHandler(logging.NullHandler())
 
 
 def say(text: str) -> None:
-    """Print *text* as a line on stderr, and in the log if there is one."""
+    """Print *text* as a line on stderr, and record it in the log."""
     log.info("says: %s", text, extra={"said": True})
     _print(text)
 
 
 def _print(text: str) -> None:
-    """Write *text* as a line to stderr, at once."""
+    """Write *text* as a line to stderr, and flush it."""
     if sys.stderr is None:
-        return  # it was closed when Python began (2>&-); print would write to stdout
+        return  # stderr was closed at startup (2>&-); print() would fall back to stdout
     text = printable(text)
     try:
         print(text, file=sys.stderr, flush=True)
     except RuntimeError:
-        # ^C came while another line was printed, and the buffer of stderr is still in use.
+        # A reentrant call: ^C arrived during another print, which still holds stderr's buffer.
         os.write(sys.stderr.fileno(), f"{text}\n".encode())
     except (OSError, ValueError):
         silence_stderr()
 
 
 def silence_stderr() -> None:
-    """Replace stderr by /dev/null.
+    """Redirect a broken stderr to /dev/null.
 
-    Otherwise the next line, or the text in the buffer that Python writes at the end, would raise
-    another error and change the program's exit code.
+    Otherwise the next message, or Python's final flush at exit, would raise another error and
+    change the program's exit code.
     """
     try:
         descriptor = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
         os.dup2(descriptor, sys.stderr.fileno())
         os.close(descriptor)
     except (OSError, ValueError):
-        pass  # the program has closed stderr, or replaced it by an object without a file
+        pass  # the program closed stderr, or replaced it with an object that has no descriptor
 
 
 class _FileHandler(logging.Handler):
-    """Appends lines to a file that other processes write, too; ignores errors of the disk."""
+    """Appends lines to a file that is shared with other processes, ignoring I/O errors."""
 
     def __init__(self, path: Path) -> None:
         super().__init__()
         self._path = os.fspath(path)
-        self._identity: tuple[int, int] | None = None
+        self._folder_identity: tuple[int, int] | None = None
 
     def emit(self, record: logging.LogRecord) -> None:
         """Append a line in a single write, so that lines of several processes don't mix."""
         identity = _identity_of(os.path.dirname(self._path))
-        self._identity = self._identity or identity
-        if identity is None or identity != self._identity:
-            return  # the job directory was moved, and another one may be at its path
+        self._folder_identity = self._folder_identity or identity
+        if identity is None or identity != self._folder_identity:
+            return  # the job directory was moved, and a different one may now have its path
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
-            # The file is opened each time, because another process may have renamed it.
+            # Reopen for every line, because another process may have rotated the file.
             descriptor = os.open(self._path, flags | os.O_CLOEXEC, 0o600)
             try:
                 if os.fstat(descriptor).st_size > MAX_LOG_BYTES:
@@ -102,15 +101,15 @@ class _StderrHandler(logging.Handler):
     """Prints records, except those of :func:`say`, which are on stderr already."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write a line."""
+        """Print *record* on stderr."""
         if not getattr(record, "said", False):
             _print(self.format(record))
 
 
 def start_log(folder: Path, process_name: str, verbose: bool) -> None:
-    """Log into the folder *folder*; lines begin with *process_name*, the name of this process.
+    """Start logging to the file ``log`` in *folder*, tagging each line with *process_name*.
 
-    With *verbose* there are more lines, and all of them appear on stderr, too.
+    *verbose* enables debug messages, and copies the log to stderr.
     """
     line = f"%(asctime)s.%(msecs)03d {process_name}[{os.getpid()}] %(levelname)s %(message)s"
     log.handlers[:] = [_FileHandler(folder / "log")]

@@ -1,9 +1,8 @@
-"""Makes texts, names and commands safe to print.
+"""Makes text safe to print on a terminal, and quotes commands for pasting into a shell.
 
-Names of files and hosts, error messages and outputs may come from strangers.  Printed as they are,
-they could move the cursor, erase or forge lines, or show their letters in another order.  So every
-text for people passes through this module.  It also quotes commands, so that people can copy them
-into a shell whatever names they have in them.
+File names, host names, error messages and outputs may come from untrusted computers.  Printed
+unescaped, they could move the cursor, erase or forge lines, or reorder characters.  All text shown
+to users therefore passes through this module.
 """
 
 from __future__ import annotations
@@ -16,13 +15,13 @@ from contextlib import contextmanager
 from shlex import quote
 
 _MAX_LINE_CHARACTERS = 400
-"""A longer line of a stranger's is cut."""
+"""Lines of untrusted output are truncated to this length."""
 
 _ALLOWED_BLANKS = (
     "\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
     "\u202f\u205f\u3000\u200c\u200d"
 )
-"""Blanks, and two joiners that some scripts need: Python says that they are not printable."""
+"""Spaces, and two joiners that some writing systems need; ``str.isprintable`` rejects them."""
 
 _NOT_ASCII = re.compile(r"[^ -~\n\t]")
 
@@ -38,19 +37,19 @@ def printable_line(text: str) -> str:
 
 
 def excerpt(text: str) -> str:
-    """Return the output of a stranger's program, safe to print and with long lines cut."""
+    """Return untrusted output in a form that is safe to print, with long lines truncated."""
     return "\n".join(map(excerpt_line, text.split("\n")))
 
 
 def excerpt_line(text: str) -> str:
-    """Return the output of a stranger's program as one line, cut if it is long."""
+    """Return untrusted output as a single printable line, truncated if it is long."""
     return printable_line(
         text if len(text) <= _MAX_LINE_CHARACTERS else f"{text[:_MAX_LINE_CHARACTERS]}..."
     )
 
 
 def shorten_list(names: Sequence[str], max_shown: int, between: str = ", ") -> str:
-    """Return the first *max_shown* names, and how many others there are: ``a, b and 3 more``."""
+    """Join the first *max_shown* names and count the rest: ``a, b and 3 more``."""
     others = f" and {len(names) - max_shown} more" if len(names) > max_shown else ""
     return between.join(names[:max_shown]) + others
 
@@ -63,9 +62,9 @@ def pluralize(number: int, singular: str, plural: str = "") -> str:
 
 @contextmanager
 def ending_without_reader() -> Iterator[None]:
-    """End the process quietly if nobody reads its stdout any more, as in ``... --help | head -1``.
+    """Exit quietly if stdout is a broken pipe, as in ``... --help | head -1``.
 
-    For the verbs of ``pyboinc`` click does this.
+    The subcommands of ``pyboinc`` don't need this, because click already handles it.
     """
     try:
         try:
@@ -73,7 +72,7 @@ def ending_without_reader() -> Iterator[None]:
         finally:
             print(end="", flush=True)
     except BrokenPipeError:
-        # Python writes the rest of the buffer when it ends; that must not fail again.
+        # Python flushes stdout again at exit, and that flush must not fail too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         sys.exit(1)
 
@@ -88,7 +87,7 @@ def _letter_or_escape(match: re.Match[str]) -> str:
 
 
 def shell_quote(*words: object) -> str:
-    """Return *words* as they are typed in a shell: quoted where that is needed."""
+    """Join *words* into a shell command, quoting them where necessary."""
     return " ".join(map(_quote_word, map(str, words)))
 
 
@@ -107,5 +106,5 @@ def _shell_escape(byte: int) -> str:
 
 
 def escape_for_crontab(command: str) -> str:
-    """Return *command* as it stands in a crontab, where a bare ``%`` would end it."""
+    """Escape *command* for a crontab, where a bare ``%`` would end it."""
     return command.replace("%", r"\%")

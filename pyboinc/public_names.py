@@ -1,7 +1,7 @@
-"""Imports each of pyboinc's public names when it is first used.
+"""Imports the public names of the ``pyboinc`` package lazily, on first use.
 
-They can't all be imported at once: a slave on a volunteer's computer has only the slave half of
-this package, and a master should not wait for modules that it does not need.
+Eager imports would not work: a slave (the program that computes a job on a volunteer's computer)
+has only part of this package.  They would also slow down a master (the program that submits jobs).
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from importlib import import_module
 from pyboinc.in_slave import IN_SLOT, master_only_stub
 
 TYPE_CHECKING = False
-if TYPE_CHECKING:  # the module typing takes longer to import than a slave's half of this
+if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave's modules
     from typing import Any
 
 __version__ = "0.1.0"
 
 _MASTER_MODULES = ("master.functions", "executor.executor")
-"""Modules for masters only; they take long to import."""
+"""The modules that only masters need, which are slow to import."""
 
 MODULE_BY_NAME = {
     "Executor": "executor.executor",
@@ -38,9 +38,9 @@ MODULE_BY_NAME = {
     "pyboinc_save_checkpoint": "slave",
     "pyboinc_send_trickle_up": "slave",
 }
-"""The module of each name, within the package."""
+"""Maps each public name to its module, relative to the package."""
 
-# A star import would hide Python's own.
+# Executor is left out, because a star import would shadow concurrent.futures.Executor.
 __all__ = [name for name in MODULE_BY_NAME if name != "Executor"]
 
 
@@ -54,12 +54,12 @@ def __getattr__(name: str) -> Any:
             raise
         value = master_only_stub(name)
     except AttributeError as error:
-        # `from pyboinc import ...` would replace its message by one that says nothing of the cause.
+        # `from pyboinc import ...` would replace an AttributeError's message with a generic one.
         raise ImportError(str(error)) from error
     except KeyboardInterrupt:
         if MODULE_BY_NAME[name] not in _MASTER_MODULES:
             raise
-        _end_by_interrupt()
+        _exit_after_interrupt()
     setattr(sys.modules["pyboinc"], name, value)
     return value
 
@@ -67,18 +67,18 @@ def __getattr__(name: str) -> Any:
 def _import_name(name: str) -> Any:
     module, in_slave = MODULE_BY_NAME[name], IN_SLOT in os.environ
     if in_slave and module in _MASTER_MODULES:
-        return master_only_stub(name)  # a slave must not wait until all of a master is imported
+        return master_only_stub(name)  # spare the slave the slow import
     if not in_slave and module in ("backends", *_MASTER_MODULES):
         import_module("pyboinc.master").refuse_windows()
         import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
     return getattr(import_module("pyboinc." + module), name)
 
 
-def _end_by_interrupt() -> None:
-    """End the program with a message, because a traceback of our imports helps nobody."""
+def _exit_after_interrupt() -> None:
+    """Exit with a short message after ^C, instead of a traceback through our imports."""
     sys.stderr.write("pyboinc: stopped before any job was made; run the same command to start\n")
-    if hasattr(sys, "ps1"):  # sys.exit() would end Python's prompt, with all that was typed there
-        raise  # noqa: PLE0704  the interrupt, which the caller has caught
+    if hasattr(sys, "ps1"):  # sys.exit() would close an interactive session
+        raise  # noqa: PLE0704  the KeyboardInterrupt that the caller is handling
     sys.exit(130)
 
 
@@ -87,10 +87,10 @@ def __dir__() -> list[str]:
 
 
 def _record_reads_of_master() -> None:
-    """If this process is a master, begin to note which files its program reads.
+    """If this process is a master, start recording which files its program reads.
 
-    That can't wait until the master's half is imported: after ``import pyboinc`` that happens only
-    when the program uses a name from it.
+    Recording must start at ``import pyboinc``.  The master's modules are imported only when the
+    program first uses one of their names, and by then it may already have read files.
     """
     program = getattr(sys.modules.get("__main__"), "__file__", None)
     if IN_SLOT in os.environ or os.name != "posix" or not isinstance(program, str):
@@ -104,10 +104,10 @@ def _record_reads_of_master() -> None:
         try:
             import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
             import_module("pyboinc.reuse.program_reads").start_recording()
-        except ModuleNotFoundError:  # a volunteer's computer has the slave's half alone
+        except ModuleNotFoundError:  # these modules are not sent to volunteers
             pass
         except KeyboardInterrupt:
-            _end_by_interrupt()
+            _exit_after_interrupt()
 
 
 _record_reads_of_master()

@@ -1,12 +1,12 @@
-"""The pytest plugin, with which users test their programs on emulated and simulated volunteers.
+"""A pytest plugin that lets users test their programs on emulated and simulated volunteers.
 
 pytest loads it wherever PyBOINC is installed (entry point ``pytest11``)::
 
     @pytest.mark.pyboinc_seeds(20)
-    def test_it_stands_everything(pyboinc_simulate):
+    def test_survives_faults(pyboinc_simulate):
         pyboinc_simulate("app_master.py", failure_rate=0.3, master_crashes=3)
 
-The report of a failing test has its seed, and the commands that repeat it.
+The report of a failing test includes its seed and the commands that reproduce it.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the marker known."""
+    """Register the ``pyboinc_seeds`` marker."""
     config.addinivalue_line(
         "markers", f"{_SEEDS_MARK}(number): run the test with so many seeds of volunteers"
     )
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Have a marked test run with each of its seeds."""
+    """Parametrise a test marked ``pyboinc_seeds`` with that many consecutive seeds."""
     mark = metafunc.definition.get_closest_marker(_SEEDS_MARK)
     if mark is None:
         return
@@ -70,7 +70,7 @@ def _number_of_seeds(mark: pytest.Mark) -> int:
 
 @pytest.fixture
 def pyboinc_seed(request: pytest.FixtureRequest) -> int:
-    """The seed of everything that goes wrong in this test."""
+    """The random seed for the faults injected in this test."""
     seed: int = request.config.getoption("--pyboinc-seed")
     return seed
 
@@ -80,7 +80,7 @@ def pyboinc_seed(request: pytest.FixtureRequest) -> int:
 
 @dataclass(frozen=True)
 class ProgramRun:
-    """How a program ended: its exit code, and what it printed."""
+    """The exit code and captured output of a finished program."""
 
     exit_code: int
     stdout: str
@@ -88,7 +88,7 @@ class ProgramRun:
 
 
 class EmulatedProject:
-    """A job directory, ``path``, with an emulated project of its own and a ``seed``."""
+    """A job directory (``path``) with its own emulated BOINC project and random ``seed``."""
 
     def __init__(self, path: Path, seed: int, find: Callable[[str], Path]) -> None:
         self.path = path
@@ -96,10 +96,10 @@ class EmulatedProject:
         self._find = find
 
     def add(self, program: str | os.PathLike[str]) -> Path:
-        """Copy the directory of a master *program* here; return where the program is now.
+        """Copy the directory of *program* into this project; return the program's new path.
 
-        Its name is relative to the folder of the test, or to the directory that pytest was started
-        in, or to pytest's ``rootdir``.
+        *program* is relative to the test's folder, to the directory where pytest was started, or to
+        pytest's ``rootdir``.
         """
         from pyboinc_simulator.campaign.program_copy import Program
 
@@ -118,7 +118,7 @@ class EmulatedProject:
     def run(self, program: str | os.PathLike[str], *arguments: str) -> ProgramRun:
         """Run a master *program* as ``python`` would, on the local emulator.
 
-        Add the program first if it is not here.  A second run continues the batch.
+        The program is added first if necessary.  Running it again resumes its jobs.
         """
         name = Path(program).name
         if not (self.path / name).exists():
@@ -138,7 +138,7 @@ def pyboinc_project(
     """A fresh job directory with an emulated project: its ``path``, its ``seed``, and ``run``.
 
     ``run("app_master.py", "--failure-rate=0.2")`` runs a master program there, and returns its
-    ``exit_code``, ``stdout`` and ``stderr``.  Called again it goes on.
+    ``exit_code``, ``stdout`` and ``stderr``.  A second call resumes the first run.
     """
     return EmulatedProject(
         tmp_path / "project", pyboinc_seed, lambda name: _find_program(request, name)
@@ -150,7 +150,7 @@ def pyboinc_project(
 
 @pytest.fixture(scope="session")
 def _simulations() -> Iterator[Any]:
-    """The simulator, kept for the whole run of pytest because it takes a while to start."""
+    """The simulator, shared by the whole test session because it is slow to start."""
     from pyboinc_simulator.campaign.for_pytest import Simulations
 
     simulations = Simulations()
@@ -162,12 +162,12 @@ def _simulations() -> Iterator[Any]:
 def pyboinc_simulate(
     _simulations: Any, pyboinc_seed: int, request: pytest.FixtureRequest
 ) -> Callable[..., Simulated]:
-    """A function that runs a master program on simulated volunteers; faults must change nothing.
+    """A function that checks on simulated volunteers that faults don't change a program's answer.
 
     ``pyboinc_simulate("app_master.py", hosts=50, failure_rate=0.3, master_crashes=3)``: the
     keywords are flags of ``pyboinc simulate``; ``arguments=["--size=4"]`` are the program's own.
-    The test fails if the program gives another answer than without faults.  Else the (last) run is
-    returned: ``stdout``, ``exit_code``, ``days``, ``jobs``, ``failed``, ``retries``,
+    The test fails if the answer differs from that of a run without faults.  Otherwise the last run
+    is returned, with ``stdout``, ``exit_code``, ``days``, ``jobs``, ``failed``, ``retries``,
     ``killed_before`` and ``not_compared``.
     """
 
@@ -190,7 +190,7 @@ def pyboinc_simulate(
 
 
 def _find_program(request: pytest.FixtureRequest, name: str) -> Path:
-    """Return the path of the program *name*, beside the test or where pytest was started."""
+    """Find the program *name* next to the test, in pytest's start directory or in its rootdir."""
     config = request.config
     places = (request.path.parent, config.invocation_params.dir, config.rootpath)
     paths = [place / name for place in places]
@@ -202,13 +202,13 @@ def _find_program(request: pytest.FixtureRequest, name: str) -> Path:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Iterator[None]:
-    """Add the seed, and the commands that repeat it, to the report of a failing test."""
+    """Add the seed and the commands that reproduce the failure to a failing test's report."""
     report: pytest.TestReport = yield  # type: ignore[assignment]  # what the wrapped hooks made
     seed = getattr(item, "funcargs", {}).get(_SEED_FIXTURE)
     if report.failed and seed is not None:
         mark = item.get_closest_marker(_SEEDS_MARK)
-        number = seed if mark is None else item.config.getoption("--pyboinc-seed")
-        lines = [f"seed {seed}", f"repeat:  pytest '{item.nodeid}' --pyboinc-seed {number}"]
+        first_seed = seed if mark is None else item.config.getoption("--pyboinc-seed")
+        lines = [f"seed {seed}", f"repeat:  pytest '{item.nodeid}' --pyboinc-seed {first_seed}"]
         lines += [f"simulated:  {command}" for command in item.stash.get(_REPEAT_COMMANDS, [])]
         report.sections.append(("PyBOINC", "\n".join(lines)))
     return report  # type: ignore[return-value]  # as above

@@ -1,7 +1,7 @@
-"""Removes trees that are hard to remove, because they are very deep or lack permissions.
+"""Removes directory trees, even if they are extremely deep or lack write permission.
 
-Keepers import this module, and they have to start quickly.  So it imports little, and only from the
-standard library.
+The processes that supervise jobs (keepers) import this module and must start quickly, so it uses
+only a minimum of the standard library.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ if TYPE_CHECKING:
 
 
 def remove(path: str) -> None:
-    """Remove the file, link or directory *path* with all that is in it.
+    """Remove the file, link or directory *path*, recursively.
 
-    A tree may be so deep that its paths are too long for the system, or a recursion too deep for
-    Python.  So the entries of each directory are moved up into *path* before it is removed.
+    A tree may be deep enough to exceed the system's path length limit or Python's recursion limit.
+    So it is flattened: subdirectories are moved up into *path* before their parent is removed.
     """
-    if _unlink_unless_directory(path):
+    if _try_unlink(path):
         return
     free_names = _free_names(path)
     _make_writable(path)
     while names := os.listdir(path):
         for name in names:
-            _remove_or_empty(f"{path}/{name}", free_names)
+            _remove_one_level(f"{path}/{name}", free_names)
     os.rmdir(path)
 
 
-def _unlink_unless_directory(path: str) -> bool:
+def _try_unlink(path: str) -> bool:
     """Remove a file or a link; return False for a directory."""
     try:
         os.unlink(path)
@@ -42,22 +42,22 @@ def _unlink_unless_directory(path: str) -> bool:
 
 
 def _make_writable(path: str) -> None:
-    """Let this user read and change a directory, which its maker may have forbidden."""
+    """Give the owner full access to a directory, whose creator may have restricted it."""
     try:
         os.chmod(path, 0o700)
     except PermissionError:
-        pass  # it belongs to another user, but our group may have the permission
+        pass  # it belongs to another user, but our group may still have access
 
 
 def _free_names(directory: str) -> Iterator[str]:
-    """Return an iterator over paths in *directory* at which nothing lies."""
+    """Return an endless iterator of unused paths in *directory*."""
     paths = (f"{directory}/.{number}" for number in count())
     return (path for path in paths if not os.path.lexists(path))
 
 
-def _remove_or_empty(path: str, free_names: Iterator[str]) -> None:
-    """Remove a file; or move the entries of a directory to *free_names*, and remove that."""
-    if _unlink_unless_directory(path):
+def _remove_one_level(path: str, free_names: Iterator[str]) -> None:
+    """Remove a file or directory, first moving any subdirectories out to *free_names*."""
+    if _try_unlink(path):
         return
     _make_writable(path)
     for name in os.listdir(path):

@@ -1,4 +1,4 @@
-"""``python -m pyboinc.slave_volunteer``, as app versions that were made by hand call it."""
+"""The entry point ``python -m pyboinc.slave_volunteer``, which hand-built app versions call."""
 
 import sys
 

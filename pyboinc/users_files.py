@@ -1,4 +1,4 @@
-"""Tells the user's files from those of the system, of Python and of installed packages."""
+"""Distinguishes the user's own files from those of the system, Python and installed packages."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _SYSTEM_FOLDERS = (
 )
 
 _SHARED_MEMORY = "/dev/shm/"
-"""Users may have files here, although it is a folder in /dev."""
+"""An exception to _SYSTEM_FOLDERS: users may keep files in this part of /dev."""
 
 LOG_FILE_NAME = re.compile(r"(?<![^\W_])logs?(/|[\W\d_]*(\.[a-z]+)?$)", re.IGNORECASE)
-"""It finds names of logs: run.log, log.txt, train_log2.txt, logs/1.txt; not log_likelihood.csv."""
+"""Matches log names (run.log, log.txt, train_log2.txt, logs/1.txt), but not log_likelihood.csv."""
 
 _FOLDERS_OF_PYTHON = ("bin", "lib", "lib64", "include", "share", "etc")
 
@@ -30,8 +30,8 @@ _FOLDERS_OF_PYTHON = ("bin", "lib", "lib64", "include", "share", "etc")
 def _installed_folders() -> tuple[str, ...]:
     """Return the directories of Python, of installed packages and of PyBOINC.
 
-    All of ``sys.prefix`` would be too much, because users may keep programs in the folder of an
-    environment.
+    This does not cover all of ``sys.prefix``, because users may keep their own programs in the
+    folder of a virtual environment.
     """
     prefixes = {sys.prefix, sys.base_prefix}
     folders = {os.path.join(prefix, part) for prefix in prefixes for part in _FOLDERS_OF_PYTHON}
@@ -44,7 +44,7 @@ def _installed_folders() -> tuple[str, ...]:
 
 @lru_cache(maxsize=4096)
 def is_users_file(path: str) -> bool:
-    """Return whether the absolute *path* is the user's, and so is the file that it may link to."""
+    """Return whether the absolute *path*, and also its target if it is a link, is the user's."""
     folder, name = os.path.split(path)
     is_link = os.path.islink(path)
     real = os.path.realpath(path) if is_link else os.path.join(_real_folder(folder), name)
@@ -57,14 +57,14 @@ _real_folder = lru_cache(maxsize=4096)(os.path.realpath)
 
 
 def users_file(module: object) -> str:
-    """Return the absolute path of the file that *module* was read from; empty if not the user's."""
+    """Return the absolute path of *module*'s file if it is the user's, or else an empty string."""
     file = getattr(module, "__file__", None)
     path = os.path.abspath(file) if isinstance(file, str) else ""
     return path if path and is_users_file(path) else ""
 
 
 def _is_outside_system_and_python(path: str) -> bool:
-    path = os.path.join(path, "")  # with a slash at its end /usr/lib itself matches "/usr/lib/"
+    path = os.path.join(path, "")  # the trailing slash makes /usr/lib itself match "/usr/lib/"
     if (
         "/site-packages/" in path
         or "/dist-packages/" in path
@@ -75,12 +75,12 @@ def _is_outside_system_and_python(path: str) -> bool:
 
 
 def is_of_python(path: str) -> bool:
-    """Return whether *path* is a file of the standard library, as frames of tracebacks name it."""
+    """Return whether *path*, a file name from a traceback, belongs to the standard library."""
     return path.startswith(("<frozen ", os.path.dirname(os.__file__))) and "-packages" not in path
 
 
 def is_shared_folder(folder: str) -> bool:
-    """Return whether *folder* is the home folder, one around it, or one for all, as ``/tmp``."""
+    """Return whether *folder* is the home folder, an ancestor of it, or public like ``/tmp``."""
     home = os.path.join(os.path.realpath(os.path.expanduser("~")), "")
     is_shared = os.stat(folder).st_mode & stat.S_ISVTX
     return bool(is_shared) or home.startswith(os.path.join(os.path.realpath(folder), ""))

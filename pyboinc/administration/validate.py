@@ -1,4 +1,4 @@
-"""``python -m pyboinc.administration.validate``, as scripts of set-up projects call it."""
+"""The old entry point of the validator, which scripts installed in early projects still call."""
 
 import sys
 

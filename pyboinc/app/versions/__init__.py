@@ -1,18 +1,20 @@
-"""Builds the app versions that volunteers get, in the folders that a BOINC server expects.
+"""Builds app versions: the per-platform programs that BOINC clients download and run.
+
+The files are laid out as a BOINC server expects them:
 
     apps/pyboinc/1.0/x86_64-pc-linux-gnu/
         pyboinc_1.0_x86_64-pc-linux-gnu        the main program
-        version.xml                            which of the files is what
+        version.xml                            the role of each file
 
-There are two forms.  The *self-contained* form carries its own Python, and packages such as numpy,
-for Linux and macOS (:mod:`pyboinc.app.versions.self_contained`) and for Windows
-(:mod:`pyboinc.app.versions.windows_exe`); all are built on any computer.  The *python3* form is one
-file of 300 kB with the slave half of PyBOINC; the volunteer's computer has the Python that runs it
-(:mod:`pyboinc.app.versions.python_form`).
+Every app version contains the "slave half" of PyBOINC, the part that runs the user's code on a
+volunteer's computer.  There are two forms, both of which can be built on any computer:
 
-A file can never change: a client does not fetch a file again if it has one of that name, and
-``bin/update_versions`` refuses a changed file.  So each name has app, version and platform in it.
-And whoever builds an app version again must get the same bytes, or give another version number.
+* *self-contained*, with its own Python and packages (:mod:`pyboinc.app.versions.self_contained`);
+* *python3*, one 300 kB file for the volunteer's Python (:mod:`pyboinc.app.versions.python_form`).
+
+Published files are immutable: a client never downloads the same name twice, and
+``bin/update_versions`` rejects a changed file.  Each name therefore includes app, version and
+platform, and a rebuild must either produce the same bytes or use a new version number.
 """
 
 from __future__ import annotations
@@ -47,13 +49,13 @@ _VERSION_FOLDER = re.compile(r"[0-9]+\.[0-9]+")
 
 _MODULES_LABEL = "Modules of packages in it: "
 
-#: Clients need 6.0 or more here; otherwise they offer no shared memory.
+#: Clients only offer shared memory to apps that declare API version 6.0 or later.
 _API_VERSION = "7.0.0"
 
 
 @dataclass(frozen=True, slots=True)
 class AppVersion:
-    """One app version for one platform: its names, and the public key that is built in."""
+    """An app version to build for one platform, with the public key that it will trust."""
 
     app: str
     version: str
@@ -62,7 +64,7 @@ class AppVersion:
 
     @property
     def name(self) -> str:
-        """The beginning of the physical names of all its files."""
+        """The common prefix of the physical names of its files."""
         return f"{self.app}_{self.version}_{self.platform}"
 
     @property
@@ -71,12 +73,12 @@ class AppVersion:
         return f"It runs what the key {key_id(self.public_key)} has signed, and nothing else."
 
     def directory(self, output: Path) -> Path:
-        """Return its directory below *output*, as it is in a project."""
+        """Return its directory below *output*, following the layout of a BOINC project."""
         return output / "apps" / self.app / self.version / self.platform
 
 
 class Version(NamedTuple):
-    """An app version: a directory of apps/APP, and a row of the database."""
+    """Identifies an existing app version, either a directory in apps/APP or a database row."""
 
     version: str
     platform: str
@@ -92,7 +94,7 @@ class Version(NamedTuple):
 
 
 def versions_in(folder: Path) -> list[Version]:
-    """Return the app versions that lie in *folder*, as VERSION/PLATFORM."""
+    """Return the app versions found in *folder* as VERSION/PLATFORM subdirectories."""
     if not folder.is_dir():
         return []
     return sorted(
@@ -111,7 +113,7 @@ def system_of(platform: str) -> str:
 
 
 def app_version(app: str, version: str, platform: str, public_key: str) -> AppVersion:
-    """Return the app version; ``ConfigurationError`` for a name that BOINC can't have."""
+    """Return a validated :class:`AppVersion`; raise ``ConfigurationError`` for an invalid name."""
     if not _APP.fullmatch(app):
         raise ConfigurationError(
             f"an app's name is a word of letters, digits and underscores, not {app!r}"
@@ -124,17 +126,17 @@ def app_version(app: str, version: str, platform: str, public_key: str) -> AppVe
         raise ConfigurationError(
             f"there is no platform {platform!r}; there is {', '.join(PLATFORMS)}"
         )
-    modulus_of(public_key)
+    modulus_of(public_key)  # raises if the key is invalid
     return AppVersion(app, version, platform, public_key)
 
 
 def version_xml(
     version: AppVersion, main: str, others: Collection[str] = (), packages: Iterable[str] = ()
 ) -> bytes:
-    """Return the text of version.xml for the program *main* and the *others* files.
+    """Return the version.xml for the program *main* and the additional files *others*.
 
-    Files with a Python in them are sent compressed, to a third of their size.  *packages* are the
-    files in site-packages.
+    Files that contain a Python are marked for gzip transfer, which cuts them to a third of their
+    size.  *packages* lists the files in site-packages.
     """
     files = [
         f"    <file>\n        <physical_name>{name}</physical_name>\n"
@@ -156,9 +158,9 @@ def _top_level_modules(packages: Iterable[str]) -> list[str]:
 
 
 def modules_in(text: bytes) -> frozenset[str] | None:
-    """Return the modules of packages in an app version; *text* is its ``version.xml``.
+    """Return the third-party modules in an app version, given the *text* of its ``version.xml``.
 
-    Return None if an earlier PyBOINC has built it, because then the text does not tell.
+    Return None if it was built by an earlier PyBOINC that did not record them.
     """
     match = re.search(rb"<!-- " + _MODULES_LABEL.encode() + rb"([^<>]*) -->", text)
     if match is None:
@@ -167,21 +169,21 @@ def modules_in(text: bytes) -> frozenset[str] | None:
 
 
 def key_in(text: bytes) -> str:
-    """Return the name of the key that a ``version.xml`` or a main program trusts, or nothing."""
+    """Return the id of the key that a ``version.xml`` or main program trusts; empty if none."""
     match = re.search(rb"the key ([0-9a-f]{16}) has signed", text)
     return match[1].decode() if match else ""
 
 
 def built_for(directory: Path, app: str) -> list[str]:
-    """Return the platforms for which apps/ of *directory* has a version of *app*."""
+    """Return the platforms for which *directory*/apps contains a version of *app*."""
     return sorted({version.platform for version in versions_in(directory / "apps" / app)})
 
 
 def place(version: AppVersion, output: Path, files: Mapping[str, bytes]) -> bool:
     """Write *files* (name -> content) of an app version below *output*.
 
-    Return False if the same files are there already.  Raise ``ConfigurationError`` if other files
-    are there, because volunteers may have them and would never fetch these.
+    Return False if identical files already exist.  Raise ``ConfigurationError`` if different files
+    exist, because volunteers who have downloaded those would never fetch the new ones.
     """
     directory = version.directory(output)
     if directory.exists():

@@ -1,6 +1,6 @@
-"""Compiles Python files before they travel, which saves half a second in each job.
+"""Precompiles the Python files that are sent to volunteers, which saves half a second per job.
 
-The same source always gives the same bytes, whatever else the process has compiled before.
+The output is reproducible: it does not depend on what the process has compiled before.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ import warnings
 from collections.abc import Mapping
 
 _UNCHECKED = (1).to_bytes(4, "little")
-"""The flags of a .pyc file that Python uses without a look at its source (PEP 552)."""
+"""The .pyc flags that make Python use the file without checking its source (PEP 552)."""
 
 _WITHOUT_REFERENCES = 2
-"""A format of marshal whose bytes don't depend on how many references a value has."""
+"""A marshal format version whose output does not depend on reference counts."""
 
 
 def with_compiled(files: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return *files* and their compiled forms in ``__pycache__``.
+    """Return *files* together with their compiled forms in ``__pycache__``.
 
-    The sources stay because some packages read their own, as numba does for its cache.
+    The sources are kept because some packages read their own source, as numba does for its cache.
     """
     result = dict(files)
     for path, data in files.items():
@@ -35,10 +35,10 @@ def with_compiled(files: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 def compiled(files: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return *files*, path -> content, with a .pyc in the place of each .py.
+    """Return *files* (path -> content) with each .py replaced by a .pyc.
 
-    A source stays if this Python can't compile it, because it is a template or for another version.
-    With Python 3.14 a source with constant slices stays, too: our format of marshal has none.
+    A source is kept if it doesn't compile, such as a template or code for another Python version.
+    On Python 3.14 so is a source with constant slices, which our marshal format can't represent.
     """
     result = {}
     for path, data in files.items():

@@ -1,18 +1,18 @@
-/* The main program of an app version for Windows: this launcher, with a zip behind it.
+/* The main program of an app version for Windows.  A zip archive is appended to the compiled exe.
 
-   A BOINC client starts it in a slot.  It unpacks the zip, which holds a whole Python, into
-   SLOT\_runtime, starts that Python with the slave half of PyBOINC, waits for its end, and ends
-   with its exit status.  Without a client it does the same in any directory.
+   A BOINC client starts this launcher in a slot (the task's working directory).  The launcher
+   unpacks the zip, which holds a whole Python, into SLOT\_runtime, runs PyBOINC with that Python,
+   and exits with its status.  Without a client it does the same in the current directory.
 
-   Why Python is a process of its own, in the slot: Windows looks for libraries beside a program
-   before it looks among its own.  Beside this one is the project's directory, where the project's
-   server may put files that nobody has signed.  Beside that Python is what was unpacked here.
+   Python runs as a separate process in the slot because Windows searches a program's own directory
+   for DLLs first.  The launcher is in the project's directory, where the project's server can put
+   unsigned files.  The directory of python.exe contains only what the launcher unpacked.
 
-   Whatever the slave starts is in one job object with Python.  All of it ends when this process
-   ends, however that comes about.  All of it is held while the client says "suspend": Python asks
-   for that, because no program can hold all threads of its own.
+   Python and all its descendants share one job object, so they die whenever this process does.
+   When the client says "suspend", Python asks the launcher to suspend them all, because a process
+   can't suspend all of its own threads.
 
-   launcher.exe is what GCC 12-win32, of Debian 12's gcc-mingw-w64-x86-64, makes of this file by
+   launcher.exe is built from this file with GCC 12-win32, from Debian 12's gcc-mingw-w64-x86-64:
    x86_64-w64-mingw32-gcc -Os -s -Wl,--no-insert-timestamp launcher.c -lntdll   */
 
 #define WIN32_LEAN_AND_MEAN
@@ -20,16 +20,16 @@
 #include <stdio.h>
 
 #define RUNTIME L"_runtime"
-#define LONGEST 4096 /* characters of a path */
-#define MOST 4096    /* processes of a task */
+#define PATH_CHARS 4096
+#define MAX_PROCESSES 4096
 
-/* In ntdll since Windows XP; the documented way is to hold each thread by itself. */
+/* In ntdll since Windows XP; the documented way is to suspend each thread separately. */
 LONG NTAPI NtSuspendProcess(HANDLE process);
 LONG NTAPI NtResumeProcess(HANDLE process);
 
-static HANDLE output;       /* where people look for what a task said */
+static HANDLE output;       /* the task's stderr */
 static BOOL has_client;
-static HANDLE job;          /* of all that the slave starts */
+static HANDLE job;          /* contains Python and all its descendants */
 static STARTUPINFOW start = {.cb = sizeof start};
 
 static void say(const char *text)
@@ -38,8 +38,8 @@ static void say(const char *text)
     WriteFile(output, text, lstrlenA(text), &written, NULL);
 }
 
-/* End, and have the client start this task again in ten minutes. */
-static void end_for_now(const char *why)
+/* Exit, and ask the client to restart this task in ten minutes. */
+static void exit_temporarily(const char *why)
 {
     output = CreateFileW(L"boinc_temporary_exit", GENERIC_WRITE, 0, NULL, CREATE_ALWAYS, 0, NULL);
     say("600\n");
@@ -47,62 +47,62 @@ static void end_for_now(const char *why)
     ExitProcess(0);
 }
 
-/* End, because something can't be done; Windows' own words may be in any language. */
+/* Report an error and exit.  Prints the error code, since Windows' messages are localised. */
 static void fail(const char *what, const wchar_t *path)
 {
-    static char name[3 * LONGEST], text[4 * LONGEST];
+    static char name[3 * PATH_CHARS], text[4 * PATH_CHARS];
     DWORD error = GetLastError();
     BOOL full = error == ERROR_DISK_FULL || error == ERROR_HANDLE_DISK_FULL;
     WideCharToMultiByte(CP_UTF8, 0, path, -1, name, sizeof name, NULL, NULL);
     _snprintf(text, sizeof text - 1, "pyboinc: can not %s %s: Windows' error %lu%s\n",
               what, name, error, full ? ", the disk is full" : "");
     say(text);
-    if (full && has_client) end_for_now("no room for Python on the disk\n");
+    if (full && has_client) exit_temporarily("no room for Python on the disk\n");
     ExitProcess(1);
 }
 
-/* Take the slot, when an earlier process of this task, if there is one, has left it.
+/* Lock the slot, waiting for any earlier process of this task to release it.
 
-   It may be one whose client was killed, and that has not noticed yet. */
-static void occupy(void)
+   Such a process may not have noticed yet that its client was killed. */
+static void lock_slot(void)
 {
     for (int tries = 0; CreateFileW(L"boinc_lockfile", GENERIC_WRITE, 0, NULL, OPEN_ALWAYS, 0, NULL)
                         == INVALID_HANDLE_VALUE; tries++) {
-        if (tries == 350) end_for_now("another process of this task is still running\n");
+        if (tries == 350) exit_temporarily("another process of this task is still running\n");
         Sleep(100);
     }
 }
 
-/* Put *folder*, a separator and *name* together in *path*. */
+/* Write *folder*, a separator and *name* to *path*. */
 static void join(wchar_t *path, const wchar_t *folder, const wchar_t *name)
 {
-    if (lstrlenW(folder) + lstrlenW(name) + 2 > LONGEST) fail("use so long a name:", name);
+    if (lstrlenW(folder) + lstrlenW(name) + 2 > PATH_CHARS) fail("use so long a name:", name);
     lstrcpyW(path, folder);
     lstrcatW(path, L"\\");
     lstrcatW(path, name);
 }
 
-/* Give whoever holds a file a moment, such as a scanner for viruses; then fail. */
-static void wait_for_others(int tries, const char *what, const wchar_t *path)
+/* Pause before a retry, as a virus scanner may have the file open; fail after 50 tries. */
+static void retry_pause(int tries, const char *what, const wchar_t *path)
 {
     if (tries == 50) fail(what, path);
     Sleep(100);
 }
 
-/* Remove what a job that was ended, or a project's server, has left at *path*. */
-static void clear(const wchar_t *path)
+/* Recursively remove whatever a killed job, or the project's server, left at *path*. */
+static void remove_tree(const wchar_t *path)
 {
     DWORD kind = GetFileAttributesW(path);
     if (kind == INVALID_FILE_ATTRIBUTES) return;
     if ((kind & FILE_ATTRIBUTE_DIRECTORY) && !(kind & FILE_ATTRIBUTE_REPARSE_POINT)) {
-        wchar_t *inside = HeapAlloc(GetProcessHeap(), 0, LONGEST * sizeof *inside);
+        wchar_t *inside = HeapAlloc(GetProcessHeap(), 0, PATH_CHARS * sizeof *inside);
         WIN32_FIND_DATAW found;
         join(inside, path, L"*");
         HANDLE search = FindFirstFileW(inside, &found);
         for (BOOL more = search != INVALID_HANDLE_VALUE; more; more = FindNextFileW(search, &found))
             if (lstrcmpW(found.cFileName, L".") && lstrcmpW(found.cFileName, L"..")) {
                 join(inside, path, found.cFileName);
-                clear(inside);
+                remove_tree(inside);
             }
         FindClose(search);
         HeapFree(GetProcessHeap(), 0, inside);
@@ -110,20 +110,25 @@ static void clear(const wchar_t *path)
     SetFileAttributesW(path, FILE_ATTRIBUTE_NORMAL);
     BOOL (WINAPI *removed)(const wchar_t *) =
         kind & FILE_ATTRIBUTE_DIRECTORY ? RemoveDirectoryW : DeleteFileW;
-    for (int tries = 1; !removed(path); tries++) wait_for_others(tries, "remove", path);
+    for (int tries = 1; !removed(path); tries++) retry_pause(tries, "remove", path);
 }
 
-static DWORD number(const unsigned char *at, int bytes)
+/* Read a little-endian integer. */
+static DWORD read_le(const unsigned char *at, int bytes)
 {
     DWORD value = 0;
     while (bytes--) value = value << 8 | at[bytes];
     return value;
 }
 
-/* Unpack the zip behind the program *self*: members that are not compressed, folders first. */
+/* Unpack the zip appended to the exe *self*.  Members must be uncompressed, with folders first.
+
+   Offsets in the end record (22 bytes): 10 entry count, 12 directory size, 16 directory offset.
+   In a directory entry (46 bytes, then the name): 24 file size, 28 name length, 42 header offset.
+   A member's data follows its header (30 bytes) and its name. */
 static void unpack(const wchar_t *self)
 {
-    static wchar_t name[LONGEST], path[LONGEST];
+    static wchar_t name[PATH_CHARS], path[PATH_CHARS];
     HANDLE file = CreateFileW(self, GENERIC_READ, FILE_SHARE_READ, NULL, OPEN_EXISTING, 0, NULL);
     HANDLE mapping = CreateFileMappingW(file, NULL, PAGE_READONLY, 0, 0, NULL);
     const unsigned char *whole = mapping ? MapViewOfFile(mapping, FILE_MAP_READ, 0, 0, 0) : NULL;
@@ -131,18 +136,18 @@ static void unpack(const wchar_t *self)
     const unsigned char *end = whole + GetFileSize(file, NULL) - 22;
     const unsigned char *earliest = end - (1 << 20); /* a certificate may follow, if signtool ran */
     SetLastError(ERROR_BAD_FORMAT);
-    while (number(end, 4) != 0x06054b50)
+    while (read_le(end, 4) != 0x06054b50)
         if (end-- == earliest) fail("find Python in", self);
-    const unsigned char *entry = end - number(end + 12, 4);
-    const unsigned char *zip = entry - number(end + 16, 4);
+    const unsigned char *entry = end - read_le(end + 12, 4);
+    const unsigned char *zip = entry - read_le(end + 16, 4);
     for (int tries = 1; !CreateDirectoryW(RUNTIME, NULL); tries++)
-        wait_for_others(tries, "make", RUNTIME);
-    for (int count = number(end + 10, 2); count--; entry += 46 + number(entry + 28, 2)) {
-        const unsigned char *member = zip + number(entry + 42, 4);
-        DWORD size = number(entry + 24, 4), written = 0;
-        int length = number(entry + 28, 2);
+        retry_pause(tries, "make", RUNTIME);
+    for (int count = read_le(end + 10, 2); count--; entry += 46 + read_le(entry + 28, 2)) {
+        const unsigned char *member = zip + read_le(entry + 42, 4);
+        DWORD size = read_le(entry + 24, 4), written = 0;
+        int length = read_le(entry + 28, 2);
         const char *utf8 = (const char *)entry + 46;
-        name[MultiByteToWideChar(CP_UTF8, 0, utf8, length, name, LONGEST - 1)] = 0;
+        name[MultiByteToWideChar(CP_UTF8, 0, utf8, length, name, PATH_CHARS - 1)] = 0;
         for (wchar_t *c = name; *c; c++)
             if (*c == L'/') *c = L'\\';
         join(path, RUNTIME, name);
@@ -160,20 +165,20 @@ static void unpack(const wchar_t *self)
     CloseHandle(file);
 }
 
-/* What Python sends, in pyboinc/slave/windows.py: the client, and the memory that it shares. */
+/* A suspend request from pyboinc/slave/windows.py: the client's pid and shared memory name. */
 struct request { DWORD client; char memory[60]; };
 
-/* Say whether there is a process with this number, if need be one of another user's. */
-static BOOL is_alive(DWORD number)
+/* Return whether a process with this id exists, even if it belongs to another user. */
+static BOOL is_alive(DWORD pid)
 {
-    HANDLE process = OpenProcess(SYNCHRONIZE, FALSE, number);
+    HANDLE process = OpenProcess(SYNCHRONIZE, FALSE, pid);
     if (!process) return GetLastError() == ERROR_ACCESS_DENIED;
     BOOL alive = WaitForSingleObject(process, 0) == WAIT_TIMEOUT;
     CloseHandle(process);
     return alive;
 }
 
-/* Wait until the client has said something, or is gone. */
+/* Wait until the client sends a message or exits. */
 static void wait_for_client(const struct request *request)
 {
     HANDLE memory = OpenFileMappingA(FILE_MAP_READ, FALSE, request->memory);
@@ -183,17 +188,17 @@ static void wait_for_client(const struct request *request)
     CloseHandle(memory);
 }
 
-/* Let no process of the job run until then. */
-static void hold(const struct request *request)
+/* Suspend all processes in the job object until the client sends a message or exits. */
+static void suspend_all(const struct request *request)
 {
-    static struct { JOBOBJECT_BASIC_PROCESS_ID_LIST list; ULONG_PTR more[MOST]; } all;
-    static ULONG_PTR known[MOST];
-    static HANDLE held[MOST];
+    static struct { JOBOBJECT_BASIC_PROCESS_ID_LIST list; ULONG_PTR more[MAX_PROCESSES]; } all;
+    static ULONG_PTR known[MAX_PROCESSES];
+    static HANDLE held[MAX_PROCESSES];
     DWORD count = 0, before;
-    do { /* until a round finds nobody new: who is not held yet may start another */
+    do { /* repeat until no new process appears: one that is still running may start another */
         before = count;
         QueryInformationJobObject(job, JobObjectBasicProcessIdList, &all, sizeof all, NULL);
-        for (DWORD i = 0; i < all.list.NumberOfProcessIdsInList && count < MOST; i++) {
+        for (DWORD i = 0; i < all.list.NumberOfProcessIdsInList && count < MAX_PROCESSES; i++) {
             ULONG_PTR id = all.list.ProcessIdList[i];
             DWORD j = 0;
             while (j < count && known[j] != id) j++;
@@ -212,7 +217,7 @@ static void hold(const struct request *request)
         }
 }
 
-/* Choose what Python reads from and prints to. */
+/* Set up Python's stdin, stdout and stderr. */
 static void redirect(SECURITY_ATTRIBUTES *inherited)
 {
     const DWORD all = FILE_SHARE_READ | FILE_SHARE_WRITE;
@@ -220,7 +225,7 @@ static void redirect(SECURITY_ATTRIBUTES *inherited)
     start.hStdInput = GetStdHandle(STD_INPUT_HANDLE);
     start.hStdOutput = GetStdHandle(STD_OUTPUT_HANDLE);
     start.hStdError = GetStdHandle(STD_ERROR_HANDLE);
-    if (has_client) { /* on Windows it leaves this to the task */
+    if (has_client) { /* on Windows the client leaves redirection to the task */
         start.hStdInput = CreateFileW(L"NUL", GENERIC_READ, all, inherited, OPEN_EXISTING, 0, 0);
         start.hStdOutput = start.hStdError = CreateFileW(
             L"stderr.txt", FILE_APPEND_DATA | SYNCHRONIZE, all, inherited, OPEN_ALWAYS, 0, 0);
@@ -238,15 +243,15 @@ static void make_job(void)
         fail("make", L"a job object");
 }
 
-/* Start the Python that was unpacked, in the job object; return it. */
+/* Start the unpacked Python in the job object, and return its process handle. */
 static HANDLE start_python(void)
 {
-    static wchar_t runtime[LONGEST], python[LONGEST], command[3 * LONGEST];
+    static wchar_t runtime[PATH_CHARS], python[PATH_CHARS], command[3 * PATH_CHARS];
     PROCESS_INFORMATION made;
-    GetFullPathNameW(RUNTIME, LONGEST - 32, runtime, NULL);
+    GetFullPathNameW(RUNTIME, PATH_CHARS - 32, runtime, NULL);
     lstrcpyW(python, runtime);
     lstrcatW(python, L"\\python.exe");
-    /* Nothing of our own command line: it comes from the project's server, and nobody signs it. */
+    /* Our own arguments are not passed on: they come from the project's server, unsigned. */
     _snwprintf(command, sizeof command / sizeof *command - 1,
                L"\"%ls\" -I -X utf8 \"%ls\\pyboinc.zip\"", python, runtime);
     if (!CreateProcessW(python, command, 0, 0, TRUE, CREATE_SUSPENDED, NULL, NULL, &start, &made))
@@ -267,17 +272,17 @@ static DWORD status_of(HANDLE python)
     return status;
 }
 
-/* End as *python* does.  If the slave has failed, another Python tells the client so that it is no
-   error for that: see report_exit in pyboinc/slave/boinc_api.py. */
+/* Wait for *python* and exit with its status.  After a failure, a second Python reports it in a
+   way that the client does not count as an error: see report_exit in pyboinc/slave/boinc_api.py. */
 static DWORD WINAPI end_with(void *python)
 {
     static wchar_t text[12];
     DWORD status = status_of(python);
     switch (status) {
     case 0:
-    case 194:        /* the client has told it to abort */
-    case 0x40010004: /* Windows shuts down; the client starts the task again */
-    case 0xC000013A: /* so it does after Ctrl+C */
+    case 194:        /* aborted by the client */
+    case 0x40010004: /* Windows is shutting down; the client restarts the task */
+    case 0xC000013A: /* Ctrl+C; the client restarts the task */
         break;
     default:
         if (!has_client) break;
@@ -290,19 +295,19 @@ static DWORD WINAPI end_with(void *python)
 
 int main(void)
 {
-    static wchar_t self[LONGEST], pipes[24];
+    static wchar_t self[PATH_CHARS], pipes[24];
     SECURITY_ATTRIBUTES inherited = {sizeof inherited, NULL, TRUE};
     HANDLE requests, asking, answers, answering;
     struct request request;
     DWORD size;
 
     SetErrorMode(SEM_FAILCRITICALERRORS | SEM_NOGPFAULTERRORBOX | SEM_NOOPENFILEERRORBOX);
-    SetDllDirectoryW(L""); /* nor are libraries looked for in the slot, by Python either */
+    SetDllDirectoryW(L""); /* don't search the slot for DLLs; Python inherits this */
     has_client = GetFileAttributesW(L"init_data.xml") != INVALID_FILE_ATTRIBUTES;
     redirect(&inherited);
-    if (has_client) occupy();
-    if (!GetModuleFileNameW(NULL, self, LONGEST)) fail("find", L"this program");
-    clear(RUNTIME);
+    if (has_client) lock_slot();
+    if (!GetModuleFileNameW(NULL, self, PATH_CHARS)) fail("find", L"this program");
+    remove_tree(RUNTIME);
     unpack(self);
 
     if (!CreatePipe(&requests, &asking, &inherited, 0)
@@ -317,7 +322,7 @@ int main(void)
     CloseHandle(asking);
     CloseHandle(answers);
     while (ReadFile(requests, &request, sizeof request, &size, NULL) && size == sizeof request) {
-        hold(&request);
+        suspend_all(&request);
         WriteFile(answering, "", 1, &size, NULL);
     }
     Sleep(INFINITE); /* the other thread ends this process */

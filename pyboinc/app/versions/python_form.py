@@ -1,17 +1,16 @@
-"""Builds the python3 form of an app version: one file that a volunteer's own Python runs.
+"""Builds the python3 form of an app version: a single file, run by the volunteer's own Python.
 
-The file begins with a short shell script, and the rest is a zip file.  The script starts Python,
-which runs the zip file.  A first line ``#!/usr/bin/env python3`` would not be enough, because the
-script does more:
+The file is a short shell script followed by a zip archive; the script starts Python on the archive.
+A plain ``#!/usr/bin/env python3`` line would not be enough, because the script also does this:
 
-* It starts Python isolated (``-I``).  So the volunteer's PYTHONPATH, PYTHONHOME, packages and
-  start-up files have no influence on the result of a job.
-* It removes the project's directory from the search path of shared libraries, into which the client
-  has put it.  The project's server can put files there that nobody has signed.
+* It starts Python in isolated mode (``-I``), so that the volunteer's PYTHONPATH, PYTHONHOME, user
+  packages and start-up files can't affect the result of a job.
+* It removes the project's directory, which the BOINC client adds, from the shared library search
+  path.  The project's server could place unsigned files in that directory.
 * It ignores the job's command line, which comes from the server.
-* If the computer has no Python, it says so in the task's stderr.
+* It reports a missing Python in the task's stderr.
 
-The zip is not compressed, so that its bytes are the same on every computer that builds it.
+The archive is uncompressed, so that the build is reproducible on any computer.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ for name in LD_LIBRARY_PATH DYLD_LIBRARY_PATH; do
     esac
 done
 """
-"""Shell commands that remove the client's directories from the search path of libraries."""
+"""Shell commands that remove the client's directories from the library search path."""
 
 _HEAD = """\
 #!/bin/sh

@@ -1,9 +1,8 @@
-"""Fetches the Pythons that volunteers get, and reads their files.
+"""Downloads, verifies and reads the Python runtimes that are bundled for volunteers.
 
-They come from python-build-standalone, as those of uv do: builds of CPython for each platform that
-run from any directory.  ``pythons.sha256`` names one archive for each platform and version of
-Python, with its digest.  It has the format of that project's SHA256SUMS.  No other archive is
-unpacked.
+The runtimes come from python-build-standalone, which publishes relocatable CPython builds for each
+platform.  ``pythons.sha256``, in the format of that project's SHA256SUMS, pins one archive and its
+digest for each platform and Python version.  An archive with any other digest is never unpacked.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.log import say
 
 RELEASES = "https://github.com/astral-sh/python-build-standalone/releases/download"
-"""The address of all releases; each has a folder with its date as the name."""
+"""The base URL of all releases; each release is in a folder named after its date."""
 
 TARGETS = {
     "windows_x86_64": "x86_64-pc-windows-msvc",
@@ -36,10 +35,10 @@ TARGETS = {
     "arm64-apple-darwin": "aarch64-apple-darwin",
     "x86_64-apple-darwin": "x86_64-apple-darwin",
 }
-"""BOINC's platforms for which there is a Python, with their names in python-build-standalone."""
+"""Maps the BOINC platforms that have a runtime to their names in python-build-standalone."""
 
 PYTHON_HERE = f"{sys.version_info.major}.{sys.version_info.minor}"
-"""The version of this Python.  Volunteers get the same, because slaves were tested with it."""
+"""The running Python's version, which volunteers also get: the user's code was tested on it."""
 
 UNUSED_MODULES = frozenset(
     {
@@ -65,7 +64,7 @@ UNUSED_MODULES = frozenset(
         "venv",
     }
 )
-"""Modules of the standard library for screens and developers, which no slave needs."""
+"""Standard library modules for user interfaces and development, which jobs don't need."""
 
 SUMS = "SHA256SUMS"
 _PINNED = Path(__file__).with_name("pythons.sha256")
@@ -75,27 +74,27 @@ _LINE = re.compile(
     re.ASCII,
 )
 _TIMEOUT_SECONDS = 60
-"""A download ends with an error if no byte arrives for so long."""
+"""A download fails if no data arrives for this long."""
 
 
 class DownloadFailed(ConfigurationError):
-    """The archive of a Python can not be downloaded."""
+    """The archive of a Python runtime could not be downloaded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Archive:
-    """An archive with a Python for one platform."""
+    """A published archive with the Python runtime for one platform."""
 
     name: str
     digest: str
-    #: the version of Python, as 3.12.14
+    #: the full Python version, such as 3.12.14
     version: str
-    #: the date of the release, as 20260814
+    #: the release date, such as 20260814
     release: str
 
 
 def _parse_checksums(sums: str) -> dict[tuple[str, str], Archive]:
-    """Return the archives that the text of a SHA256SUMS names, by Python (3.12) and target."""
+    """Return the archives listed in a SHA256SUMS file, keyed by Python version and target."""
     return {
         (line["python"], line["target"]): Archive(
             line["name"], line["digest"], line["version"], line["release"]
@@ -106,15 +105,15 @@ def _parse_checksums(sums: str) -> dict[tuple[str, str], Archive]:
 
 
 class Runtimes:
-    """Fetches Pythons for volunteers into the user's cache, maybe from a *mirror*.
+    """Downloads Python runtimes into the user's cache, optionally from a *mirror*.
 
-    A mirror is an address to use in the place of :data:`RELEASES`, or a folder with the archives.
-    Such a folder may have its own SHA256SUMS, for Pythons that somebody else has built.
+    A mirror is a URL that replaces :data:`RELEASES`, or a local folder that holds the archives.
+    Such a folder may contain its own SHA256SUMS, for runtimes from other builders.
     """
 
     def __init__(self, mirror: str = "") -> None:
         self._folder = _mirror_folder(mirror)
-        self._address = (mirror or RELEASES).rstrip("/")
+        self._base_url = (mirror or RELEASES).rstrip("/")
         cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
         self._cache = Path(cache).expanduser() / "pyboinc" / "pythons"
         self._sums = _PINNED
@@ -123,7 +122,7 @@ class Runtimes:
         self._archives = _parse_checksums(self._sums.read_text("utf-8", "replace"))
 
     def archive(self, platform: str) -> Archive:
-        """Return the archive for BOINC's *platform* with the same version of Python as here."""
+        """Return the archive for the BOINC *platform* that matches the running Python's version."""
         archive = self._archives.get((PYTHON_HERE, TARGETS[platform]))
         if archive is None:
             others = [python for python, target in self._archives if target == TARGETS[platform]]
@@ -134,27 +133,25 @@ class Runtimes:
         return archive
 
     def fetch(self, archive: Archive) -> None:
-        """Download *archive* unless it is in the cache; raise :class:`DownloadFailed`."""
+        """Download *archive* unless it is available locally; may raise :class:`DownloadFailed`."""
         cached = self._local_path(archive)
         if self._folder is not None or (
             cached.is_file() and _file_digest(cached) == archive.digest
         ):
             return
         say(f"fetching {archive.name}")
-        address = f"{self._address}/{archive.release}/{quote(archive.name)}"
+        url = f"{self._base_url}/{archive.release}/{quote(archive.name)}"
         try:
-            with urlopen(address, timeout=_TIMEOUT_SECONDS) as response:
+            with urlopen(url, timeout=_TIMEOUT_SECONDS) as response:
                 data = response.read()
         except (OSError, HTTPException, ValueError) as error:
-            raise DownloadFailed(
-                f"{address} can not be fetched ({_describe_error(error)})"
-            ) from None
-        _check_digest(archive, data, address)
+            raise DownloadFailed(f"{url} can not be fetched ({_describe_error(error)})") from None
+        _check_digest(archive, data, url)
         disk.make_directory(cached.parent)
         disk.publish(cached, data)
 
     def files(self, archive: Archive) -> dict[str, bytes]:
-        """Return the files in a fetched *archive*, by their paths without the first folder."""
+        """Return the contents of a fetched *archive*, keyed by path without the top folder."""
         path = self._local_path(archive)
         try:
             data = path.read_bytes()
@@ -167,9 +164,9 @@ class Runtimes:
         return dict(_members(data))
 
     def _local_path(self, archive: Archive) -> Path:
-        """Return the path of *archive* on this computer, where it is or will be.
+        """Return the path of *archive* in the cache or in the mirror folder; it need not exist.
 
-        A folder that is a mirror may have a folder for each release.
+        A mirror folder may have a subfolder for each release.
         """
         if self._folder is None:
             return self._cache / archive.name
@@ -182,7 +179,7 @@ def _file_digest(path: Path) -> str:
 
 
 def _describe_error(error: Exception) -> str:
-    """Return what went wrong with a connection, in words."""
+    """Return a short, readable description of a connection error."""
     if isinstance(error, HTTPError):
         return f"HTTP {error.code}"
     reason = getattr(error, "reason", None) or error
@@ -190,12 +187,12 @@ def _describe_error(error: Exception) -> str:
 
 
 def _mirror_folder(mirror: str) -> Path | None:
-    """Return the folder that *mirror* names; None if it is an address on the web."""
+    """Return the local folder that *mirror* refers to, or None if it is empty or a web URL."""
     parts = urlsplit(mirror)
     if not mirror or parts.scheme in ("http", "https"):
         return None
     path = Path(url2pathname(parts.path) if parts.scheme == "file" else mirror).expanduser()
-    if path.is_file():  # one archive that somebody has fetched
+    if path.is_file():  # the user named a downloaded archive instead of its folder
         path = path.parent
     if not path.is_dir():
         raise ConfigurationError(
@@ -205,7 +202,7 @@ def _mirror_folder(mirror: str) -> Path | None:
 
 
 def _check_digest(archive: Archive, data: bytes, source: object) -> None:
-    """Raise ``ConfigurationError`` if *data*, which came from *source*, is not *archive*."""
+    """Raise ``ConfigurationError`` if *data*, read from *source*, lacks the digest of *archive*."""
     if sha256(data).hexdigest() != archive.digest:
         raise ConfigurationError(
             f"{source} is not the file that was published (its {len(data):,} bytes have another "
@@ -214,7 +211,7 @@ def _check_digest(archive: Archive, data: bytes, source: object) -> None:
 
 
 def _members(archive: bytes) -> Iterator[tuple[str, bytes]]:
-    """Yield path and content of each file; links are left out, because they are only names."""
+    """Yield the path and content of each regular file in a tar archive, skipping links."""
     with tarfile.open(fileobj=io.BytesIO(archive), mode="r:gz") as unpacked:
         for member in unpacked:
             content = unpacked.extractfile(member) if member.isreg() else None

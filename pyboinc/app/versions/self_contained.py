@@ -1,4 +1,4 @@
-"""Builds app versions with their own Python and packages, for every platform, on any computer."""
+"""Builds app versions that bundle their own Python and packages, for any target platform."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pyboinc.app.versions.wheels import Wheels
 
 
 class Builder:
-    """Builds app versions with the *packages* that a user names, and CPython from a *mirror*.
+    """Builds app versions with the user's *packages* and a CPython, optionally from a *mirror*.
 
     *scratch* is an empty folder for temporary files.
     """
@@ -29,7 +29,7 @@ class Builder:
         self._wheels.fetch(pythons)
 
     def build(self, version: AppVersion) -> tuple[dict[str, bytes], str]:
-        """Return the files of the app version *version*, name -> content, and a text about them.
+        """Return the files of *version* (name -> content), and a summary of what they bundle.
 
         :meth:`fetch` must have been called for its platform.
         """

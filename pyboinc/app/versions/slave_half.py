@@ -1,4 +1,4 @@
-"""Lists the files of PyBOINC that travel to volunteers: its slave half."""
+"""Collects the "slave half" of PyBOINC: the modules that run jobs on volunteers' computers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PATTERNS = (
     "slave/calls/*.py",
     "codec/*.py",
 )
-"""The files that travel, relative to the package."""
+"""The files that are sent to volunteers, relative to the package."""
 
 _MAIN = """\
 import sys
@@ -36,16 +36,16 @@ volunteer.main(PUBLIC_KEY)
 
 
 def files() -> dict[str, bytes]:
-    """Return the files that travel: path in an archive -> content."""
+    """Return the contents of the slave half's files, keyed by their paths in an archive."""
     package = Path(pyboinc.__file__).parent
     found = sorted(path for pattern in PATTERNS for path in package.glob(pattern))
     return {f"pyboinc/{path.relative_to(package).as_posix()}": path.read_bytes() for path in found}
 
 
 def program(public_key: str) -> dict[str, bytes]:
-    """Return these files with a main program, so that Python can run a zip of them.
+    """Return the slave half plus a ``__main__.py``, so that Python can run a zip of the files.
 
-    The main program has the *public_key* in it, and takes no arguments.
+    The main program embeds *public_key* and takes no arguments.
     """
     main = _MAIN.replace("PUBLIC_KEY", repr(public_key))
     return {"__main__.py": main.encode(), **files()}

@@ -1,20 +1,18 @@
-"""Builds app versions for Linux and macOS with their own Python, and packages.
+"""Builds app versions for Linux and macOS that bundle their own Python and packages.
 
-Such a version has two files.  The main program is a short shell script.  At the start of each job
-it unpacks the second file, a tar archive with CPython, into the slot and runs it.
+Such a version has two files: a short shell script, and a tar archive with CPython.  At the start of
+each job the script unpacks the archive into the slot (the job's working directory) and runs Python.
 
-* There is one archive instead of hundreds of files, because each file of a BOINC app version is
-  signed, downloaded and counted by itself.
-* It is unpacked into the slot and not into the project's directory.  The server can put files into
-  that directory, and Python would read some of them before it runs our code.  The client clears the
-  slot after each job.
-* The binaries stay as they were published.  Those for a Mac have a signature, and Apple's
-  processors don't run them without it.
-* The archive isn't compressed.  Compressors differ from computer to computer, but the same files
-  must come out everywhere.  ``<gzip/>`` lets BOINC's server and client compress it on the way.
+* We ship one archive rather than hundreds of files, because BOINC signs, downloads and tracks each
+  file of an app version separately.
+* The archive is unpacked into the slot, which the client clears after each job.  The project's
+  directory is unsafe: the server can put files there that Python would load before our code.
+* The binaries are shipped unmodified, because Apple's processors require their code signatures.
+* The archive is uncompressed, because compressors vary and the build must be reproducible.
+  ``<gzip/>`` lets BOINC compress it in transit instead.
 
-The archive has the whole standard library, without modules for screens and developers, because we
-can't know what a future slave imports.  All of it is compiled, so that no job has to do that.
+We can't know what future jobs will import, so the archive holds the whole standard library, except
+modules for user interfaces and development.  It is precompiled to save time in each job.
 """
 
 from __future__ import annotations
@@ -31,14 +29,14 @@ from pyboinc.app.versions.python_form import RESET_LIBRARY_PATH
 from pyboinc.app.versions.runtimes import PYTHON_HERE, UNUSED_MODULES
 
 UNPACKED = "_runtime"
-"""The folder of the slot into which the archive is unpacked."""
+"""The folder in the slot that the archive is unpacked into."""
 
 _LIBRARY = f"lib/python{PYTHON_HERE}"
 _ZIPPED = f"lib/python{PYTHON_HERE.replace('.', '')}.zip"
 """CPython looks for its standard library here first."""
 
 _TIMESTAMP = 315532800
-"""The date of all files, 1980-01-01: with their real dates two builds would differ."""
+"""1980-01-01, the timestamp of all files; real timestamps would make builds differ."""
 
 _MAIN = """\
 #!/bin/sh
@@ -71,10 +69,10 @@ def build(
 ) -> dict[str, bytes]:
     """Return the files of the app version *version*: name -> content.
 
-    *python* is an installed CPython, path -> content; *packages* is what lies in its site-packages.
+    *python* and *packages* map paths to contents, for a CPython installation and its site-packages.
     """
     runtime = f"{version.name}_runtime"
-    data = _tar(dict(_tree(python, packages, version.public_key)))
+    data = _tar(dict(_runtime_files(python, packages, version.public_key)))
     main = _MAIN.format(
         name=version.name,
         runtime=runtime,
@@ -88,26 +86,26 @@ def build(
     return {version.name: main.encode(), runtime: data, "version.xml": xml}
 
 
-def _tree(
+def _runtime_files(
     python: Mapping[str, bytes], packages: Mapping[str, bytes], public_key: str
 ) -> Iterator[tuple[str, bytes]]:
-    """Yield path and content of what is unpacked on a volunteer's computer."""
-    program = python[f"bin/python{PYTHON_HERE}"]
-    yield "bin/python3", program
-    linked = [program, *(data for path, data in packages.items() if path.endswith(".so"))]
+    """Yield the path and content of each file that is unpacked on a volunteer's computer."""
+    interpreter = python[f"bin/python{PYTHON_HERE}"]
+    yield "bin/python3", interpreter
+    binaries = [interpreter, *(data for path, data in packages.items() if path.endswith(".so"))]
     modules = slave_half.program(public_key)
     for path, data in python.items():
         folder, _, name = path.rpartition("/")
-        inside = path.removeprefix(f"{_LIBRARY}/")
+        stdlib_path = path.removeprefix(f"{_LIBRARY}/")
         if folder == "lib" and name.startswith("libpython"):
-            # Most Pythons have this library built in, and few packages need it.
-            if any(name.encode() in binary for binary in linked):
+            # Most interpreters are linked statically, so ship this only if a binary refers to it.
+            if any(name.encode() in binary for binary in binaries):
                 yield path, data
-        elif inside == path or not _is_needed(inside.removeprefix("lib-dynload/")):
+        elif stdlib_path == path or not _is_needed(stdlib_path.removeprefix("lib-dynload/")):
             continue
-        elif inside.endswith(".py"):
-            modules[inside] = data
-        elif inside.startswith("lib-dynload/") or inside == "LICENSE.txt":
+        elif stdlib_path.endswith(".py"):
+            modules[stdlib_path] = data
+        elif stdlib_path.startswith("lib-dynload/") or stdlib_path == "LICENSE.txt":
             yield path, data
     yield _ZIPPED, uncompressed_zip(compiled(modules))
     for path, data in packages.items():
@@ -121,7 +119,7 @@ def _is_needed(path: str) -> bool:
 
 
 def _tar(tree: Mapping[str, bytes]) -> bytes:
-    """Return an archive of *tree*, the same bytes on every computer."""
+    """Return a reproducible tar archive of *tree*, which maps paths to contents."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
         # Python complains on stderr if this directory is missing.

@@ -1,8 +1,8 @@
-"""Fetches packages for volunteers: the wheels that pip finds for each platform.
+"""Uses pip to download the wheels that are bundled for volunteers, for each BOINC platform.
 
 Every platform gets the same version of a package, because hosts with different versions may compute
-different results.  If possible it is the version on this computer.  pip checks the digests of the
-package index.
+different results.  The locally installed version is preferred.  pip verifies the downloads against
+the digests in the package index.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.metadata import distributions, packages_distributions
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc.app.versions.runtimes import PYTHON_HERE, Archive
 from pyboinc.errors import ConfigurationError
@@ -48,29 +49,35 @@ _SYSTEMS = {
     "arm64-apple-darwin": ("posix", "darwin", "Darwin", "arm64"),
     "x86_64-apple-darwin": ("posix", "darwin", "Darwin", "x86_64"),
 }
-"""For each platform ``os.name``, ``sys.platform``, and the names of its system and machine."""
+"""``os.name``, ``sys.platform``, ``platform.system()`` and ``platform.machine()``, by platform."""
 
-# pip can choose wheels for another platform.  But a wheel may need others on some platforms only
-# ("colorama; sys_platform == 'win32'"), and there pip always asks for this platform.  It has no
-# option for that, so this program changes what pip's library answers.
+# pip can select wheels for another platform, but it always evaluates dependency markers, such as
+# "colorama; sys_platform == 'win32'", for the local one.  No option changes that, so this script
+# patches pip's marker environment before running pip.
 _PIP = """\
 import json, sys
 from pip._vendor.packaging import markers
-there = json.loads(sys.argv.pop(1))
-markers.default_environment = lambda: dict(there)
+target = json.loads(sys.argv.pop(1))
+markers.default_environment = lambda: dict(target)
 from pip._internal.cli.main import main
 sys.exit(main())
 """
 
 _WHEEL = re.compile(r"([^-]+)-([^-+]+)(?:\+[^-]+)?(?:-[0-9][^-]*)?-[^-]+-[^-]+-([^-]+)\.whl")
-"""Name, version and platforms in the name of a wheel; a build number may be between them."""
+"""Captures the name, version and platform tags in a wheel's file name."""
 
 _VERSION = re.compile(r"[0-9]+(\.[0-9]+)*((a|b|rc|\.post|\.dev)[0-9]+)*", re.ASCII)
 _REQUIREMENT = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(.*)", re.ASCII)
 
 _BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
-"""Suffixes of files that no slave needs.  Packages may read all others when they run: astropy
+"""Suffixes of build-time files, which are dropped.  Any other file may be read at run time: astropy
 imports its tests, and scikit-image reads its ``.pyi`` files."""
+
+
+class _WheelName(NamedTuple):
+    name: str
+    version: str
+    tags: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +87,7 @@ class Packages:
     versions: Mapping[str, str]
     #: path in site-packages -> content
     files: Mapping[str, bytes]
-    #: the oldest system that they run on, as "glibc 2.17"; empty for Windows
+    #: the oldest system that they all run on, such as "glibc 2.17"; empty for Windows
     oldest_system: str
 
 
@@ -92,28 +99,28 @@ class Wheels:
 
     def __init__(self, names: Sequence[str], scratch: Path) -> None:
         self._requirements = [_requirement(name) for name in names]
-        #: the newest version that each distribution may have, on every platform
+        #: the newest version of each distribution that is allowed on any platform
         self._max_versions = _installed_versions()
         self._scratch = scratch
 
     def fetch(self, pythons: Mapping[str, Archive]) -> None:
         """Fetch the packages for each platform, in the same versions for all.
 
-        If a platform has only an older version of a package, that becomes the newest allowed one,
-        and the wheels for other platforms are fetched again, until all have the same.
+        If a platform only has an older version of a package, that version becomes the upper bound,
+        and the other platforms are fetched again until all agree.
         """
         fetched: dict[str, dict[str, str]] = {}
         pending = list(pythons) if self._requirements else []
         while pending:
             for platform in pending:
                 error = self._download(platform, pythons[platform])
-                if error and not fetched:  # what is installed here may be older than all wheels
+                if error and not fetched:  # the installed versions may predate all suitable wheels
                     self._max_versions.clear()
                     error = self._download(platform, pythons[platform])
                 if error:
                     raise ConfigurationError(self._no_wheels_message(platform, error, fetched))
                 fetched[platform] = {
-                    name: version for name, version, _ in self._parse_names(platform)
+                    wheel.name: wheel.version for wheel in self._parse_names(platform)
                 }
                 self._max_versions |= fetched[platform]
             pending = [
@@ -123,7 +130,7 @@ class Wheels:
             ]
 
     def _no_wheels_message(self, platform: str, error: str, others: Mapping[str, object]) -> str:
-        """Return the message about packages that have no wheels for *platform*."""
+        """Return the error message for packages that have no wheels for *platform*."""
         if others:
             error = f"none as old as those for {', '.join(others)}"
         return (
@@ -133,24 +140,23 @@ class Wheels:
         )
 
     def packages(self, platform: str) -> Packages:
-        """Return what was fetched for *platform*."""
+        """Return the unpacked packages that :meth:`fetch` downloaded for *platform*."""
         names = self._parse_names(platform)
         return Packages(
-            {name: version for name, version, _ in names},
+            {wheel.name: wheel.version for wheel in names},
             {path: data for wheel in self._wheels(platform) for path, data in _unpacked(wheel)},
-            _oldest_system(platform, [tags for _, _, tags in names]),
+            _oldest_system(platform, [wheel.tags for wheel in names]),
         )
 
     def _wheels(self, platform: str) -> list[Path]:
         return sorted((self._scratch / platform).glob("*.whl"))
 
-    def _parse_names(self, platform: str) -> list[tuple[str, ...]]:
-        """Return name, version and tags of each wheel for *platform*."""
-        names = [_WHEEL.fullmatch(wheel.name) for wheel in self._wheels(platform)]
-        return [match.groups() for match in names if match]
+    def _parse_names(self, platform: str) -> list[_WheelName]:
+        matches = [_WHEEL.fullmatch(wheel.name) for wheel in self._wheels(platform)]
+        return [_WheelName(*match.groups()) for match in matches if match]
 
     def _download(self, platform: str, python: Archive) -> str | None:
-        """Fetch the wheels for *platform*; return what pip says if it can't, else None."""
+        """Download the wheels for *platform*; return pip's error message, or None on success."""
         folder = self._scratch / platform
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
@@ -179,7 +185,7 @@ class Wheels:
 
 
 def _requirement(name: str) -> str:
-    """Return what pip calls the package *name*, which may be its name in the import statement."""
+    """Return the pip requirement for *name*, translating an import name to its distribution."""
     match = _REQUIREMENT.fullmatch(name.strip())
     if match is None:
         raise ConfigurationError(f"--with {name}: a package's name is expected, as in --with numpy")
@@ -188,8 +194,8 @@ def _requirement(name: str) -> str:
 
 
 def _installed_versions() -> dict[str, str]:
-    """Return the versions of the distributions on this computer, where slaves were tested."""
-    # An interrupted pip leaves folders of packages that have no version.
+    """Return the locally installed versions, which the user's code was tested with."""
+    # An interrupted pip leaves behind distributions that have no version.
     versions = {
         package.name: (package.version or "").partition("+")[0] for package in distributions()
     }
@@ -197,28 +203,28 @@ def _installed_versions() -> dict[str, str]:
 
 
 def _marker_environment(platform: str, python: Archive) -> dict[str, str]:
-    """Return the values for a *platform* on which it may depend what else a package needs."""
-    name, system, long_name, machine = _SYSTEMS[platform]
+    """Return the values of the dependency markers (PEP 508) for *platform*."""
+    os_name, sys_platform, system, machine = _SYSTEMS[platform]
     return {
         "implementation_name": "cpython",
         "implementation_version": python.version,
-        "os_name": name,
+        "os_name": os_name,
         "platform_machine": machine,
         "platform_python_implementation": "CPython",
         "platform_release": "",
-        "platform_system": long_name,
+        "platform_system": system,
         "platform_version": "",
         "python_full_version": python.version,
         "python_version": PYTHON_HERE,
-        "sys_platform": system,
+        "sys_platform": sys_platform,
     }
 
 
 def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
-    """Yield path in site-packages and content of each file in *wheel* that a slave may need."""
+    """Yield the site-packages path and content of each file in *wheel* that a job may need."""
     with zipfile.ZipFile(wheel) as files:
         for member in files.namelist():
-            # A wheel has files for other places, such as scripts, in folders of NAME.data.
+            # NAME.data holds files for other locations, such as scripts; keep only its libraries.
             path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
             first = path.partition("/")[0]
             if not (path.endswith(("/", *_BUILD_SUFFIXES)) or first.endswith(".data")):
@@ -226,7 +232,7 @@ def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
 
 
 def _oldest_system(platform: str, wheels: Iterable[str]) -> str:
-    """Return the oldest system that all wheels run on; *wheels* has the tags of each."""
+    """Return the oldest system that all *wheels*, each given by its platform tags, can run on."""
     order, newest = _TAGS[platform], 0
     for tags in wheels:
         known = [order.index(tag) for tag in tags.split(".") if tag in order]
