@@ -1,24 +1,26 @@
 """The job directory: its files, who may change them, and how outcomes move from new/ to old/.
 
+An *outcome* is a job's output or failure report.  A job's number is also called its *sequence*.
+
     pyboinc_checkpoint     text: the batch ID, then `key: value` lines
-    new/                   outcomes that are to be handled: <batch>_<sequence>.out or .error
+    new/                   outcomes waiting to be handled: <batch>_<sequence>.out or .error
     old/                   outcomes that were handled
     .pyboinc/lock          held by the one master that runs here
-    .pyboinc/made          which of new/ and old/ PyBOINC has made
-    .pyboinc/run.json      what this batch was begun with: seed, program, limits
+    .pyboinc/made          which of new/ and old/ PyBOINC created
+    .pyboinc/run.json      the settings of this batch: seed, program, limits
     .pyboinc/spool         the calls, with their inputs
     .pyboinc/journal       what is committed, and the order in which results were handled
-    .pyboinc/changed_by_handlers  users' files that handlers have written
-    .pyboinc/read_by_slaves/  digests of users' files that slaves have read outside their slots
-    .pyboinc/variables/    the variables that make_calls has set in each phase
+    .pyboinc/changed_by_handlers  users' files that handlers wrote
+    .pyboinc/read_by_slaves/  digests of users' files that slaves read outside their directories
+    .pyboinc/variables/    the variables that make_calls set in each phase (pyboinc_master)
     .pyboinc/bundles/      the slaves' files, an archive for each version of a slave
     .pyboinc/quarantine/   files that were refused, each with its reason
     .pyboinc/previous/     what --fresh and rerun have set aside
     .pyboinc/<backend>/    belongs to the backend
 
 All other files are the user's, in new/ and old/ too (:mod:`pyboinc.jobdir.ownership`).
-M0 to M13 are the steps of a master in tests/steps.md.  That page says what a crash in each step
-leaves behind, and how the next run repairs it.
+M0 to M13 are the steps of a master in tests/steps.md.  That page describes what a crash in each
+step leaves behind, and how the next run repairs it.
 """
 
 from __future__ import annotations
@@ -60,10 +62,10 @@ __all__ = [
 
 
 class JobDirectory(OutcomeFolders):
-    """The directory of one master program, and the batch in it.
+    """The directory of one master program, and the batch of jobs in it.
 
-    :meth:`lock` keeps other masters out until :meth:`close`.  With *read_only* nothing is changed:
-    a master may be running there.
+    :meth:`lock` keeps other masters out until :meth:`close`.  With *read_only* nothing is modified,
+    so it is safe to use while a master is running.
     """
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
@@ -75,31 +77,31 @@ class JobDirectory(OutcomeFolders):
 
     @property
     def spool(self) -> Spool:
-        """Every call ever made here, with its input; call number n is job number n."""
+        """The log of every call ever made here, with its input; entry n is job number n."""
         return self._logs()[0]
 
     @property
     def journal(self) -> Journal:
-        """What is committed: which calls count, and which results were handled in which order."""
+        """The log of which calls are committed, and of the order in which results were handled."""
         return self._logs()[1]
 
     @property
     def program(self) -> ProgramCalls:
-        """The calls of the program, and which jobs they are."""
+        """The mapping between the program's calls and their jobs."""
         return self.journal.program
 
     def is_handled(self, phase: int) -> bool:
-        """Return whether all results of the program's phases up to *phase* were handled."""
+        """Return whether all results of the phases up to *phase* were handled."""
         handled = JobSet(self.journal.handled.jobs)
         return all(job in handled for job in self.program.jobs_up_to(phase))
 
     def _logs(self) -> tuple[Spool, Journal]:
         if self._open_logs is None:
-            # If a log is opened to write, its torn end is cut off.  Only the holder of the lock
-            # may do that.
+            # Opening a log for writing truncates an incomplete tail, which only the lock holder may
+            # do.
             read_only = self.read_only or not self.is_locked
-            # A master appends a call to the spool before the journal counts it.  So the journal is
-            # read first, and the spool that is read later has all calls that the journal counts.
+            # A master appends a call to the spool before the journal counts it.  Reading the
+            # journal first therefore guarantees that the spool has every call that it counts.
             journal = Journal(self.state / "journal", read_only)
             self._check_journal(journal)
             spool = Spool(self.state / "spool", read_only)
@@ -110,8 +112,8 @@ class JobDirectory(OutcomeFolders):
     def _check_journal(self, journal: Journal) -> None:
         """Raise if the journal counts fewer jobs than ``pyboinc_checkpoint`` does.
 
-        Spooled calls that the journal does not count are removed, because a killed master may have
-        left them.  But if the journal itself has lost lines, these calls may have jobs.
+        Loading drops the spooled calls that the journal does not count, as leftovers of a killed
+        master.  If the journal itself has lost lines, that would drop calls that have jobs.
         """
         spool = self.state / "spool"
         has_batch = self.record is not None and self.record.batch is not None
@@ -123,12 +125,12 @@ class JobDirectory(OutcomeFolders):
                 "restore it from a backup, or start a new batch with --fresh"
             )
 
-    # Opening: M0 and M1 of the protocol.
+    # Opening the directory (M0 and M1).
 
     def lock(self, make_folders: bool = True) -> None:
-        """Lock the directory for this process; raises :class:`DirectoryBusy` if another has it.
+        """Lock the directory; raise :class:`DirectoryBusy` if another process holds the lock.
 
-        With *make_folders*, check new/ and old/ first, and make them if they are missing.
+        With *make_folders*, also check new/ and old/, and create them if they are missing.
         """
         if make_folders:
             ownership.check_outcome_folders(self.path)
@@ -138,7 +140,7 @@ class JobDirectory(OutcomeFolders):
         self._remove_temporaries()
 
     def _remove_temporaries(self) -> None:
-        """Remove temporary files of killed masters: we hold the lock, so none of them is in use."""
+        """Remove the temporary files of killed masters, which is safe while we hold the lock."""
         disk.remove_temporaries(self.path, self.checkpoint.name)
         for name in ("", "bundles", "quarantine", "variables"):
             disk.remove_temporaries(self.state / name)
@@ -175,22 +177,22 @@ class JobDirectory(OutcomeFolders):
         return lines[0]
 
     def begin(self, record: RunRecord) -> None:
-        """Begin a new batch with *record*.
+        """Start a new batch with *record*.
 
-        An earlier batch must have no calls, or must have been set aside.
+        Any earlier batch must be empty or must already have been set aside.
         """
         self._close_logs()
-        # The old logs are removed before the new record is written.  After a crash between these
-        # steps they would be taken for logs of the new batch.
+        # Remove the old logs before writing the new record.  In the reverse order, a crash would
+        # leave them looking like logs of the new batch.
         for log in ("spool", "journal"):
             disk.remove(self.state / log)
         self.save(record)
 
     def name_batch(self, batch: str) -> None:
-        """Record the ID that the backend has given to this batch (M5).
+        """Record the ID that the backend assigned to this batch (M5).
 
-        Raises if new/ or old/ already have files with the names of its outcomes.  They must be the
-        user's, because the batch has no outcomes yet, and they would be taken for results.
+        Raises if new/ or old/ already contains files named like this batch's outcomes.  The batch
+        has none yet, so they must be the user's, and would be mistaken for results.
         """
         for place in (self.new, self.old):
             if names := ownership.names_of_outcomes(place, {batch}):
@@ -202,7 +204,7 @@ class JobDirectory(OutcomeFolders):
         self.save(self.run_record)
 
     def save(self, record: RunRecord) -> None:
-        """Make *record* durable."""
+        """Adopt *record* as the run record, and write it durably to ``run.json``."""
         self.check_place()
         self.record = record
         if record.batch is not None:
@@ -211,7 +213,7 @@ class JobDirectory(OutcomeFolders):
         disk.publish(self.state / "run.json", text.encode())
 
     def write_checkpoint(self) -> None:
-        """Write ``pyboinc_checkpoint``, which says that every call made so far has its job."""
+        """Write ``pyboinc_checkpoint``, which states that every call so far has a job."""
         record = self.run_record
         assert record.batch is not None
         self.check_place()
@@ -226,19 +228,19 @@ class JobDirectory(OutcomeFolders):
         disk.publish(self.checkpoint, ("\n".join(lines) + "\n").encode())
 
     def abandon(self) -> None:
-        """Record that --fresh gives up this batch, before it is cancelled and moved.
+        """Mark this batch as abandoned by --fresh, before it is cancelled and moved.
 
-        If this process is killed meanwhile, the next master finishes that, and does not resume what
-        is left of the batch.
+        If this process is killed in between, the next master completes the clean-up instead of
+        resuming what is left of the batch.
         """
         if self.record is not None:
             self.record.abandoned = True
             self.save(self.record)
 
     def set_batch_aside(self) -> Path | None:
-        """Move everything of an earlier batch to ``.pyboinc/previous/N``, and return that folder.
+        """Move all files of the earlier batch to ``.pyboinc/previous/N``, and return that path.
 
-        Return None if there is nothing to move.  After a crash this can be called again.
+        Return None if there is nothing to move.  It is safe to call this again after a crash.
         """
         self._close_logs()
         outcomes = {folder: self.outcome_names_in(folder) for folder in (self.new, self.old)}
@@ -257,14 +259,14 @@ class JobDirectory(OutcomeFolders):
             disk.move_all("set aside", names, folder, target)
         return target
 
-    # Outcomes: M2 and M8 to M12 of the protocol.
+    # Outcomes (M2 and M8 to M12).
 
     def sort_outcomes(self) -> list[OutcomeFile]:
-        """Move outcomes so that new/ has those that are to be handled, and old/ all others (M2).
+        """Move the outcomes that need handling to new/, and all others to old/ (M2).
 
-        An outcome may lie in the wrong folder after a master was killed, if logs or outcomes came
-        from a backup, or if the program makes its calls anew.  Return the outcomes in old/ whose
-        jobs the program does not call for.
+        An outcome can be in the wrong place after a crash, after a restore from backup, or when the
+        program has replaced its calls.  Return the outcomes in old/ whose jobs the program no
+        longer requests.
         """
         handled = {kind: JobSet() for kind in KINDS}
         for job, kind, _, _ in self.journal.handled:
@@ -278,8 +280,8 @@ class JobDirectory(OutcomeFolders):
             if is_spooled and self.program.call_of(outcome.sequence) is None:
                 uncalled.append(outcome)
             elif outcome.sequence not in handled[outcome.kind]:
-                # An outcome of a job that the spool does not have must not stay, because the next
-                # call gets that job's number.  collect_arrivals() sets it aside.
+                # This includes outcomes of jobs missing from the spool, whose numbers the next
+                # calls will reuse.  collect_arrivals() quarantines those.
                 to_handle.append(outcome)
         self.move_to_new(to_handle)
         arrivals = self.collect_arrivals()
@@ -289,7 +291,7 @@ class JobDirectory(OutcomeFolders):
     def collect_arrivals(self) -> list[OutcomeFile]:
         """Return the outcomes in new/ (M8), ordered by job.
 
-        Set outcomes aside that belong to an earlier batch, or to no job of this one.
+        Outcomes that belong to an earlier batch, or to no job of this one, are quarantined.
         """
         self.check_place()
         names = self.outcome_names_in(self.new)
@@ -303,22 +305,22 @@ class JobDirectory(OutcomeFolders):
     # Archives of slave programs.
 
     def bundle_path(self, digest: str) -> Path:
-        """Return where the slave archive of this sha256 lies."""
+        """Return the path of the slave archive with the SHA-256 *digest*."""
         return self.state / "bundles" / f"{digest}.zip"
 
     def bundle(self, digest: str) -> bytes:
-        """Return the slave archive of this sha256."""
+        """Return the content of the slave archive with the SHA-256 *digest*."""
         return disk.read_bounded(self.bundle_path(digest), MAX_KEPT_BYTES)
 
     def make(self, path: Path) -> Path:
-        """Make a directory if it is not there, and return it; third parties' backends call this."""
+        """Create the directory *path* if needed, and return it.  Used by third-party backends."""
         disk.make_directory(path)
         return path
 
     def keep_bundle(self, digest: str, data: bytes, imports: Collection[str] = ()) -> None:
-        """Store a slave's archive if it is new; *imports* are the packages' modules that it needs.
+        """Store a slave's archive if it is new; *imports* are the external modules it needs.
 
-        The folder is private, because the archive of a pool has variables of the program.
+        The directory is private, because an executor's archive contains the program's variables.
         """
         disk.make_private_directory(self.bundle_path(digest).parent)
         if imports:
@@ -328,7 +330,7 @@ class JobDirectory(OutcomeFolders):
         write_if_changed(self.bundle_path(digest), data)
 
     def imports_of(self, digest: str) -> list[str]:
-        """Return the modules of packages that the slave archive of this sha256 imports."""
+        """Return the external modules that the slave archive with this *digest* imports."""
         try:
             return disk.read_bounded(self._imports_path(digest), MAX_KEPT_BYTES).decode().split()
         except FileNotFoundError:
@@ -338,11 +340,11 @@ class JobDirectory(OutcomeFolders):
         return self.bundle_path(digest).with_suffix(".imports")
 
     def remove_all(self) -> list[Path]:
-        """Remove all that PyBOINC has made; return those of new/ and old/ that have other files.
+        """Remove everything that PyBOINC created; return those of new/ and old/ left non-empty.
 
-        ``run.json`` is removed first, and the checkpoint nearly last.  If this process is killed
-        between them, a master finds a checkpoint without a record, and so reports damage and
-        changes nothing.  The checkpoint still tells a second `clean` which outcomes to remove.
+        ``run.json`` goes first and the checkpoint almost last.  After a crash in between, a master
+        finds a checkpoint without a record, reports damage and changes nothing, while a second
+        `clean` can still tell from the checkpoint which outcomes to remove.
         """
         ownership.move_users_files_back(self.path)
         disk.remove(self.state / "run.json")
@@ -357,15 +359,15 @@ class JobDirectory(OutcomeFolders):
             if name != "lock":
                 disk.remove_tree(self.state / name)
         disk.remove(self.checkpoint)
-        # The lock is removed last, so that a master that gets a new one finds an empty directory.
+        # Remove the lock last, so that the next master to take one finds an empty directory.
         disk.remove(self.state / "lock")
         disk.remove_empty(self.state)
         disk.sync_directory(self.path)
         return [place for place in places if place.is_dir() and disk.listing(place)]
 
     def remove_if_unused(self) -> None:
-        """Remove ``.pyboinc`` again if this process made it and no call was committed."""
-        with suppress(PyboincError):  # another error is on its way to the user
+        """Remove ``.pyboinc`` if this process created it and no call was committed."""
+        with suppress(PyboincError):  # do not mask the error that is already propagating
             if self.is_new and self.is_locked and not self.journal.phases:
                 self._close_logs()
                 self.remove_all()
@@ -378,7 +380,7 @@ class JobDirectory(OutcomeFolders):
             self._open_logs = None
 
     def close(self) -> None:
-        """Close the files and let another master in."""
+        """Close the logs and release the lock."""
         self._close_logs()
         super().close()
 

@@ -1,6 +1,7 @@
-"""Collections of jobs that take a few bytes for each job, because a batch may have a million.
+"""Compact collections that use only a few bytes per job, because a batch may have a million.
 
-Tuples and integers of Python would take hundreds of bytes for each.
+Python tuples and integers would take hundreds of bytes per job.  A *call* is one ``pyboinc_call``
+of the program, a *job* is the work that answers it, and an *outcome* is a job's output or failure.
 """
 
 from __future__ import annotations
@@ -13,32 +14,33 @@ from itertools import chain, groupby
 from typing import NamedTuple
 
 KINDS = ("out", "error")
-"""What an outcome can be: the output of a job, or the report that it can not be done."""
+"""The kinds of outcome: a job's output, or a report that it failed."""
 
 _KIND_NUMBERS = {kind: number for number, kind in enumerate(KINDS)}
 _NO_CALL = -1
+_FIELD_COUNT = 4  # of a HandledOutcome
 
 
 class HandledOutcome(NamedTuple):
-    """A handled outcome."""
+    """An outcome that was passed to the program's handler."""
 
     sequence: int
-    """The number of its job."""
+    """The job's number."""
     kind: str
     calls_made: int
-    """How many calls its handler made."""
+    """The number of calls that the handler made."""
     first_call: int
     """The number of the first of these calls."""
 
 
 class HandledLog:
-    """The handled outcomes in the recorded order: they take 32 bytes each."""
+    """The handled outcomes in recorded order, at 32 bytes each."""
 
     def __init__(self) -> None:
-        self._numbers = array("Q")  # the four fields of each outcome, with the kind as a number
+        self._numbers = array("Q")  # the fields of each HandledOutcome, with the kind as a number
 
     def append(self, sequence: int, kind: str, made: int, first: int) -> None:
-        """Add an outcome; ``KeyError`` for an unknown kind, ``OverflowError`` for a number."""
+        """Add an outcome; raise ``KeyError`` or ``OverflowError`` for a bad kind or number."""
         self._numbers += array("Q", (sequence, _KIND_NUMBERS[kind], made, first))
 
     def forget(self, sequences: Collection[int]) -> None:
@@ -48,20 +50,20 @@ class HandledLog:
 
     @property
     def jobs(self) -> Sequence[int]:
-        """The job of each outcome."""
-        return self._numbers[::4]
+        """The job number of each outcome."""
+        return self._numbers[::_FIELD_COUNT]
 
     @property
     def failures(self) -> int:
-        """How many of the outcomes are reports that a job can not be done."""
-        return self._numbers[1::4].count(_KIND_NUMBERS["error"])
+        """The number of outcomes that are failure reports."""
+        return self._numbers[1::_FIELD_COUNT].count(_KIND_NUMBERS["error"])
 
     def _rows(self) -> Iterator[tuple[int, int, int, int]]:
         numbers = iter(self._numbers)
         return zip(numbers, numbers, numbers, numbers, strict=True)
 
     def __len__(self) -> int:
-        return len(self._numbers) // 4
+        return len(self._numbers) // _FIELD_COUNT
 
     def __iter__(self) -> Iterator[HandledOutcome]:
         return (
@@ -70,7 +72,7 @@ class HandledLog:
 
 
 class CallRange(NamedTuple):
-    """Adjacent calls of one phase that are adjacent jobs: the first job, and how many."""
+    """Consecutive calls of one phase that map to *length* consecutive jobs, starting at *job*."""
 
     phase: int
     job: int
@@ -78,23 +80,23 @@ class CallRange(NamedTuple):
 
 
 class ProgramCalls:
-    """Which job each call of a program is, in the order of the calls.
+    """A two-way mapping between a program's call numbers and job numbers.
 
-    Call n is job n until the program is changed and makes its calls anew.  Then a call with the
-    slave and input of an earlier job is that job, and no call may be left for some jobs.
+    Call n maps to job n until the program is changed and makes its calls again.  Then a call with
+    the same slave and input as an earlier job maps to that job, and some jobs may have no call.
     """
 
     def __init__(self) -> None:
-        self._jobs = array("Q")  # by the number of the call
-        self._phases = array("H")  # by the number of the call
-        self._calls = array("q")  # by the number of the job
-        self._calls_per_phase: Counter[int] = Counter()  # the number of calls, by their phase
+        self._jobs = array("Q")  # indexed by call number
+        self._phases = array("H")  # indexed by call number
+        self._calls = array("q")  # indexed by job number
+        self._calls_per_phase: Counter[int] = Counter()
 
     def __len__(self) -> int:
         return len(self._jobs)
 
     def add(self, job: int, phase: int, count: int = 1) -> None:
-        """Append *count* calls, made in *phase*, that are *job* and the jobs after it."""
+        """Append *count* calls made in *phase*, mapped to consecutive jobs starting at *job*."""
         first, end = len(self._jobs), job + count
         missing = end - len(self._calls)
         if missing > 0:
@@ -112,32 +114,32 @@ class ProgramCalls:
         del self._jobs[count:], self._phases[count:]
 
     def swap(self, call: int, other: int) -> None:
-        """Let each of two calls of the same phase be the job that the other was."""
+        """Swap the jobs of two calls of the same phase."""
         jobs = self._jobs
         jobs[call], jobs[other] = jobs[other], jobs[call]
         self._calls[jobs[call]], self._calls[jobs[other]] = call, other
 
     def first_calls(self, count: int) -> ProgramCalls:
-        """Return the first *count* calls."""
+        """Return a copy that contains only the first *count* calls."""
         calls = deepcopy(self)
         calls.truncate(count)
         return calls
 
     def job_of(self, call: int) -> int:
-        """Return the job that call number *call* is."""
+        """Return the job number of *call*."""
         return self._jobs[call]
 
     def jobs(self, first: int = 0, last: int | None = None) -> Sequence[int]:
-        """Return the jobs that the calls *first* <= call < *last* are, or all from *first* on."""
+        """Return the jobs of the calls in the slice ``first:last``."""
         return self._jobs[first:last]
 
     def call_of(self, job: int) -> int | None:
-        """Return which call *job* is, or None if the program does not call for it."""
+        """Return the call number of *job*, or None if the program no longer requests it."""
         call = self._calls[job] if job < len(self._calls) else _NO_CALL
         return None if call == _NO_CALL else call
 
     def phase_of(self, job: int) -> int | None:
-        """Return the phase (which pyboinc_master, from 1) that called for *job*, or None."""
+        """Return the phase (the nth pyboinc_master, from 1) that requested *job*, or None."""
         call = self.call_of(job)
         return None if call is None else self._phases[call]
 
@@ -146,11 +148,12 @@ class ProgramCalls:
         return sum(count for number, count in self._calls_per_phase.items() if number <= phase)
 
     def jobs_up_to(self, phase: int) -> Iterator[int]:
-        """Yield the jobs that were called for in the phases up to *phase*."""
-        return (job for job, made in zip(self._jobs, self._phases, strict=True) if made <= phase)
+        """Yield the jobs requested in the phases up to *phase*."""
+        pairs = zip(self._jobs, self._phases, strict=True)
+        return (job for job, its_phase in pairs if its_phase <= phase)
 
     def ranges(self, first: int) -> Iterator[CallRange]:
-        """Yield the calls from number *first* on, adjacent ones as one range."""
+        """Yield the calls from number *first* on, merged into ranges."""
         while first < len(self._jobs):
             phase, job = self._phases[first], self._jobs[first]
             last = first + 1
@@ -165,7 +168,7 @@ class ProgramCalls:
 
 
 class JobSet:
-    """A set of job numbers that takes a byte for each number up to the largest."""
+    """A set of job numbers, stored as one byte per number up to the largest."""
 
     def __init__(self, jobs: Iterable[int] = ()) -> None:
         self._marks = bytearray()
@@ -189,11 +192,11 @@ class JobSet:
 
 
 def as_ranges(jobs: Sequence[int]) -> list[list[int]]:
-    """Return ascending job numbers as ranges ``[first, count]``, the form that ``run.json`` has."""
+    """Compress ascending job numbers into ``[first, count]`` ranges, as stored in ``run.json``."""
     runs = [list(run) for _, run in groupby(enumerate(jobs), lambda pair: pair[1] - pair[0])]
     return [[run[0][1], len(run)] for run in runs]
 
 
 def jobs_in(ranges: Iterable[Sequence[int]]) -> Iterator[int]:
-    """Yield the job numbers in ranges that :func:`as_ranges` made."""
+    """Yield the job numbers in *ranges*; the inverse of :func:`as_ranges`."""
     return (job for first, count in ranges for job in range(first, first + count))

@@ -1,20 +1,20 @@
-"""Recognises a job directory that was copied: its batch belongs to the original.
+"""Detects a job directory that was copied, since its batch belongs to the original.
 
-Two masters that go on with one batch would take each other's results, or cancel each other's
-jobs.  ``run.json`` says where the directory was (its path, and the device and inode of its
-``.pyboinc``) when a master last worked in it.  So a directory
+Two masters that resumed the same batch would take each other's results or cancel each other's jobs.
+``run.json`` records the directory's path, and the device and inode of its ``.pyboinc``, as of the
+last run.  A directory
 
-* at that path is the original, even if it was restored from a backup,
-* at another path that leads to the same directory, as a link does, is the original,
-* at another path, but with that inode, is the original and was moved,
-* at another path with another inode is a copy, or the original that was moved from another file
-  system.  We can't tell which, so the user has to (``--accept-copy`` or ``--fresh``).  If the
-  original is still at its path, this one must be a copy.
+* at that path is the original, even if it was restored from a backup;
+* at another path that resolves to the same directory, such as a link, is the original;
+* at another path but with that inode is the original, moved;
+* at another path with another inode is either a copy or the original moved across file systems. The
+  user must say which (``--accept-copy`` or ``--fresh``).  If the original is still in place, this
+  directory must be a copy.
 
-A master checks this before it contacts the project, so no backend ever acts for a copy.  If the
-directory is moved, replaced or removed while a master or server runs in it, that process ends, and
-the next run continues where the directory is then.  A copy at the same path of another computer is
-not recognised.
+A master checks this before contacting the project, so no backend ever acts for a copy.  If the
+directory is moved, replaced or removed under a running master or server, that process exits, and
+the next run continues at the new location.  A copy at the same path on another computer is not
+detected.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from pyboinc.jobdir import JobDirectory, ownership
 
 
 def identity_of(state: Path) -> str:
-    """Return device and inode of *state* (``.pyboinc``), which no copy shares."""
+    """Return the device and inode of *state* (``.pyboinc``), which no copy shares."""
     status = os.stat(state)
     return f"{status.st_dev}:{status.st_ino}"
 
 
 def original_of(directory: JobDirectory) -> Path | None:
-    """Return the directory that *directory* is a copy of, or None if it is no copy."""
+    """Return the directory that *directory* was copied from, or None if it is not a copy."""
     record = directory.record
     if record is None or record.directory in ("", str(directory.path)):
         return None
@@ -44,13 +44,13 @@ def original_of(directory: JobDirectory) -> Path | None:
     with suppress(OSError):
         if os.path.samefile(original / ".pyboinc", directory.state):
             return None
-    # Earlier versions did not record the place; then we assume that the directory was moved.
+    # Older versions did not record the inode; in that case assume a move.
     was_moved = record.place in ("", identity_of(directory.state))
     return None if was_moved and not _has_same_batch(original, directory) else original
 
 
 def _has_same_batch(original: Path, directory: JobDirectory) -> bool:
-    """Return whether the directory *original* still exists and has the batch of *directory*."""
+    """Return whether *original* still exists and holds the same batch as *directory*."""
     try:
         record = disk.read_bounded(original / ".pyboinc" / "run.json", ownership.MAX_RECORD_BYTES)
         return bool(json.loads(record)["token"] == directory.run_record.token)
@@ -61,7 +61,7 @@ def _has_same_batch(original: Path, directory: JobDirectory) -> bool:
 def refuse_copy(directory: JobDirectory, go_on: str, begin_anew: str) -> None:
     """Raise :class:`CheckpointMismatch` if *directory* is a copy.
 
-    *go_on* is the command that continues the batch here, *begin_anew* one that begins a new batch.
+    The message offers two commands: *go_on* resumes the batch here, *begin_anew* starts a new one.
     """
     original = original_of(directory)
     if original is None:

@@ -1,4 +1,4 @@
-"""Files that are named by the SHA-256 of their content, such as the archives of slaves."""
+"""Reads and writes files named by the SHA-256 of their content, such as slave archives."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, RejectedResult
 
 MAX_KEPT_BYTES = 128_000_000
-"""The most bytes that such a file may have."""
+"""The maximum size of such a file."""
 
 
 def check_archive(archive: Path, digest: str) -> None:
@@ -31,7 +31,7 @@ def read_verified(path: Path, digest: str, description: str) -> bytes:
 
 
 def write_if_changed(path: Path, data: bytes) -> None:
-    """Write *data* to *path*, unless the file has this content already."""
+    """Write *data* to *path*, unless the file already has that content."""
     with suppress(FileNotFoundError, RejectedResult):
         if disk.read_bounded(path, len(data)) == data:
             return
@@ -40,10 +40,10 @@ def write_if_changed(path: Path, data: bytes) -> None:
 
 
 def read_signed(archive: Path) -> bytes:
-    """Return the signed form of *archive*, which ``pyboinc sign`` has written.
+    """Return the signed form of *archive*, as written by ``pyboinc sign``.
 
-    If it was signed for an earlier batch, that signature is used, too.  Raises
-    :class:`FileNotFoundError` if it never was signed.
+    A signature made for an earlier batch is reused.  Raises :class:`FileNotFoundError` if the
+    archive was never signed.
     """
     signed = archive.with_suffix(".signed")
     if not signed.exists():

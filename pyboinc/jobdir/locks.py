@@ -1,7 +1,7 @@
-"""Locks of a job directory.
+"""File locks that keep two processes from working in the same job directory.
 
-A lock is an ``flock`` on a file that holds the process ID and the host name.  The system releases
-it however the process ends, so no lock is left behind.
+A lock is an ``flock`` on a file that contains the holder's process ID and host name.  The kernel
+releases it however the process ends, so there are no stale locks.
 """
 
 from __future__ import annotations
@@ -15,24 +15,26 @@ from pathlib import Path
 from pyboinc.disk import close, crash_point, make_directory, wrap_os_errors
 from pyboinc.errors import DirectoryBusy, JobDirectoryError
 
-_closed_in_forks: dict[int, os.stat_result] = {}
-"""The descriptors that forks must not keep, with the status of their files.
+_MAX_HOLDER_BYTES = 300  # enough for a process ID and a host name
 
-A descriptor may have been closed since, and its number may belong to another file now.
+_closed_in_forks: dict[int, os.stat_result] = {}
+"""The descriptors that forked children must not keep, each with the status of its file.
+
+The status reveals a descriptor that was closed and whose number was reused for another file.
 """
 
 
 def close_in_forks(descriptor: int) -> None:
-    """Close *descriptor* in each process that is forked from this one.
+    """Close *descriptor* in every child forked from this process.
 
-    An open lock or connection says that this process is alive.  A fork may live longer, as a worker
-    of a pool that a handler has started, and would keep it open.
+    An open lock or connection signals that this process is alive.  A child that outlives it, such
+    as a pool worker started by the user's code, would otherwise keep the descriptor open.
     """
     _closed_in_forks[descriptor] = os.fstat(descriptor)
 
 
 def _close_after_fork() -> None:
-    """Replace the parent's descriptors by /dev/null, so that their numbers stay in use."""
+    """Replace the parent's descriptors with /dev/null, so that their numbers are not reused."""
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for descriptor, status in _closed_in_forks.items():
         with suppress(OSError):
@@ -46,9 +48,9 @@ os.register_at_fork(after_in_child=_close_after_fork)
 
 
 def _make_and_lock(state: Path) -> int:
-    """Make the directory *state* (``.pyboinc``) if it is missing, and lock it.
+    """Create the directory *state* (``.pyboinc``) if it is missing, and lock it.
 
-    If `pyboinc clean` removes it between these two steps, begin again.
+    Retry if `pyboinc clean` removes it between those two steps.
     """
     while True:
         if not state.parent.is_dir():
@@ -64,7 +66,7 @@ def _make_and_lock(state: Path) -> int:
 def take_lock(path: Path) -> int:
     """Lock the file *path* for this process and return its descriptor.
 
-    Raises :class:`DirectoryBusy` with the number of the process that holds it.
+    Raises :class:`DirectoryBusy`, naming the holder's process ID, if it is already locked.
     """
     _open_standard_descriptors()
     descriptor = lock_alone(path)
@@ -93,7 +95,7 @@ def _open_standard_descriptors() -> None:
 
 
 def is_at(descriptor: int, path: Path | str) -> bool:
-    """Return whether the file that is open as *descriptor* still lies at *path*.
+    """Return whether the file open as *descriptor* is still at *path*.
 
     Raises :class:`JobDirectoryError` if *path* can not be examined.
     """
@@ -107,12 +109,12 @@ def is_at(descriptor: int, path: Path | str) -> bool:
 
 
 def lock_shared(path: Path) -> int | None:
-    """Take a shared lock on the file *path*; None if somebody holds it alone."""
+    """Take a shared lock on *path*; return its descriptor, or None if locked exclusively."""
     return _open_locked(path, shared=True)
 
 
 def lock_alone(path: Path) -> int | None:
-    """Lock the file *path* for this process alone; None if anybody holds it."""
+    """Take an exclusive lock on *path*; return its descriptor, or None if already locked."""
     with wrap_os_errors("lock", path):
         descriptor = _open_locked(path, shared=False)
         if descriptor is not None:
@@ -122,7 +124,7 @@ def lock_alone(path: Path) -> int | None:
 
 
 def _open_locked(path: Path, shared: bool) -> int | None:
-    """Open and lock the file *path*, and return its descriptor; None if another lock forbids it."""
+    """Open and lock the file *path*; return its descriptor, or None on a conflicting lock."""
     with wrap_os_errors("lock", path):
         crash_point("lock", path)
         while True:
@@ -133,15 +135,15 @@ def _open_locked(path: Path, shared: bool) -> int | None:
             if is_at(descriptor, path):
                 close_in_forks(descriptor)
                 return descriptor
-            # The last holder removed the file after we had opened it.  Our lock is on that removed
-            # file and keeps nobody out, so we try again.
+            # The previous holder removed the file after we opened it.  A lock on a removed file
+            # keeps nobody out, so try again.
             close(descriptor)
 
 
 def _flock(descriptor: int, shared: bool) -> bool:
-    """Return whether the file could be locked, in three attempts.
+    """Try up to three times to lock the file; return whether that succeeded.
 
-    One is not enough because :func:`lock_holder` takes a shared lock for a moment.
+    One attempt is not enough, because :func:`lock_holder` briefly takes a shared lock.
     """
     kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
     for pause in (0.0, 0.01, 0.05):
@@ -155,13 +157,13 @@ def _flock(descriptor: int, shared: bool) -> bool:
 
 
 def lock_holder(path: Path) -> int | None:
-    """Return the number of the process that holds the lock *path* (0: unknown), or None."""
+    """Return the ID of the process that holds the lock *path*: 0 if unknown, None if free."""
     holder = _read_holder(path)
     return None if holder is None else holder[0]
 
 
 def _read_holder(path: Path) -> tuple[int, str] | None:
-    """Return the process (0: unknown) and computer that hold the lock *path*, or None."""
+    """Return the process ID (0 if unknown) and host that hold the lock *path*, or None."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -170,7 +172,7 @@ def _read_holder(path: Path) -> tuple[int, str] | None:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         return None
     except BlockingIOError:
-        number, _, computer = os.read(descriptor, 300).partition(b"\n")
+        number, _, computer = os.read(descriptor, _MAX_HOLDER_BYTES).partition(b"\n")
         process = int(number) if number.isdigit() else 0
         return process, computer.decode("utf-8", "replace").strip()
     finally:
@@ -178,32 +180,32 @@ def _read_holder(path: Path) -> tuple[int, str] | None:
 
 
 class LockedDirectory:
-    """The job directory *path*, closed to other masters between :meth:`lock` and :meth:`close`."""
+    """The job directory *path*, reserved for this process from :meth:`lock` to :meth:`close`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.state = path / ".pyboinc"
         self.is_new = False
-        """Whether this process has made ``.pyboinc``."""
-        self._lock = -1  # the descriptor of the locked file; -1 without a lock
-        self._idle = -1  # the same file after unlock(), when it is called idle; -1 without one
+        """Whether this process created ``.pyboinc``."""
+        self._lock = -1  # the descriptor of the lock file, or -1
+        self._idle = -1  # that descriptor after unlock() renamed the file to "idle", or -1
         self._signature_at_unlock: list[tuple[int, int, int] | None] = []
 
     @property
     def is_locked(self) -> bool:
-        """Whether this process has the lock."""
+        """Whether this process holds the lock."""
         return self._lock >= 0
 
     def lock(self) -> None:
-        """Lock the directory for this process; raises :class:`DirectoryBusy` if another has it."""
+        """Lock the directory; raise :class:`DirectoryBusy` if another process holds the lock."""
         self.is_new = not self.state.exists()
         self._lock = _make_and_lock(self.state)
 
     def unlock(self) -> None:
-        """Let others change the batch between two phases, and remember its state.
+        """Release the directory after a phase (one ``pyboinc_master``), and remember its state.
 
-        After a phase the program may live on for days, as a notebook does.  The locked file is
-        renamed to ``idle``, so that `pyboinc status` still finds the process.
+        The program may live on for days, as a notebook does.  The lock file is renamed to ``idle``
+        rather than closed, so that `pyboinc status` can still find the process.
         """
         if not self.is_locked:
             return
@@ -216,7 +218,7 @@ class LockedDirectory:
         self._idle, self._lock = self._lock, -1
 
     def lock_again(self) -> None:
-        """Lock the directory for the next phase; raise if anybody has changed the batch since."""
+        """Lock the directory for the next phase; raise if the batch was changed in between."""
         self._lock = _make_and_lock(self.state)
         self._close_idle()
         if self.was_changed():
@@ -226,11 +228,11 @@ class LockedDirectory:
             )
 
     def was_changed(self) -> bool:
-        """Whether anybody has changed the batch since :meth:`unlock`."""
+        """Whether the batch has changed since :meth:`unlock`."""
         return self._signature() != self._signature_at_unlock
 
     def _signature(self) -> list[tuple[int, int, int] | None]:
-        """Return inode, size and time of the files that every change of the batch touches."""
+        """Return inode, size and mtime of the files that every change to the batch touches."""
         signature: list[tuple[int, int, int] | None] = []
         for name in ("run.json", "journal"):
             try:
@@ -243,7 +245,7 @@ class LockedDirectory:
     def check_place(self) -> None:
         """Raise if the directory was moved, or its lock removed, while this master was running.
 
-        Another job directory may lie at its path now, with a master of its own.
+        Another job directory, with its own master, may now occupy the path.
         """
         if self.is_locked and not is_at(self._lock, self.state / "lock"):
             raise directory_moved_error(self.path)
@@ -254,7 +256,7 @@ class LockedDirectory:
             self._idle = -1
 
     def close(self) -> None:
-        """Let another master in."""
+        """Release the lock."""
         self._close_idle()
         if self.is_locked:
             close(self._lock)
@@ -262,7 +264,7 @@ class LockedDirectory:
 
 
 def directory_moved_error(path: Path) -> JobDirectoryError:
-    """Return the error of a job directory that is no longer at *path*."""
+    """Return the error for a job directory that is no longer at *path*."""
     return JobDirectoryError(
         f"{path} was moved or replaced while a master was at work in it; nothing is lost: run "
         "the same command where the directory is now"

@@ -1,4 +1,8 @@
-"""Reads and moves the outcomes of jobs: new/ has those to be handled, old/ all others."""
+"""Reads and moves *outcomes*: the files that hold a job's output or its failure report.
+
+Outcomes wait in new/ until handled, then move to old/.  A job's number is called its *sequence*.
+Labels such as M9 refer to the table of steps in tests/steps.md.
+"""
 
 from __future__ import annotations
 
@@ -21,10 +25,10 @@ from pyboinc.jobdir.run_record import RunRecord
 
 OUTPUT, ERROR = KINDS
 MAX_FAILURE_BYTES = 4 << 20
-"""Bytes that a failure report may have."""
+"""The maximum size of a failure report."""
 
 _GZIP_MAGIC = b"\x1f\x8b"
-_WINDOW_BITS_FOR_GZIP = 31  # zlib reads gzip's header if its window size is given so
+_WINDOW_BITS_FOR_GZIP = 31  # this value makes zlib expect a gzip header
 
 
 class OutcomeFile(NamedTuple):
@@ -36,7 +40,7 @@ class OutcomeFile(NamedTuple):
 
 
 class OutcomeFolders(LockedDirectory):
-    """The folders new/ and old/ of a job directory, whose batch has the record :attr:`record`."""
+    """The new/ and old/ folders of a job directory; :attr:`record` describes its batch."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
@@ -47,13 +51,13 @@ class OutcomeFolders(LockedDirectory):
 
     @property
     def run_record(self) -> RunRecord:
-        """The record of the batch that was begun here; :attr:`record` is None if none was."""
+        """:attr:`record`, for callers that know that a batch has been started."""
         assert self.record is not None
         return self.record
 
     @property
     def batch_number(self) -> int:
-        """The number that an emulated or real project has given to the batch; 0 for none."""
+        """The number that the emulated or real project assigned to the batch; 0 if none."""
         return int(self.record.batch or 0) if self.record is not None else 0
 
     @cached_property
@@ -66,12 +70,12 @@ class OutcomeFolders(LockedDirectory):
         return ownership.names_of_outcomes(place, self.batches)
 
     def _has_duplicate(self, outcome: OutcomeFile) -> bool:
-        """Return whether old/ has another file of this name than new/."""
+        """Return whether old/ holds a different file with the same name as *outcome* in new/."""
         old, new = (f"{place}/{outcome.file}" for place in (self.old, self.new))
         return os.path.lexists(old) and not disk.same_file(old, new)
 
     def outcomes_in(self, place: Path) -> Iterator[OutcomeFile]:
-        """Yield the outcomes of this batch in the directory *place*, which need not be there."""
+        """Yield the outcomes of this batch in the directory *place*, which need not exist."""
         return self.of_this_batch(self.outcome_names_in(place))
 
     def of_this_batch(self, names: Iterable[str]) -> Iterator[OutcomeFile]:
@@ -81,13 +85,14 @@ class OutcomeFolders(LockedDirectory):
                 yield OutcomeFile(match.string, int(match[2]), match[3])
 
     def outcome(self, sequence: int, kind: str) -> OutcomeFile:
-        """Return the file that an outcome of job *sequence* has, whether it exists or not."""
+        """Return the outcome file of this *kind* for job *sequence*, whether or not it exists."""
         return OutcomeFile(f"{self.run_record.batch}_{sequence}.{kind}", sequence, kind)
 
     def outcome_files(self) -> list[Path]:
         """Return the paths of all outcomes in new/ and old/, of all :attr:`batches`.
 
-        A link or a directory with such a name is the user's, because PyBOINC makes plain files.
+        A link or directory with such a name is the user's, because PyBOINC creates only plain
+        files.
         """
         places = (self.new, self.old)
         paths = [place / name for place in places for name in self.outcome_names_in(place)]
@@ -95,9 +100,9 @@ class OutcomeFolders(LockedDirectory):
 
     def outcomes(self) -> dict[OutcomeFile, Path]:
         """Return every outcome of this batch with its folder, which is new/ or old/."""
-        # A master may move an outcome from one folder to the other while we list them.  We would
-        # miss it if we listed each folder once, so we list new/ before and after old/.  A folder
-        # may be missing, because --fresh or `clean` is running, or a copy left out empty folders.
+        # A master may move an outcome between the folders while they are being listed, so list new/
+        # both before and after old/.  A folder may be missing if --fresh or `clean` is running, or
+        # if a copy omitted empty folders.
         before, handled, after = (
             dict.fromkeys(self.outcomes_in(place), place)
             for place in (self.new, self.old, self.new)
@@ -105,7 +110,7 @@ class OutcomeFolders(LockedDirectory):
         return before | after | handled
 
     def folder_of(self, outcome: OutcomeFile) -> Path:
-        """Return the folder that an outcome lies in: old/ if it is there, else new/."""
+        """Return the folder of *outcome*: old/ if the file exists there, otherwise new/."""
         return self.old if os.path.lexists(f"{self.old}/{outcome.file}") else self.new
 
     def read(self, outcome: OutcomeFile, limit: int) -> bytes:
@@ -120,11 +125,11 @@ class OutcomeFolders(LockedDirectory):
         self._move("retire", outcomes, self.new, self.old)
 
     def move_to_new(self, outcomes: Iterable[OutcomeFile]) -> None:
-        """Move outcomes from old/ to new/, to be handled after all."""
+        """Move outcomes from old/ back to new/, so that they are handled."""
         self._move("restore", outcomes, self.old, self.new)
 
     def _move(self, step: str, outcomes: Iterable[OutcomeFile], source: Path, target: Path) -> None:
-        """Move outcomes if they are there.
+        """Move those of *outcomes* that exist.
 
         The folders are not synced: if a crash undoes a move, the next run repeats it.
         """
@@ -134,7 +139,7 @@ class OutcomeFolders(LockedDirectory):
                 disk.move(step, f"{source}/{outcome.file}", f"{target}/{outcome.file}")
 
     def discard(self, outcomes: Iterable[OutcomeFile]) -> None:
-        """Remove outcomes whose jobs are done again, wherever they lie."""
+        """Delete outcomes from both folders, because their jobs will be redone."""
         for outcome in outcomes:
             disk.remove(self.old / outcome.file)
             disk.remove(self.new / outcome.file)
@@ -144,13 +149,13 @@ class OutcomeFolders(LockedDirectory):
         disk.publish(self.new / self.outcome(sequence, ERROR).file, failure)
 
     def deliver_all(self, failures: Mapping[int, bytes]) -> None:
-        """Write many failure reports into new/, by the numbers of their jobs."""
+        """Write several failure reports, keyed by job number, into new/."""
         disk.publish_all(
             {self.new / self.outcome(job, ERROR).file: data for job, data in failures.items()}
         )
 
     def quarantine(self, reason: str, *names: str, where: Path | None = None) -> None:
-        """Set files of new/ (or *where*) aside, with the reason."""
+        """Move the files *names* from new/ (or *where*) to quarantine, recording *reason*."""
         self.check_place()
         self._quarantine.add([(where or self.new) / name for name in names], reason)
 
@@ -161,11 +166,11 @@ def output_of(directory: Path, name: str, limit: int) -> bytes | None:
 
 
 def read_outcome(directory: Path, name: str, limit: int = MAX_FAILURE_BYTES) -> bytes | None:
-    """Return the outcome in the file *name* of new/ or old/, of at most *limit* bytes.
+    """Return the content of the outcome file *name* in new/ or old/, up to *limit* bytes.
 
-    Return None if there is none, or if a master would refuse it.
+    Return None if the file is missing, or if a master would refuse it.
     """
-    # A master may move the file from one folder to the other meanwhile.
+    # Check new/ twice, because a master may be moving the file between the folders.
     for place in ("new", "old", "new"):
         with suppress(FileNotFoundError, RejectedResult):
             data = disk.read_bounded(directory / place / name, limit)
@@ -174,20 +179,20 @@ def read_outcome(directory: Path, name: str, limit: int = MAX_FAILURE_BYTES) -> 
 
 
 def gunzip_if_compressed(data: bytes, limit: int) -> bytes:
-    """Return *data*, expanded if it is compressed.
+    """Return *data*, decompressed if it is in gzip format.
 
     Raises :class:`~pyboinc.errors.RejectedResult` if the result has more than *limit* bytes, or if
     *data* is damaged.
     """
     if not data.startswith(_GZIP_MAGIC):
         return data
-    expander = zlib.decompressobj(_WINDOW_BITS_FOR_GZIP)
+    decompressor = zlib.decompressobj(_WINDOW_BITS_FOR_GZIP)
     try:
-        expanded = expander.decompress(data, limit + 1)
+        expanded = decompressor.decompress(data, limit + 1)
     except zlib.error as error:
         raise RejectedResult(f"compressed, and can not be expanded: {error}") from None
     if len(expanded) > limit:
         raise RejectedResult(f"more than {limit} bytes when it is expanded; that is the limit")
-    if not expander.eof:
+    if not decompressor.eof:
         raise RejectedResult("compressed, and cut short")
     return expanded

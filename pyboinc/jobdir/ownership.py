@@ -1,12 +1,12 @@
-"""Tells PyBOINC's own files in a job directory from the user's, which are never touched.
+"""Distinguishes PyBOINC's files in a job directory from the user's, which are never touched.
 
-Users may have folders ``new/`` and ``old/`` of their own.  The only files of PyBOINC in them are
-outcomes, ``<batch>_<sequence>.out`` and ``.error``, of batches that it has a record of.  A folder
-itself is PyBOINC's if ``.pyboinc/made`` lists it.  Earlier versions wrote no such file, and in
-their job directories both folders are PyBOINC's.
+Users may have their own ``new/`` and ``old/`` folders.  PyBOINC's only files in them are the
+*outcomes* of its recorded batches: ``<batch>_<job number>.out`` and ``.error``.  A folder itself
+belongs to PyBOINC if ``.pyboinc/made`` lists it.  Older versions did not write that file, and in
+their job directories both folders belong to PyBOINC.
 
-A new batch must not get an ID with which its outcomes could have the names of users' files.  The
-emulated project chooses another ID.  A real project does not, so there the run ends with an error
+A new batch must not get an ID whose outcome names could collide with the user's files.  The
+emulated project picks another ID.  A real project does not, so the run ends with an error
 that names the file.
 """
 
@@ -23,22 +23,22 @@ from pyboinc import disk
 from pyboinc.errors import JobDirectoryError, RejectedResult
 
 OUTCOME_NAME = re.compile(r"([A-Za-z0-9-]{1,40})_(0|[1-9][0-9]{0,11})\.(out|error)")
-"""The name of an outcome: batch, number, and whether it is an output or a failure."""
+"""Matches an outcome's file name, capturing the batch, the job number and the kind."""
 
 OUTCOME_FOLDERS = ("new", "old")
-"""The folders of outcomes: those that are to be handled, and those that were."""
+"""The folders for unhandled and for handled outcomes."""
 
 MAX_RECORD_BYTES = 1 << 30
-"""The most bytes that ``run.json`` may have; it names each file that the program has read."""
+"""The maximum size of ``run.json``, which lists every file that the program read."""
 
 OWN_NAMES = frozenset({".pyboinc", "__pycache__", "pyboinc_checkpoint"})
-"""Files and folders that only PyBOINC and Python make, in whatever folder they lie."""
+"""The names that only PyBOINC and Python create, in any folder."""
 
 _BATCH_ID = re.compile(r"[A-Za-z0-9-]{1,40}")
 
 
 def is_left_by_runs(path: str) -> bool:
-    """Return whether *path* has the name of a file that runs of PyBOINC or Python leave there.
+    """Return whether *path* is named like a by-product of running PyBOINC or Python.
 
     *path* is absolute, or relative to a job directory.  ``run_3.out`` is an outcome only in new/ or
     old/ of a job directory; elsewhere it is the user's.
@@ -52,9 +52,9 @@ def is_left_by_runs(path: str) -> bool:
 
 
 def known_batches(path: Path) -> set[str]:
-    """Return the IDs of the present batch in *path* and of those that were set aside.
+    """Return the IDs of the current batch in *path* and of the batches that were set aside.
 
-    Both the checkpoint and ``run.json`` have the ID, so we find it even if one of them is damaged.
+    The ID is in both the checkpoint and ``run.json``, so it is found even if one is damaged.
     """
     state = path / ".pyboinc"
     earlier = _previous_folders(state)
@@ -81,10 +81,9 @@ def _read_text(path: Path) -> str:
 
 
 def make_outcome_folders(path: Path) -> None:
-    """Make ``new/`` and ``old/`` in the job directory *path* if they are missing.
+    """Create ``new/`` and ``old/`` in the job directory *path* if they are missing.
 
-    ``.pyboinc/made`` lists them before they are made.  So after a crash we still know that they are
-    ours.
+    They are listed in ``.pyboinc/made`` first, so that their ownership is known after a crash.
     """
     missing = {name for name in OUTCOME_FOLDERS if not (path / name).is_dir()}
     made = _recorded_folders(path)
@@ -98,9 +97,9 @@ def make_outcome_folders(path: Path) -> None:
 
 
 def _hide_from_git(state: Path) -> None:
-    """Let git ignore the directory *state*, because a checkout would bring back an old journal.
+    """Make git ignore the directory *state*, because a checkout would restore an old journal.
 
-    The file is not synced to the disk, because a batch works without it.
+    The file is not synced to disk, because a batch works without it.
     """
     ignore = state / ".gitignore"
     with disk.wrap_os_errors("write", ignore):
@@ -108,7 +107,7 @@ def _hide_from_git(state: Path) -> None:
 
 
 def folders_made_here(path: Path) -> set[str]:
-    """Return which of ``new`` and ``old`` PyBOINC has made in the job directory *path*."""
+    """Return which of ``new`` and ``old`` PyBOINC created in the job directory *path*."""
     return _recorded_folders(path) or set()
 
 
@@ -117,13 +116,13 @@ def _recorded_folders(path: Path) -> set[str] | None:
     state = path / ".pyboinc"
     if os.path.lexists(state / "made"):
         return set(_read_text(state / "made").split())
-    # An earlier version ran here if there are other files: it did not write this one.
+    # Other state files without "made" mean that an older version ran here.
     others = ("run.json", "journal", "previous")
     return set(OUTCOME_FOLDERS) if any(os.path.lexists(state / name) for name in others) else None
 
 
 def check_outcome_folders(path: Path) -> None:
-    """Raise if ``new`` or ``old`` in *path* exists, but is no folder that we can write to."""
+    """Raise if ``new`` or ``old`` in *path* exists but is not a writable folder."""
     for folder in (path / name for name in OUTCOME_FOLDERS):
         if not os.path.lexists(folder):
             continue
@@ -143,7 +142,7 @@ def check_outcome_folders(path: Path) -> None:
 
 
 def names_of_outcomes(folder: Path, batches: set[str]) -> list[str]:
-    """Return the file names of outcomes of *batches* in *folder*, sorted; none if it is missing."""
+    """Return the sorted names of the outcomes of *batches* in *folder*, which may be missing."""
     if not folder.is_dir():
         return []
     matches = filter(None, map(OUTCOME_NAME.fullmatch, disk.listing_if_any(folder)))
@@ -151,14 +150,14 @@ def names_of_outcomes(folder: Path, batches: set[str]) -> list[str]:
 
 
 def batch_numbers_in_names(path: Path) -> set[int]:
-    """Return the batch numbers that names of files here contain, so no new batch may get them."""
+    """Return the batch numbers that appear in file names here, which a new batch must avoid."""
     names = chain.from_iterable(disk.listing_if_any(path / folder) for folder in OUTCOME_FOLDERS)
     matches = filter(None, map(OUTCOME_NAME.fullmatch, names))
     return {int(match[1]) for match in matches if match[1].isdecimal()}
 
 
 def move_users_files_back(path: Path) -> None:
-    """Move the user's files that earlier versions had set aside back to new/ and old/."""
+    """Move the user's files that older versions set aside back to new/ and old/."""
     state, batches = path / ".pyboinc", known_batches(path)
     for directory in (state, *_previous_folders(state)):
         for source, target in (("quarantine", "new"), ("new", "new"), ("old", "old")):
@@ -177,6 +176,6 @@ def _is_file_of_pyboinc(path: Path, batches: set[str]) -> bool:
 
 
 def _free_path(path: Path) -> Path:
-    """Return *path* if nothing lies there, or else a free path with a number at its end."""
+    """Return *path* if it does not exist, or else an unused path with a numeric suffix."""
     numbered = (path.with_name(f"{path.name}.{number}") for number in count(2))
     return next(free for free in chain([path], numbered) if not os.path.lexists(free))

@@ -1,9 +1,9 @@
-"""Keeps refused outcomes with the reason, up to a limit.
+"""Keeps invalid result files for inspection, up to a limit.
 
-A file that has the name of an outcome but can't be one goes to ``.pyboinc/quarantine/`` unchanged,
-and a file ``NAME.reason`` beside it says why.  A host can send junk for ever under the name of a
-job.  So :data:`MAX_FILES_OF_ONE_NAME` and :data:`MAX_BYTES_KEPT` limit what is kept; further
-refused outcomes are removed and counted.  No other file is ever removed.
+A file that is named like an *outcome* (a job's output or failure report) but is not a valid one
+moves unchanged to ``.pyboinc/quarantine/``, next to a file ``NAME.reason`` that says why.  A host
+could send junk for a job forever, so :data:`MAX_FILES_OF_ONE_NAME` and :data:`MAX_BYTES_KEPT` cap
+what is kept.  Further outcomes are deleted and counted; no other file is ever deleted.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.log import say
 
 MAX_FILES_OF_ONE_NAME = 12
-"""How many files with the name of one outcome are kept."""
+"""The maximum number of files kept for one outcome name."""
 
 MAX_BYTES_KEPT = 1 << 30
-"""Bytes of files with outcomes' names that are kept in all."""
+"""The maximum total size of the outcomes kept."""
 
+_MAX_NAME_BYTES = 200
 _MAX_FILES_SHOWN = 10
-"""If more files are refused together, a message names only so many."""
+"""The number of files that are reported by name when many are refused together."""
 
 
 class Quarantine:
@@ -36,11 +37,11 @@ class Quarantine:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._taken_names: set[str] = set()
-        self._bytes_kept = -1  # not counted yet
+        self._bytes_kept = -1  # -1 until the existing files are counted
         self._times_removed: Counter[str] = Counter()
 
     def add(self, files: Sequence[Path], reason: str) -> None:
-        """Move *files* here, all with the same *reason*."""
+        """Move *files* into quarantine, all with the same *reason*."""
         disk.make_directory(self._path)
         self._read_earlier_files()
         reserved = [path for path in files if self._reserve_room(path)]
@@ -58,16 +59,16 @@ class Quarantine:
             say(f"pyboinc: and {len(moved) - _MAX_FILES_SHOWN} more: {reason!a}")
 
     def _read_earlier_files(self) -> None:
-        """Learn the names and sizes of the files that earlier runs have left here, once."""
+        """On first use, load the names and sizes of the files left by earlier runs."""
         if self._bytes_kept < 0:
             self._taken_names.update(disk.listing(self._path))
             outcomes = [name for name in self._taken_names if OUTCOME_NAME.match(name)]
             self._bytes_kept = sum(_size(self._path / name) for name in outcomes)
 
     def _reserve_room(self, path: Path) -> bool:
-        """Return whether the limits let us keep *path*; if so, count its bytes as kept.
+        """Count *path* against the limits if it fits, and return whether it does.
 
-        The limits are for plain files with the names of outcomes.
+        The limits apply only to regular files that are named like outcomes.
         """
         size = _size(path) if OUTCOME_NAME.fullmatch(path.name) else 0
         if not size:
@@ -91,9 +92,9 @@ class Quarantine:
 
     def _reserve_path(self, name: str) -> Path:
         """Reserve a free path for a file called *name*."""
-        # A name may be as long as the file system allows.  It is cut to make room for a number and
-        # for ".reason".
-        base = os.fsdecode(os.fsencode(name)[:200])
+        # The name may already be as long as the file system allows, so truncate it to leave room
+        # for a number and ".reason".
+        base = os.fsdecode(os.fsencode(name)[:_MAX_NAME_BYTES])
         candidates = chain([base], (f"{base}.{number}" for number in count(2)))
         reserved = next(name for name in candidates if name not in self._taken_names)
         self._taken_names.add(reserved)
@@ -103,11 +104,11 @@ class Quarantine:
         try:
             disk.move("quarantine", path, target)
             return True
-        except FileNotFoundError:  # somebody else has just removed it
+        except FileNotFoundError:  # another process just removed it
             disk.remove(_path_of_reason(target))
             return False
         except JobDirectoryError:
-            # A directory without permission to write can be renamed, but not moved elsewhere.
+            # A read-only directory can be renamed, but not moved to another parent.
             if not path.is_dir() or path.is_symlink():
                 raise
         hidden = path.with_name(f".refused-{target.name}")
@@ -117,7 +118,7 @@ class Quarantine:
 
 
 def _size(path: Path) -> int:
-    """Return the bytes on disk of a plain file (at least 1), 0 if it is something else."""
+    """Return the disk usage of a regular file (at least 1), or 0 for anything else."""
     try:
         status = os.lstat(path)
     except OSError:

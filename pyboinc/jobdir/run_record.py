@@ -1,4 +1,4 @@
-"""What a batch was begun with: the record in ``.pyboinc/run.json``, and its format."""
+"""The run record, ``.pyboinc/run.json``: the settings and state of a batch, and its format."""
 
 from __future__ import annotations
 
@@ -11,71 +11,72 @@ from typing import Any
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged
 
 FORMAT = 2
-"""The version of the files in a job directory; this program refuses newer ones."""
+"""The format version of a job directory's files; newer ones are refused."""
 
 READABLE_FORMATS = (1, FORMAT)
-"""The formats whose batches can be continued; 1 has neither ``origins`` nor ``replaced``."""
+"""The formats whose batches can be resumed; format 1 lacks ``origins`` and ``replaced``."""
 
 EXECUTOR_ORIGIN = "executor"
-"""The key in ``origins`` if the calls were made by an executor, each by itself."""
+"""The key in ``origins`` for calls that an executor made individually."""
 
 
 @dataclass(slots=True)
 class RunRecord:
-    """What a batch was begun with (``.pyboinc/run.json``), and what was decided about it since.
+    """The settings that a batch started with, and the decisions made about it since.
 
-    Jobs are kept as ranges (:func:`~pyboinc.jobdir.compact.as_ranges`), slaves as the SHA-256 of
-    their archives.
+    Jobs are stored as ranges (:func:`~pyboinc.jobdir.compact.as_ranges`), and slave versions as the
+    SHA-256 of their archives.  An *edition* is the set of calls made by one version of the program.
     """
 
-    # The batch at the project.
-    token: str  # a random name, which the batch has before the backend gives it an ID
+    # The identity of the batch.
+    token: str  # a random name that identifies the batch until the backend assigns an ID
     backend: str
     seed: int
     program: str  # the master's file, relative to the job directory; empty in a notebook
-    batch: str | None = None  # the ID; None until the backend has given one
-    starts: int = 0  # how often a master was started after the first time
-    abandoned: bool = False  # --fresh has given it up; the next master sets aside what is left
+    batch: str | None = None  # the ID; None until the backend assigns one
+    starts: int = 0  # the number of times that the master was restarted
+    abandoned: bool = False  # discarded by --fresh; the next master sets aside what is left
     format: int = FORMAT
 
-    # Settings of the last run, for later commands that are typed without them.
+    # Settings of the last run, for later commands that omit them.
     include: list[str] = field(default_factory=list)
     limits: dict[str, Any] = field(default_factory=dict)
-    in_program: list[str] = field(default_factory=list)  # limits that the program sets by keywords
-    max_output: int = 0  # the largest of all runs; 0 if the first release wrote this record
+    in_program: list[str] = field(default_factory=list)  # limits set by keyword in the program
+    max_output: int = 0  # the largest of any run; 0 if the first release wrote this record
     project: dict[str, str] = field(default_factory=dict)  # project_dir and app
     serving: dict[str, str] = field(default_factory=dict)  # the settings of a served project
 
-    # The place of the job directory (pyboinc.jobdir.copies).
+    # The path of the job directory, and the device and inode of its .pyboinc (see copies.py).
     directory: str = ""
     place: str = ""
 
-    # The program that has made the calls (pyboinc.reuse.origin), by the journal's edition.
-    # While an edition replaces another one, both are here.
+    # What the calls depend on (pyboinc.reuse.origin), by edition.  Both editions are present while
+    # one replaces another.
     origins: dict[str, dict[str, Any]] = field(default_factory=dict)
-    variables: dict[str, str] = field(default_factory=dict)  # files of variables, by EDITION.PHASE
-    files: dict[str, str] = field(default_factory=dict)  # of format 1: the SHA-256 of each file
+    variables: dict[str, str] = field(default_factory=dict)  # saved variables, by EDITION.PHASE
+    files: dict[str, str] = field(default_factory=dict)  # format 1 only: each file's SHA-256
 
     # The slaves that the program calls.
     slaves: list[str] = field(default_factory=list)
-    modules: list[str] = field(default_factory=list)  # their own, whose classes may travel
-    preload: list[str] = field(default_factory=list)  # what a process may import before a slave
-    replaced: dict[str, str] = field(default_factory=dict)  # an archive, and the one to run instead
-    accepted: list[list[str]] = field(default_factory=list)  # groups whose results are the same
+    modules: list[str] = field(default_factory=list)  # local modules whose classes may be sent
+    preload: list[str] = field(default_factory=list)  # modules to import ahead of a slave
+    replaced: dict[str, str] = field(default_factory=dict)  # maps an archive to its replacement
+    accepted: list[list[str]] = field(default_factory=list)  # groups of equivalent archives
 
-    # What the next master has to know about jobs.
+    # Instructions about jobs for the next master.
     withdrawn: list[list[int]] = field(default_factory=list)  # cancelled; redone if called again
-    again: dict[str, list[list[int]]] = field(default_factory=dict)  # to redo, by their old outcome
+    # To redo, by kind of old outcome.
+    again: dict[str, list[list[int]]] = field(default_factory=dict)
     hopeless: list[str] = field(default_factory=list)  # slaves whose first jobs all failed alike
 
     def archive_to_run(self, called: str) -> str:
-        """Return the archive to run now for jobs that were called with the archive *called*."""
+        """Return the archive that now runs the jobs created with the archive *called*."""
         while called in self.replaced:
             called = self.replaced[called]
         return called
 
     def replacement_archives(self) -> dict[str, str]:
-        """Return, for each archive that was replaced, the one that is run now."""
+        """Map each replaced archive to the one that now runs in its place."""
         return {called: self.archive_to_run(called) for called in self.replaced}
 
 
@@ -99,7 +100,7 @@ def _damaged(path: Path) -> DirectoryDamaged:
 
 
 def parse_record(path: Path, text: bytes) -> RunRecord:
-    """Read the text of ``run.json``; raises if it is damaged, or of a newer version."""
+    """Parse the content of ``run.json``; raise if it is damaged or in a newer format."""
     try:
         fields: Mapping[str, Any] = json.loads(text)
         check_format(path, fields["format"])

@@ -1,8 +1,8 @@
 """The two logs of a job directory: the spool of calls and the journal of what happened.
 
 The *spool* (``.pyboinc/spool``) holds every call that was ever made.  Each call is a line of JSON
-and then its input as raw bytes; the line has their number and their CRC-32.  The *journal*
-(``.pyboinc/journal``) is text with a line for each fact.  The journal is what commits: a call
+and then its input as raw bytes; the line gives their length and CRC-32.  The *journal*
+(``.pyboinc/journal``) is text, with one line per event.  Only the journal commits: a call
 exists once a line of the journal counts it, and a result is handled once a line names it.
 
     calls 1 100             the first pyboinc_master's make_calls has returned; the
@@ -10,17 +10,17 @@ exists once a line of the journal counts it, and a result is handled once a line
     handled 17 out 103      the output of job 17 was handled (as recorded, in this
                             order), and the program had made 103 calls after that
     forget 17               job 17 is to be done again (``pyboinc rerun``)
-    anew                    a program that was changed makes its calls anew: the lines above
-                            count no longer, but the jobs remain
+    anew                    a changed program starts a new *edition* of its calls: the lines
+                            above no longer count, but the jobs remain
     use 1 40 5              its next 5 calls, in phase 1, are the jobs 40 to 44
     durable 1234            the first 1234 bytes of the journal are on the disk
 
-Call n is job n of the spool as long as there is no "anew".  After it "use" says which job each call
-is, whether the job is old or new.  "anew" and "use" take effect with the next "calls" or "handled".
+Until the first "anew", call n is job n of the spool.  After it, "use" lines map each call to an old
+or a new job.  "anew" and "use" take effect with the next "calls" or "handled" line.
 
 Each line of both logs ends with its CRC-32.  A crash may leave calls in the spool that no line
-counts, and torn lines after the last "durable".  They are removed when the logs are opened.  All
-other differences from what was written are damage, and raise an error.
+counts, and torn (partly written) lines after the last "durable".  Both are removed when the logs
+are opened.  Any other deviation from what was written is damage, and raises an error.
 """
 
 from __future__ import annotations
@@ -43,10 +43,10 @@ from pyboinc.jobdir.compact import CallRange, HandledLog, ProgramCalls
 
 _USUAL_HEADER_BYTES = 512
 _MAX_HEADER_BYTES = 65536
-"""The length of the line before an input."""
+"""The maximum length of the header line that precedes an input."""
 
 _CHUNK_BYTES = 1 << 20
-"""So many bytes are read at once."""
+"""The number of bytes read at a time."""
 
 _JSON = json.JSONEncoder(separators=(",", ":"), default=float)
 _HEADER = re.compile(rb'\{"call":([0-9]+),"bytes":([0-9]+),"crc32":"([0-9a-f]{8})",(.*)')
@@ -57,24 +57,24 @@ class SpooledCall:
     """A call in the spool, without its input."""
 
     sequence: int
-    """The number of the call, from 0 on, which is also that of its job."""
+    """The call's position in the spool, from 0, which is also its job's number."""
     slave: str
     """The name of the slave's file."""
     bundle: str
     """The SHA-256 of the slave's archive."""
     phase: int
     limits: Mapping[str, Any]
-    """The limits that were given in this call, without those that all jobs have."""
+    """The limits given in this call, excluding the defaults that apply to all jobs."""
     offset: int
-    """The byte of the spool at which the input begins."""
+    """The position of the input in the spool, in bytes."""
     size: int
-    """The bytes of the input."""
+    """The length of the input in bytes."""
     crc32: str
     """The CRC-32 of the input."""
 
     @property
     def end(self) -> int:
-        """The byte at which the next call begins, behind the line feed that follows the input."""
+        """The offset of the next call, just past the newline that follows this input."""
         return self.offset + self.size + 1
 
 
@@ -87,7 +87,7 @@ def read_input(log: AppendLog, sequence: int, offset: int, size: int, crc32: str
 
 
 def read_calls(log: AppendLog, position: int, first: int, last: int) -> Iterator[SpooledCall]:
-    """Yield the calls *first* <= sequence < *last* of a spool, the first at byte *position*."""
+    """Yield the calls *first* <= sequence < *last* of a spool, starting at byte *position*."""
     for sequence in range(first, last):
         call = _read_call(log, position, sequence)
         position = call.end
@@ -100,7 +100,7 @@ def _read_call(log: AppendLog, position: int, sequence: int) -> SpooledCall:
     if not newline:
         line, newline, _ = log.read(position, _MAX_HEADER_BYTES).partition(b"\n")
     header = _HEADER.fullmatch(line.rpartition(b" ")[0])
-    if newline and header and _is_whole(line):
+    if newline and header and _is_intact(line):
         number, size, crc32, shared_fields = header.groups()
         offset = position + len(line) + 1
         with suppress(ValueError, KeyError, TypeError):
@@ -125,7 +125,7 @@ def _damaged_error(log: AppendLog, sequence: int) -> DirectoryDamaged:
 
 
 class Spool:
-    """The calls of a job directory, in the order they were made."""
+    """The append-only log of a job directory's calls, in the order they were made."""
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
         self._log = ReadOnlyLog(path) if read_only else AppendLog(path)
@@ -158,14 +158,14 @@ class Spool:
         return sequence
 
     def records(self, first: int, last: int) -> bytes:
-        """Return the calls *first* <= sequence < *last* as they stand in the file."""
+        """Return the raw bytes of the calls *first* <= sequence < *last*."""
         start = self.start_of(first)
         return self._log.read(start, self.start_of(last) - start)
 
     def append_records(self, records: bytes, count: int) -> None:
-        """Append *count* calls that :meth:`records` of another spool has returned.
+        """Append *count* calls returned by :meth:`records` of another spool.
 
-        Raises :class:`DirectoryDamaged` if they are not whole, or are not the next ones.
+        Raises :class:`DirectoryDamaged` if they are incomplete or out of sequence.
         """
         size, first = self._log.size, len(self._starts)
         self._log.append(records)
@@ -186,7 +186,7 @@ class Spool:
 
     @property
     def path(self) -> Path:
-        """Where the file is."""
+        """The path of the file."""
         return self._log.path
 
     def sync(self) -> None:
@@ -194,9 +194,9 @@ class Spool:
         self._log.sync()
 
     def load(self, count: int) -> None:
-        """Find the first *count* calls in the file, and cut off the rest, which the journal omits.
+        """Index the first *count* calls, and truncate the rest, which were never committed.
 
-        Raises :class:`DirectoryDamaged` if there are fewer whole calls.
+        Raises :class:`DirectoryDamaged` if there are fewer complete calls.
         """
         del self._starts[:]
         position = self._index_calls(0, 0, count)
@@ -206,7 +206,7 @@ class Spool:
         self._log.sync()
 
     def _index_calls(self, position: int, first: int, count: int) -> int:
-        """Note where *count* calls begin, the *first* of them at *position*; return their end."""
+        """Index *count* calls, starting with call *first* at *position*; return their end."""
         for call in read_calls(self._log, position, first, first + count):
             self._starts.append(position)
             self.archives.setdefault(call.slave, {})[call.bundle] = None
@@ -220,7 +220,7 @@ class Spool:
             del self._starts[count:]
 
     def start_of(self, sequence: int) -> int:
-        """Return the byte at which the record of call *sequence* begins."""
+        """Return the offset at which the record of call *sequence* begins."""
         return self._starts[sequence] if sequence < len(self._starts) else self._log.size
 
     def call(self, sequence: int) -> SpooledCall:
@@ -246,49 +246,49 @@ class Journal:
     def __init__(self, path: Path, read_only: bool = False) -> None:
         self._log = ReadOnlyLog(path) if read_only else AppendLog(path)
         self.phases: dict[int, int] = {}
-        """For each phase whose make_calls has returned, how many calls there were then."""
+        """For each phase whose make_calls has returned, the total number of calls at that point."""
         self.handled = HandledLog()
         """The outcomes that were handled, in the recorded order."""
         self.calls = 0
-        """The number of calls of the program that are committed."""
+        """The number of committed calls of the current program."""
         self.jobs = 0
-        """The number of calls in the spool that are committed."""
+        """The number of committed entries in the spool."""
         self.edition = 0
-        """How often the calls were made anew."""
+        """The number of times that a changed program has replaced its calls."""
         self.program = ProgramCalls()
-        """The calls of the program, with those of this run that are not recorded yet."""
+        """The program's calls, including those of this run that are not yet committed."""
         self.earlier: dict[int, int] = {}
-        """The jobs that were handled before the calls were made anew, with their place in order."""
+        """Maps each job handled in an earlier edition to its position in the handling order."""
         self._pending_anew = False  # an "anew" was read, and takes effect with a later line
-        self._pending_uses: list[CallRange] = []  # they take effect with a later line, too
+        self._pending_uses: list[CallRange] = []  # likewise for "use" lines
         self._has_durable_mark = False  # a "durable" was appended since the last sync
         self._pending_forgotten: set[int] = set()
         self._load()
 
     def _load(self) -> None:
-        """Apply the lines up to the first that is not whole, and cut off the rest.
+        """Apply the lines up to the first corrupt one, and truncate the rest.
 
-        A crash may leave torn lines at the end.  If a whole "durable" line follows them, they had
-        been synced.  Then no crash has torn them, and damage is reported.
+        A crash may leave corrupt lines at the end.  But if an intact "durable" line follows them,
+        they had been synced, so no crash can explain them and damage is reported.
         """
-        whole_bytes, is_torn = 0, False
+        intact_bytes, is_torn = 0, False
         for position, line in self._lines():
-            if not _is_whole(line):
+            if not _is_intact(line):
                 is_torn = True
-                # If the line feed before a "durable" is damaged, both lines are read as one.
+                # If the newline before a "durable" is damaged, the two lines are read as one.
                 line = line[line.rfind(b"durable") :]
             if is_torn:
-                if line.startswith(b"durable") and _is_whole(line):
-                    raise self._damaged(whole_bytes)
+                if line.startswith(b"durable") and _is_intact(line):
+                    raise self._damaged(intact_bytes)
                 continue
             if self._apply(line.split(b" ")[:-1]):
-                whole_bytes = position + len(line) + 1
+                intact_bytes = position + len(line) + 1
         self._apply_forgotten()
-        self._log.truncate(whole_bytes)
+        self._log.truncate(intact_bytes)
         self._log.sync()
 
     def _lines(self) -> Iterator[tuple[int, bytes]]:
-        """Yield each line that ends with a line feed, and the byte at which it begins."""
+        """Yield the offset and content of each newline-terminated line."""
         position = 0
         rest = b""
         while chunk := self._log.read(position + len(rest), _CHUNK_BYTES):
@@ -298,7 +298,7 @@ class Journal:
                 position += len(line) + 1
 
     def _apply(self, fact: list[bytes]) -> bool:
-        """Apply a line; return False for "anew" and "use", which wait for a line that follows."""
+        """Apply a line; return False for "anew" and "use", which stay pending until later."""
         try:
             match fact:
                 case [b"handled", sequence, kind, count]:
@@ -325,9 +325,9 @@ class Journal:
         return True
 
     def _add_calls(self, count: int, phase: int | None) -> list[CallRange]:
-        """Count the calls before number *count* as committed, and return the new ones.
+        """Commit the calls up to number *count*, and return the newly committed ones.
 
-        If no "use" has said which jobs they are, they are the next jobs, called for in *phase*.
+        Unless "use" lines assigned jobs to them, they get the next unused jobs, in *phase*.
         """
         if self._pending_anew:
             self._apply_forgotten()
@@ -346,7 +346,7 @@ class Journal:
         return new
 
     def _replace_program(self, program: ProgramCalls) -> None:
-        """Let the calls of *program* replace all earlier calls; the jobs remain."""
+        """Replace all earlier calls with those of *program*; the jobs remain."""
         self._pending_anew = False
         self.edition += 1
         self.program = program
@@ -357,7 +357,7 @@ class Journal:
         self.calls = 0
 
     def _apply_forgotten(self) -> None:
-        """Apply the "forget" lines that were read, all at once: this copies the whole log."""
+        """Apply the pending "forget" lines together, because each pass copies the whole log."""
         if self._pending_forgotten:
             self.handled.forget(self._pending_forgotten)
             self._pending_forgotten = set()
@@ -370,15 +370,15 @@ class Journal:
 
     def _append(self, text: bytes) -> None:
         if not self._has_durable_mark:
-            # All earlier lines have been synced.  The mark tells a later _load() that it must not
-            # take damage in them for lines that a crash has torn.
+            # All earlier lines are synced.  The mark tells a later _load() that corruption in them
+            # is real damage, not the result of a crash.
             self._has_durable_mark = True
             if self._log.size:
                 self._append(b"durable %d" % self._log.size)
         self._log.append(_as_line(text))
 
     def begin_anew(self, program: ProgramCalls) -> None:
-        """Record that a changed program makes its calls anew, and that they are those of *program*.
+        """Record that a changed program replaces its calls with those in *program*.
 
         This takes effect with :meth:`commit_calls`, which must follow.
         """
@@ -399,14 +399,14 @@ class Journal:
         self._add_outcome(sequence, kind, calls)
 
     def _append_uses(self, count: int, phase: int | None) -> None:
-        """Record which jobs the new calls are, if the program has made its calls anew."""
+        """Commit the new calls and, after an "anew", record which jobs they map to."""
         new = self._add_calls(count, phase)
         if self.edition:
             for run in new:
                 self._append(b"use %d %d %d" % run)
 
     def _add_outcome(self, sequence: int, kind: str, calls: int) -> None:
-        """Add a handled outcome, after whose handler the program had made so many *calls*."""
+        """Add a handled outcome; *calls* is the total number of calls after its handler ran."""
         self.handled.append(sequence, kind, calls - self.calls, self.calls)
         self.calls = calls
 
@@ -438,7 +438,7 @@ def _as_line(text: bytes) -> bytes:
     return b"%s %08x\n" % (text, _crc32(text))
 
 
-def _is_whole(line: bytes) -> bool:
+def _is_intact(line: bytes) -> bool:
     """Return whether a line of a log, without its line feed, ends with the right CRC-32."""
     text, _, crc = line.rpartition(b" ")
     return b"%08x" % _crc32(text) == crc

@@ -1,24 +1,25 @@
-"""Decides which results of earlier runs still hold after the program or its data changed.
+"""Decides which results of earlier runs are still valid after the program or its data changed.
 
-``decisions.py`` has the tables of all cases: read it first.
+Start with ``decisions.py``, which tabulates all cases.  Throughout this package, a *key* is a hash
+or other short fingerprint that changes when the thing it describes changes.
 
-Would the program make other calls now?
+Would the program make different calls now?
 
-* ``listener.py`` hears what a process reads, by ``os_hooks.py`` and ``call_stack.py``.  It tells a
-  recorder: ``program_reads.py`` for the program, ``handler_recorder.py`` for its handlers, and
-  ``call_recorder.py`` for a call of a pool.
-* ``origin.py`` compares all that with the earlier run, by keys from ``path_keys.py``.  It also
-  compares the code, without what only handles results (``without_handlers.py``).
-* ``function_keys.py`` finds what a function depends on in memory (``object_keys.py``): one that a
-  pool calls, or ``make_calls`` in a notebook.
-* ``handler_log.py`` remembers what the handlers themselves have changed and read.
-* ``earlier_contents.py`` and ``database_rows.py`` find files that may have results twice.
+* ``listener.py`` observes what a process reads, using ``os_hooks.py`` and ``call_stack.py``.  It
+  reports to a recorder: ``program_reads.py`` for the program, ``handler_recorder.py`` for its
+  handlers, and ``call_recorder.py`` for a call submitted to an executor.
+* ``origin.py`` compares those reads with the earlier run's, using keys from ``path_keys.py``.  It
+  also compares the code, except the parts that only handle results (``without_handlers.py``).
+* ``function_keys.py`` finds the objects in memory (``object_keys.py``) that a function depends on,
+  for executors and for ``make_calls`` in a notebook.
+* ``handler_log.py`` stores which files the handlers themselves changed and read.
+* ``earlier_contents.py`` and ``database_rows.py`` help to detect duplicated results in files.
 
-Does the result of an earlier job fit a call?
+Does an earlier job's result match a new call?
 
-* ``slave_versions.py`` decides whether the earlier slave does the same as the present one.
-* ``known_jobs.py`` finds the job with an equal input, by keys from ``value_keys.py``.
+* ``slave_versions.py`` decides whether the earlier slave is equivalent to the current one.
+* ``known_jobs.py`` finds the job with an equal input, using keys from ``value_keys.py``.
 
-If ``make_calls`` is skipped, ``variable_values.py`` and ``random_states.py`` restore what it had
-changed.  ``dependencies.py`` and ``process_settings.py`` find out what that may be.
+If ``make_calls`` is skipped, ``variable_values.py`` and ``random_states.py`` restore the state that
+it changed.  ``dependencies.py`` and ``process_settings.py`` find the candidates.
 """

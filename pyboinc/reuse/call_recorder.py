@@ -1,6 +1,6 @@
-"""Records what a call reads, so that its result holds as long as that is as it was.
+"""Records what a function call reads, so that an executor knows when its cached result is stale.
 
-``listener.py`` observes it, as it does for a master.  Only digests are kept, of secrets too.
+``listener.py`` observes the reads.  Only digests are stored, so secrets are never written down.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from pyboinc.worker.overlays import visible_path
 from pyboinc.worker.own_files import OwnFiles
 
 Reads = dict[str, str]
-"""The state of each file, folder or variable that was read, by its name; mostly a digest.
+"""Maps the name of each file, directory or variable read to its state, usually a digest.
 
-Files are named by their paths, which are relative within the job directory.  Other names have one
-of the prefixes below.  A state ``a|b`` means that both are right, as the call has changed the file.
+A file's name is its path, relative if inside the job directory.  Other names start with one of the
+prefixes below.  A state ``a|b`` accepts either value, because the call itself changed the file.
 """
 
 _PATTERN_PREFIX = "the files "
@@ -41,12 +41,13 @@ _KINDS_BY_PREFIX = {_PATTERN_PREFIX: "patterns", _LINK_PREFIX: "links"}
 ARGUMENTS = "$ the program's arguments"
 _WORKING_DIRECTORY = "$ the working directory"
 
-# States that are no digests.
+# States that are not digests.
 _MISSING = "missing"
 _EXISTS = "there"
 _SERVER_REPLY = "?"
 _CHANGED_MEANWHILE = "changed while the call may have read it"
 
+_MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
 _GLOB_ESCAPE = re.compile(r"\[([*?[])\]")
 _SHELL_SEPARATORS = re.compile(r"[\s'\"=<>|;&()]+")
 
@@ -54,13 +55,13 @@ _SHELL_SEPARATORS = re.compile(r"[\s'\"=<>|;&()]+")
 class CallRecorder(Recorder):
     """Records what this process reads from now on; *home* is the job directory.
 
-    A file that a call writes must still exist when the result is reused, as the program may read
-    it, unless the result includes it (*own_files*).  A file that a call changes must be as it left
-    it.
+    A file that a call creates must still exist when the result is reused, because the program may
+    read it, unless the result carries a copy (*own_files*).  A file that a call modifies must still
+    be as the call left it.
     """
 
     def __init__(self, home: str, own_files: OwnFiles | None) -> None:
-        LISTENER.recorder = None  # the program's, which this fork has inherited
+        LISTENER.recorder = None  # disable the recorder that this fork inherited from the program
         self._own_files = own_files
         self.written = set()
         self.actions = {
@@ -71,9 +72,8 @@ class CallRecorder(Recorder):
             "os.posix_spawn": lambda path, words, _: self._note_subprocess(path, words),
         }
         self._home = os.path.join(home, "")
-        self._initial_directory = state_of(
-            _WORKING_DIRECTORY, self._home
-        )  # a call may go elsewhere
+        # Taken now, because a call may change the working directory.
+        self._initial_directory = state_of(_WORKING_DIRECTORY, self._home)
         self._reads: Reads = {}
         self._changed: dict[str, None] = {}
         #: files that may be used unobserved, with their stat signatures before the call
@@ -84,7 +84,7 @@ class CallRecorder(Recorder):
         self._listener.install()
 
     def note_read(self, kind: str, name: str) -> None:
-        """Note how a file, a folder or the files of a pattern are before the call reads them."""
+        """Record the state of a file, directory, glob pattern or variable before it is read."""
         kind = "files" if kind == "code" else kind
         key = _VARIABLE_PREFIX + name if kind == "variables" else name.removeprefix(self._home)
         key = _LINK_PREFIX + key if kind == "links" else key
@@ -92,25 +92,25 @@ class CallRecorder(Recorder):
         is_folder = os.path.isdir(os.path.join(self._home, unescaped))
         if kind == "patterns" and (is_folder or escape(unescaped) != key):
             key = _PATTERN_PREFIX + key
-        elif kind == "patterns":  # the call asks whether a file is there, and may make it
+        elif kind == "patterns":  # an existence test for a file that the call may then create
             key = unescaped
         if key not in self._reads:
             self._reads[key] = state_of(key, self._home)
 
     def note_database(self, name: str) -> None:
-        """Note a database: whether the call changes it, its size and time will tell."""
+        """Watch a database; its size and mtime will later show whether the call changed it."""
         if os.path.isfile(name):
-            name = visible_path(name)  # it is changed in index, and a link leads there
+            name = visible_path(name)  # translate a path behind an overlay
             self._candidates[name] = _stat_signature(name)
 
     def note_change(self, name: str) -> None:
-        """Note a file that the call is about to write."""
+        """Record a file that the call is about to write."""
         self.written.add(name)
         if may_be_data(name) and not LOG_FILE_NAME.search(name.removeprefix(self._home)):
             self._changed[name] = None
 
     def note_arguments(self, values: Iterable[Any]) -> None:
-        """Note the files that *values* name: a C library may read them without an audit event."""
+        """Watch the files named in *values*: a C library may read them without an audit event."""
         with self._listener.paused_in_this_thread():
             for value in values:
                 path = os.path.abspath(value) if _may_be_file(value) else ""
@@ -118,7 +118,7 @@ class CallRecorder(Recorder):
                     self._candidates.setdefault(path, _stat_signature(path))
 
     def note_relative_name(self, name: str) -> None:
-        """Note the working directory, on which the meaning of a relative *name* depends."""
+        """Record the working directory, because a file was opened by a relative *name*."""
         if may_be_data(name):
             self._reads.setdefault(_WORKING_DIRECTORY, self._initial_directory)
 
@@ -127,7 +127,7 @@ class CallRecorder(Recorder):
             self._reads[f"what {address[0]}:{address[1]} says"] = _SERVER_REPLY
 
     def _note_mapping(self, descriptor: int, *_: Any) -> None:
-        """Note memory that the call has found by a name: next time its content may differ."""
+        """Record a mapping of named shared memory, whose content may differ next time."""
         folder, name = os.path.split(os.readlink(f"/proc/self/fd/{descriptor}"))
         if folder == "/dev/shm":
             self._reads[f"the shared memory {name}"] = _CHANGED_MEANWHILE
@@ -135,7 +135,7 @@ class CallRecorder(Recorder):
     def _note_subprocess(
         self, program: Any, arguments: Any = (), folder: Any = None, variables: Any = None
     ) -> None:
-        """Note what a started program is argv: files, also in a command, and the environment."""
+        """Record a subprocess's inputs: files named in its command line, and the environment."""
         words = [] if isinstance(arguments, str | bytes) else map(os.fsdecode, arguments or ())
         paths = {part for word in words for part in (word, *_SHELL_SEPARATORS.split(word))}
         paths.add(os.fsdecode(program))
@@ -150,7 +150,7 @@ class CallRecorder(Recorder):
                 self.note_read("variables", name)
 
     def take(self) -> Reads:
-        """Return what was read since the last time."""
+        """Return and clear everything recorded since the previous call."""
         with self._listener.paused_in_this_thread():
             for path in self._own_files.opened_files() if self._own_files else ():
                 path = source_from_cache(path) if path.endswith(".pyc") else path
@@ -160,11 +160,10 @@ class CallRecorder(Recorder):
                 if _stat_signature(path) == signature or self._is_untouched(path):
                     self._note_unobserved_read(path)
                 elif path.removeprefix(self._home) not in self._reads:
-                    self._changed[path] = None  # without an audit event
+                    self._changed[path] = None  # it was written without an audit event
             for path in filter(os.path.exists, self._changed):
-                is_in_result = self._own_files is not None and self._own_files.has_private_copy(
-                    path
-                )
+                own_files = self._own_files
+                is_in_result = own_files is not None and own_files.has_private_copy(path)
                 self._note_written(path.removeprefix(self._home), is_in_result)
         reads = self._reads.copy()
         for records in (self._reads, self._changed, self._candidates):
@@ -176,15 +175,15 @@ class CallRecorder(Recorder):
         return self._own_files is not None and self._own_files.is_untouched(path)
 
     def _note_unobserved_read(self, path: str) -> None:
-        """Note how a file is that the call may have read at any time since it began."""
+        """Record a file that the call may have read at any time since it started."""
         self.note_read("files", path)
         is_real_file = os.path.exists(path) and self._is_untouched(path)
         if is_real_file and os.stat(path).st_ctime_ns > self._call_began:
             self._reads[path.removeprefix(self._home)] = _CHANGED_MEANWHILE
 
     def _note_written(self, name: str, is_in_result: bool) -> None:
-        """Note how a file is that the call has changed, or that it has to be there."""
-        is_folder = os.path.isdir(os.path.join(self._home, name))  # which others may fill
+        """Record the new state of a file that the call changed, or just that it must exist."""
+        is_folder = os.path.isdir(os.path.join(self._home, name))  # others may add files to it
         state = _EXISTS if is_folder else state_of(name, self._home)
         if name not in self._reads and not is_in_result:
             self._reads[_WRITTEN_PREFIX + name] = _EXISTS
@@ -193,9 +192,9 @@ class CallRecorder(Recorder):
 
 
 def read_by_program(home: str) -> Reads:
-    """Return what this process has read so far, or has open; names are relative ones in *home*.
+    """Return what this process has read so far or has open, with names relative to *home*.
 
-    What it has written is left out, and databases, into which calls may write.
+    Files that it wrote are excluded, and so are databases, which calls may write to.
     """
     opened = (file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR))
     files = (
@@ -208,13 +207,13 @@ def read_by_program(home: str) -> Reads:
     state = Path(home, ".pyboinc")
     load_digests(state)
     found = {name: state_of(name, home) for name in names}
-    if state.exists():  # the first run makes it later
+    if state.exists():  # on the first run it does not exist yet
         save_digests(state)
     return found
 
 
 class _RecordingArgv(list[str]):
-    """``sys.argv``, which notes when more than the program's name is read."""
+    """A ``sys.argv`` that records any access beyond the program's name."""
 
     def __init__(self, argv: list[str], reads: Reads) -> None:
         super().__init__(argv)
@@ -234,16 +233,16 @@ class _RecordingArgv(list[str]):
 
 
 def _may_be_input(path: str) -> bool:
-    """Whether a result may depend on this file: data, or a script that a call may start."""
+    """Whether a result may depend on this file: as data, or as a script that a call runs."""
     return may_be_data(path) or (path.endswith(".py") and is_users_file(path))
 
 
 def _may_be_file(value: Any) -> bool:
-    """Whether an argument may name a file, also one that is not there yet."""
+    """Whether an argument may be a file name, even of a file that does not exist yet."""
     if not isinstance(value, str | PurePath):
         return False
     text = str(value)
-    is_short = 0 < len(text) < 300 and "\0" not in text
+    is_short = 0 < len(text) < _MAX_PATH_LENGTH and "\0" not in text
     return (
         is_short
         and ("." in text or "/" in text)
@@ -261,7 +260,7 @@ def _stat_signature(path: str) -> object:
 
 
 def state_of(name: str, home: str) -> str:
-    """Return the present state of a *name* in :data:`Reads`."""
+    """Return the current state of a *name* from :data:`Reads`."""
     if name == ARGUMENTS:
         return os_hooks.short_digest(repr(list.__getitem__(sys.argv, slice(1, None))))
     if name == _WORKING_DIRECTORY:
@@ -284,26 +283,26 @@ def state_of(name: str, home: str) -> str:
 
 
 def has_asked_server(reads: Reads) -> bool:
-    """Whether a call has got an answer that nobody can compare with that of now."""
+    """Whether the call contacted a server, whose reply cannot be checked for changes."""
     return _SERVER_REPLY in reads.values()
 
 
 def first_change(reads: Reads, home: str, known: Reads) -> str | None:
-    """Return the first name whose state has changed, or None; *known* caches present states."""
+    """Return the first name whose state has changed, or None; *known* caches current states."""
     for name, recorded in reads.items():
         if name not in known:
             known[name] = state_of(name, home)
         states = recorded.split("|")
         if recorded == _SERVER_REPLY:
             continue
-        is_there = known[name] != _MISSING and _EXISTS in states
-        if known[name] not in states and not is_there:
+        only_had_to_exist = known[name] != _MISSING and _EXISTS in states
+        if known[name] not in states and not only_had_to_exist:
             return name
     return None
 
 
 def without_written(reads: Reads) -> Reads:
-    """Return *reads* without files that a call has made, and without the answers of servers."""
+    """Return *reads* without the files that the call created and without server replies."""
     return {
         name: state
         for name, state in reads.items()
@@ -312,7 +311,7 @@ def without_written(reads: Reads) -> Reads:
 
 
 def describe_change(name: str) -> str:
-    """Return a message which says that the *name* in :data:`Reads` has changed."""
+    """Return a message saying that *name*, from :data:`Reads`, has changed."""
     if name.startswith(_WRITTEN_PREFIX):
         return f"{name[len(_WRITTEN_PREFIX) :]} is gone"
     if name == ARGUMENTS or name.startswith(_PATTERN_PREFIX):

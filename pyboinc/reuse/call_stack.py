@@ -1,8 +1,8 @@
-"""Inspects the call stack to find out who has requested a file, a folder or a variable.
+"""Inspects the call stack to find out who asked for a file, directory or environment variable.
 
-The stack is walked outward.  The frames of Python's library come first, and their names tell what
-the request is for.  The first other frame is the caller: the program, or a package that it has
-called.  The request is nobody's if PyBOINC comes first, or an import comes before the program.
+The stack is walked outward.  Standard library frames come first, and their names reveal the purpose
+of the request.  The next frame is the caller: the user's program, or a third-party package that it
+called.  A request that comes from PyBOINC or from an import is attributed to nobody.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _IMPORT_MODULES = ("importlib._bootstrap", "_frozen_importlib")
 _INTERMEDIATE_MODULES = frozenset(
     ["os", "posixpath", "genericpath", "pathlib", "collections", "string", "configparser"]
 )
-"""Modules of Python that ask on behalf of their caller."""
+"""Standard library modules that merely act on behalf of their caller."""
 
 _EXISTENCE_TESTS = frozenset(
     ["exists", "isfile", "isdir", "is_file", "is_dir", "makedirs", "mkdir"]
@@ -28,7 +28,7 @@ _EXISTENCE_TESTS = frozenset(
 
 
 class Requester(Enum):
-    """The origin of a request."""
+    """Who made a request."""
 
     PROGRAM = auto()
     PACKAGE = auto()
@@ -36,36 +36,36 @@ class Requester(Enum):
 
 
 class Request(NamedTuple):
-    """A caller, and the *library_frames* that it went through: (module, function), inner first."""
+    """A caller, and the *library_frames* it went through: (module, function), innermost first."""
 
     caller: Requester
     library_frames: list[tuple[str, str]]
 
     @property
     def requester(self) -> Requester:
-        """The caller, unless Python asks for itself: for a proxy, or a temporary folder."""
+        """The caller, or nobody if the standard library acted for itself, as tempfile does."""
         is_forwarded = all(module in _INTERMEDIATE_MODULES for module, _ in self.library_frames)
         return self.caller if is_forwarded else Requester.NOBODY
 
     @property
     def is_existence_test(self) -> bool:
-        """Whether it is asked by ``exists``, ``is_dir`` or the like, and not for a file's size."""
+        """Whether the request came from ``exists``, ``is_dir`` or a similar function."""
         return any(function in _EXISTENCE_TESTS for _, function in self.library_frames)
 
     @property
     def is_search(self) -> bool:
-        """Whether a folder is listed only to find a module, or what fits a pattern."""
+        """Whether a directory is being listed only to find a module or to match a glob pattern."""
         module, function = self.library_frames[0] if self.library_frames else ("", "")
         return self.is_import or (module in ("glob", "pathlib") and function != "iterdir")
 
     @property
     def is_import(self) -> bool:
-        """Whether Python's import itself asks, and not a module that is being imported."""
+        """Whether the import system itself is asking, rather than a module being imported."""
         return bool(self.library_frames) and self.library_frames[0][0] == "import"
 
 
 def current_request() -> Request:
-    """Return the request that has raised the current audit event."""
+    """Return the request that raised the current audit event."""
     frame: FrameType | None = sys._getframe()
     while frame is not None and _module_of(frame).startswith("pyboinc.reuse."):
         frame = frame.f_back
@@ -80,7 +80,7 @@ def current_request() -> Request:
             )
         if is_direct and module.partition(".")[0] == "pyboinc":
             return Request(Requester.NOBODY, library_frames)
-        if is_of_python(file):  # by its file, as a module of the user may have the same name
+        if is_of_python(file):  # check the file: a user's module may shadow a standard one
             if is_direct:
                 library_frames.append((module.partition(".")[0], frame.f_code.co_name))
         elif file.startswith("<") or is_users_file(os.path.abspath(file)):

@@ -1,6 +1,6 @@
-"""Looks at the rows of an SQLite database that the program may be using.
+"""Takes a fingerprint of the rows in an SQLite database that the program may be using.
 
-It looks at a copy.  So it takes no lock, waits for none, and leaves no file beside the database.
+It works on a copy, so it takes no lock, waits for none, and leaves no file beside the database.
 """
 
 from __future__ import annotations
@@ -13,28 +13,29 @@ from tempfile import TemporaryDirectory
 
 from pyboinc.app.file_contents import open_descriptor
 
+_FILE_SUFFIXES = ("", "-wal", "-journal")
 _MAX_BYTES = 16_000_000
-"""A larger database is not looked at, because that would delay the program."""
+"""Larger databases are skipped, because reading them would delay the program."""
 
 Rows = dict[str, Counter[int]]
-"""For each table that has rows: how many have each hash."""
+"""Maps each non-empty table to the multiset of its row hashes."""
 
 
 def committed_rows(database: str) -> Rows:
-    """Return the rows of a *database*; none if it is large, or can't be read.
+    """Return the row hashes of *database*, or an empty dict if it is too large or unreadable.
 
-    Two things are left out, because they differ when a row is only replaced: the number that SQLite
-    gives to it, and all of a text but its length, as it may be the time of day.
+    The hashes ignore two things that can differ when a row is merely replaced: its integer primary
+    key, and the content of text values, which may be timestamps.  Only their length counts.
     """
-    import sqlite3  # costs nothing, because the program has imported it
+    import sqlite3  # free to import here, because the program already has
 
     rows: Rows = {}
     with suppress(OSError, sqlite3.Error), TemporaryDirectory() as folder:
-        ends = [end for end in ("", "-wal", "-journal") if os.path.isfile(database + end)]
-        if sum(os.path.getsize(database + end) for end in ends) > _MAX_BYTES:
+        suffixes = [suffix for suffix in _FILE_SUFFIXES if os.path.isfile(database + suffix)]
+        if sum(os.path.getsize(database + suffix) for suffix in suffixes) > _MAX_BYTES:
             return {}
-        for end in ends:
-            Path(folder, f"copy{end}").write_bytes(_read_keeping_locks(database + end))
+        for suffix in suffixes:
+            Path(folder, f"copy{suffix}").write_bytes(_read_keeping_locks(database + suffix))
         with closing(sqlite3.connect(Path(folder, "copy"))) as copy:
             tables = "select name from sqlite_master where type = 'table' and rootpage"
             for (table,) in copy.execute(f"{tables} and name not glob 'sqlite_*'").fetchall():
@@ -57,6 +58,7 @@ def _quoted(name: str) -> str:
 
 
 def _read_keeping_locks(path: str) -> bytes:
+    """Read a file through an existing descriptor if any: closing one drops its POSIX locks."""
     status = os.stat(path)
-    number = open_descriptor(status)
-    return Path(path).read_bytes() if number is None else os.pread(number, status.st_size, 0)
+    fd = open_descriptor(status)
+    return Path(path).read_bytes() if fd is None else os.pread(fd, status.st_size, 0)

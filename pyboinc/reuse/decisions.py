@@ -1,22 +1,22 @@
-"""Decides, when a program is run again, which earlier results it gets and what is computed anew.
+"""Decides which earlier results a restarted program reuses, and which are computed again.
 
-A result belongs to its slave's code and its input.  So each run asks three questions, in turn:
+A result depends on its slave's code and its input, so each run asks three questions in turn:
 
-1. ``SLAVE_CASES``: do the results that are here hold for the slave of now?
-2. ``PROGRAM_CASES``: do the recorded calls hold, or is ``make_calls`` called again?
-3. ``CALL_CASES``, if it was called again: do the recorded calls count, or the new ones?
+1. ``SLAVE_CASES``: are the existing results valid for the current slave?
+2. ``PROGRAM_CASES``: are the recorded calls still valid, or must ``make_calls`` be called again?
+3. ``CALL_CASES``, if it was called again: should the recorded calls or the new ones be used?
 
-In each table the first case that applies decides, and ``.pyboinc/log`` names it.  When new calls
-count, each gets the result of an earlier job with the same slave and an equal input, or else
-becomes a job (``known_jobs.py``).  A pool has no ``make_calls``, and looks up each of its calls
+In each table the first case that applies decides, and ``.pyboinc/log`` names it.  If the new
+calls are used, each gets the result of an earlier job with the same slave and an equal input, or
+becomes a new job (``known_jobs.py``).  An executor has no ``make_calls``; it looks up each call
 (``executor/earlier_results.py``).
 
-*Recorded* calls are those with which the last run went on; *earlier* jobs and results are those of
-any run.  A *phase* is one ``pyboinc_master``.  The *first release* is PyBOINC 320ff60.
+*Recorded* calls are those that the previous run used; *earlier* jobs and results may come from
+any run.  A *phase* is one call of ``pyboinc_master``.  The *first release* is PyBOINC 320ff60.
 
-To add a case, write its row above those that it is an exception to.  If it needs a new fact, add a
-field; mypy then names the place that has to find it out.  In ``tests/test_decisions.py`` add a
-program that reaches the row, and run that file with Python: it writes docs/changes.md.
+To add a case, insert its row above the rows that it overrides.  If it needs a new fact, add a
+field; mypy then names the code that must supply it.  In ``tests/test_decisions.py`` add a
+program that reaches the row, and run that file with Python to update docs/changes.md.
 """
 
 from __future__ import annotations
@@ -33,21 +33,21 @@ Facts = TypeVar("Facts")
 
 
 class Decision(Enum):
-    """What a run does."""
+    """The action that a run takes."""
 
-    USE_SLAVE = auto()  # keep the results, and let the slave of now do the other jobs
-    RETRY_FAILED = auto()  # let the slave of now do all jobs, also those that have failed
-    TREAT_AS_NEW = auto()  # take the changed slave for another one, whose calls are new jobs
-    SKIP_MAKE_CALLS = auto()  # go on with the recorded calls
-    CALL_MAKE_CALLS = auto()  # call it again, and then decide by CALL_CASES
-    KEEP_RECORDED = auto()  # go on with the recorded calls, although make_calls was called
-    TAKE_NEW = auto()  # replace the recorded calls by those that were just made
-    ASK = auto()  # end with the message, and exit code 4
+    USE_SLAVE = auto()  # keep the results; the current slave does the remaining jobs
+    RETRY_FAILED = auto()  # the current slave does all jobs, including the failed ones
+    TREAT_AS_NEW = auto()  # treat the changed slave as a different one, with new jobs
+    SKIP_MAKE_CALLS = auto()  # continue with the recorded calls
+    CALL_MAKE_CALLS = auto()  # call make_calls again, then decide by CALL_CASES
+    KEEP_RECORDED = auto()  # continue with the recorded calls, although make_calls was called
+    TAKE_NEW = auto()  # replace the recorded calls with the new ones
+    ASK = auto()  # stop with the case's message and exit code 4
 
 
 @dataclass(frozen=True, kw_only=True)
 class Case(Generic[Facts]):
-    """A row of a table.  *when* and *then* are its text in docs/changes.md."""
+    """A row of a decision table.  *when* and *then* are its text in docs/changes.md."""
 
     name: str
     when: str
@@ -55,24 +55,24 @@ class Case(Generic[Facts]):
     decision: Decision
     then: str
     message: str = ""
-    """What the user is told.  The docstring of the facts lists what may stand in braces."""
+    """The message for the user.  The docstring of each facts class lists its placeholders."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SlaveFacts:
-    """What is known of the slaves of a phase; ``master/changed_slaves.py`` finds it out.
+    """Facts about the slaves of a phase, gathered by ``master/changed_slaves.py``.
 
-    Messages may have the texts ``changes``, ``results``, ``fresh_command`` and ``choices``.
+    Messages may use the placeholders ``changes``, ``results``, ``fresh_command`` and ``choices``.
     """
 
     is_notebook: bool
     accepts_changes: bool
-    """The user has typed ``--accept-changes``."""
+    """The user passed ``--accept-changes``."""
     changed_since_outcomes: bool
-    """There are outputs or failures of a slave whose code or files are others now."""
+    """A slave's code or files changed after it produced outputs or failures."""
     has_outputs: bool
     has_only_failures: bool
-    """All jobs that have ended have failed, and no later call has followed from that."""
+    """Every finished job failed, and no later call depends on those failures."""
 
 
 SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
@@ -123,27 +123,27 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
 
 @dataclass(frozen=True, kw_only=True)
 class ProgramFacts:
-    """What is known before ``make_calls`` is called; ``master/earlier_calls.py`` finds it out.
+    """Facts known before ``make_calls`` is called, gathered by ``master/earlier_calls.py``.
 
-    Messages may have the texts ``changes``, ``new_jobs`` and ``fresh_command``, and the numbers of
-    calls ``total`` and ``earlier``.
+    Messages may use the placeholders ``changes``, ``new_jobs`` and ``fresh_command``, and the call
+    counts ``total`` and ``earlier``.
     """
 
     wants_new_calls: bool
-    """The user has typed ``--keep-results``: do the new calls, and keep old results aside."""
+    """The user passed ``--keep-results``: run the new calls, and keep old results in reserve."""
     wants_recorded_calls: bool
-    """The user has typed ``--accept-changes``, and the recorded calls are not another program's."""
+    """The user passed ``--accept-changes``, and the recorded calls are not another program's."""
     has_accepted_before: bool
-    """An earlier run has kept the recorded calls for that reason, instead of other ones."""
+    """An earlier run kept the recorded calls over different ones because of that flag."""
     program_changed: bool
-    """Its code, arguments or what it reads.  Handlers and what follows the phase don't count."""
+    """The code, arguments or data changed, ignoring handlers and the code after the phase."""
     slave_changed: bool
     is_of_first_release: bool
-    """The first release has recorded the calls, with the program's files but nothing else."""
+    """The first release recorded the calls, and tracked only the program's files."""
     reads_incomparable_data: bool
     """The program reads from a server, another program or a pipe."""
     may_begin_elsewhere: bool
-    """The program may skip phases whose answers it has saved, or has a new first phase."""
+    """The program may skip phases whose answers it saved, or it has a new first phase."""
 
     @property
     def anything_changed(self) -> bool:
@@ -208,28 +208,28 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
 
 @dataclass(frozen=True, kw_only=True)
 class CallFacts:
-    """What is known when ``make_calls`` was called again; ``master/earlier_calls.py``, too.
+    """Facts known after ``make_calls`` was called again, gathered by ``master/earlier_calls.py``.
 
-    A message that asks may also have ``first_difference`` and ``choices``.
+    The message of an ``ASK`` case may also use ``first_difference`` and ``choices``.
     """
 
     before: ProgramFacts
     makes_same_calls: bool
-    """They are the recorded ones, in the same order."""
+    """The new calls equal the recorded ones, in the same order."""
     makes_no_calls: bool
     makes_all_recorded_calls: bool
     makes_only_earlier_calls: bool
-    """It makes calls, and each is a job of an earlier run, not only of the last one."""
+    """There are new calls, and each matches a job of some earlier run, not just the last."""
     makes_fewer_calls: bool
-    """There are fewer of them than are recorded."""
+    """There are fewer new calls than recorded ones."""
     begins_with_other_phase: bool
-    """The calls are surely those of another phase, and not just drawn at random."""
+    """The new calls certainly belong to a different phase, and are not just a new random draw."""
     looked_for_saved_answers: bool
-    """The program has looked for a file that it writes between its phases."""
+    """The program looked for a file that it writes between its phases."""
     some_result_fits: bool
-    """A new call has the slave and the input of a job with an output."""
+    """At least one new call has the same slave and input as a job with an output."""
     needs_no_question: bool
-    """There is no output or no call, or phases, pools or a notebook's cells take turns here."""
+    """There are no outputs or no calls, or phases, executors or cells share the directory."""
 
 
 _COUNTS = "{changes}: {earlier:,} of {total:,} calls were made before, {new_jobs}"
@@ -344,16 +344,17 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
 
 
 def decide(cases: Iterable[Case[Facts]], facts: Facts) -> Case[Facts]:
-    """Return the first of the *cases* that applies, and name it in the log."""
+    """Return the first of *cases* that applies, and log its name."""
     case = _first_applying(cases, facts)
     log.info("earlier results: %s, so %s", case.name, case.decision.name)
     return case
 
 
 def may_discard_new_calls(known: ProgramFacts) -> bool:
-    """Whether the recorded calls may be kept although ``make_calls`` makes others.
+    """Whether the recorded calls could be kept even if ``make_calls`` makes different ones.
 
-    Then what it does to variables has to be undone, which has to be prepared before it is called.
+    Its effects on variables must then be undone, which requires a snapshot before it is called. The
+    facts that are still unknown are tried in every combination.
     """
     unknown = [field.name for field in fields(CallFacts) if field.name != "before"]
     for values in product((False, True), repeat=len(unknown)):

@@ -1,6 +1,7 @@
-"""Finds what a function uses: variables, and the functions, classes and modules that it calls.
+"""Finds the variables that a function can read or change.
 
-If these are the user's, what they use is found as well.
+The search follows the functions, classes and modules that it uses, as long as they belong to the
+user.  The master uses this to record and restore what ``make_calls`` sets.
 """
 
 from __future__ import annotations
@@ -26,42 +27,42 @@ _FUNCTION_WRAPPERS: dict[type, tuple[str, ...]] = {
     functools.cached_property: ("func",),
     functools._lru_cache_wrapper: ("__wrapped__",),
 }
-"""Types of objects that call a function, and their attributes with that function."""
+"""Maps each type that wraps a function to the attributes that hold that function."""
 
 CALLABLE_TYPES = (FunctionType, type, ModuleType, *_FUNCTION_WRAPPERS)
-"""Types of what a function calls, and of modules, in which it finds other functions."""
+"""The types whose instances lead to more code: callables and modules."""
 
 _CONTAINER_TYPES = frozenset({dict, list, tuple, set, frozenset})
 _PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 
 _MAX_ATTRIBUTE_DEPTH = 3
-"""How deep the attributes of objects are followed, as in ``study.settings.grid.size``."""
+"""How many levels of attributes are followed, as in ``study.settings.grid.size``."""
 
 
 class Unset:
-    """The value of a name that has no value."""
+    """A placeholder for the value of an unbound name."""
 
 
 class Variable(NamedTuple):
-    """A variable outside of a function."""
+    """A variable that outlives a function call: its value, and a way to assign to it."""
 
     value: Any
     bind: Callable[[Any], object]
-    """Gives the variable another value, or removes it if that is ``Unset()``."""
+    """Assigns a new value to the variable, or deletes it if given ``Unset()``."""
     has_parts: bool = False
-    """Whether the attributes of its value are variables of their own."""
+    """Whether the value's attributes are tracked as separate variables."""
 
 
 class Dependencies:
-    """The ``variables`` that *function*, and what it calls, can read and change, by their names.
+    """Collects by name the ``variables`` that *function* and its callees can read or change.
 
-    The attributes of the user's objects are variables of their own, as in ``study.calls``.
+    Attributes of the user's objects count as separate variables, such as ``study.calls``.
     """
 
     def __init__(self, function: Callable[..., object]) -> None:
         self.variables: dict[str, Variable] = {}
         self._pending: list[Any] = [function]
-        self._seen: dict[int, Any] = {}  # has the objects, so that no other gets the id of one
+        self._seen: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
         while self._pending:
             item = self._pending.pop()
             if id(item) not in self._seen and is_users(item):
@@ -86,15 +87,15 @@ class Dependencies:
 
 
 def is_users(value: Any) -> bool:
-    """Return whether a function, class, object or module is the user's, and not of a package.
+    """Return whether a function, class, object or module is the user's rather than a package's.
 
-    This calls no method of *value*, because that could do anything.
+    No method of *value* is called, because it could have side effects.
     """
     cls = type(value)
     if cls in _FUNCTION_WRAPPERS:
         return any(is_users(getattr(value, name)) for name in _FUNCTION_WRAPPERS[cls])
     if cls is FunctionType:
-        path = value.__code__.co_filename  # for a notebook's cell a name in angle brackets
+        path = value.__code__.co_filename  # "<...>" for a notebook cell
         return path.startswith("<") or is_users_file(os.path.abspath(path))
     if cls is ModuleType:
         name = value.__name__
@@ -104,8 +105,8 @@ def is_users(value: Any) -> bool:
 
 
 def has_attributes(value: Any) -> bool:
-    """Whether *value* is an object of the user's that holds nothing but its attributes."""
-    new: Any = type(value).__new__  # a class that is derived from dict or list has another one
+    """Whether *value* is an instance of a user's class whose only state is its attributes."""
+    new: Any = type(value).__new__  # subclasses of dict or list have a different __new__
     return (
         new is object.__new__
         and is_users(value)
@@ -114,7 +115,7 @@ def has_attributes(value: Any) -> bool:
 
 
 def attributes_of(owner: Any) -> dict[str, Variable]:
-    """Return the attributes of an object, in its dictionary and in its slots, by name."""
+    """Return an object's attributes by name, from both its ``__dict__`` and its slots."""
     names = getattr(owner, "__dict__", None)
     attributes = {}
     if type(names) is dict:
@@ -130,9 +131,9 @@ def attributes_of(owner: Any) -> dict[str, Variable]:
 
 
 def _callables_in(value: Any) -> list[Any]:
-    """Return *value* if a function may call it, otherwise its class; for a container, of each item.
+    """Return the callables that *value* leads to: itself, its class, or those of its items.
 
-    So functions in a dictionary are found, and the methods of objects in a list.
+    This finds the functions in a dictionary, and the methods of the objects in a list.
     """
     seen_objects: dict[int, Any] = {}
     pending = [value]
@@ -153,12 +154,12 @@ def _may_be_called(value: Any) -> bool:
 
 
 def _callees_of(item: Any) -> Iterator[Any]:
-    """Yield what a function, class or object calls, except for what is in variables."""
+    """Yield the code that a function, class or object leads to other than through variables."""
     cls = type(item)
     if cls in _FUNCTION_WRAPPERS:
         yield from (getattr(item, name) for name in _FUNCTION_WRAPPERS[cls])
     if cls is MethodType:
-        owner = item.__self__  # the class itself if this is a class method
+        owner = item.__self__  # the class itself, for a class method
         yield owner if issubclass(type(owner), type) else type(owner)
     elif issubclass(cls, type):
         yield from [
@@ -170,7 +171,7 @@ def _callees_of(item: Any) -> Iterator[Any]:
 
 
 def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
-    """Yield the variables that a function, a class or a module has, by name."""
+    """Yield the name and the variable for each variable of a function, class or module."""
     cls = type(item)
     if cls is partial:
         for number, value in enumerate([*item.args, *item.keywords.values()]):
@@ -190,7 +191,7 @@ def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
             try:
                 variable = Variable(cell.cell_contents, partial(setattr, cell, "cell_contents"))
             except ValueError:
-                continue  # it has no value yet
+                continue  # the cell is still empty
             yield f"{item.__qualname__}.{name}", variable
         defaults = [*(item.__defaults__ or ()), *(item.__kwdefaults__ or {}).values()]
         for number, value in enumerate(defaults):
@@ -208,7 +209,7 @@ def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
 
 
 def _attributes_for(method: MethodType) -> dict[str, Variable]:
-    """Return the attributes of the object that *method* belongs to, and those that it can add."""
+    """Return the attributes of the object bound to *method*, and those the method may add."""
     owner, code = method.__self__, getattr(method.__func__, "__code__", None)
     names = names_in(code) if code is not None and hasattr(owner, "__dict__") else set()
     names -= {name for cls in type(owner).__mro__ for name in vars(cls)}
@@ -219,10 +220,10 @@ def _attributes_for(method: MethodType) -> dict[str, Variable]:
 def _global_variables(
     namespace: dict[str, Any], names: Iterable[str]
 ) -> Iterator[tuple[str, Variable]]:
-    """Yield those of a module's variables that have these *names*."""
+    """Yield the variables with these *names* from a module's *namespace*."""
     module = "" if namespace.get("__name__") == "__main__" else f"{namespace.get('__name__')}."
     for name in names:
-        value = namespace.get(name, Unset())  # a function can set a global that nobody else has
+        value = namespace.get(name, Unset())  # a function may create a new global
         yield f"{module}{name}", Variable(value, partial(_bind_key, namespace, name))
 
 
@@ -248,4 +249,4 @@ def _bind_attribute(owner: Any, name: str, value: object) -> None:
 
 
 def _bind_nothing(value: object) -> None:
-    """Do nothing, because a default or an argument can't be replaced by another object."""
+    """Do nothing: defaults and the arguments of a partial cannot be rebound."""

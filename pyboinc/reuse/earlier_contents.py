@@ -1,6 +1,6 @@
-"""Remembers which files and databases had something in them that an earlier run has left.
+"""Tracks the files and databases that already had content from an earlier run.
 
-``doubled_results.py`` warns of those that may have results twice now.
+``master/doubled_results.py`` uses this to warn about results that may now be stored twice.
 """
 
 from __future__ import annotations
@@ -12,22 +12,22 @@ from pyboinc.reuse.database_rows import Rows
 
 
 class EarlierContents:
-    """What this run has done to the files of earlier runs."""
+    """What this run has done to files left by earlier runs."""
 
     def __init__(self) -> None:
         self.appended_files: list[str] = []
-        """Files that an earlier run has begun, and that handlers append to."""
+        """Non-empty files from an earlier run that handlers append to."""
         self.rewritten_files: dict[str, str | None] = {}
-        """Files that were read before a handler wrote them anew, with a key of what they had."""
+        """Files that were read, then overwritten by a handler, with a hash of the old content."""
         self.rows: dict[str, Rows] | None = {}
-        """What databases had when they were first opened; None once a new result is handled."""
+        """The rows of each database when first opened; None once a new result is handled."""
         self.read_files: set[str] = set()
         self.begun_files: set[str] = set()
-        """Files that this run has written from their beginning, or has warned of."""
+        """Files that this run wrote from the start, or has already reported."""
         self._opened_to_append: set[str] = set()
 
     def note_write(self, name: str, reads: bool, appends: bool, by_handler: bool) -> None:
-        """Take note that a file is about to be written."""
+        """Record that the file *name* is about to be written."""
         if reads:
             self.read_files.add(name)
         if name not in self.begun_files and os.path.isfile(name) and os.path.getsize(name):
@@ -41,7 +41,7 @@ class EarlierContents:
         self.begun_files.add(name)
 
     def note_open_for_handlers(self, name: str) -> None:
-        """Take note that handlers can write into a file that is open."""
+        """Record that handlers can write to the open file *name*."""
         if name in self._opened_to_append and name not in self.begun_files:
             self.begun_files.add(name)
             self.appended_files.append(name)

@@ -1,6 +1,7 @@
-"""Makes keys of all on which a function depends: one that a pool calls, or that is in a notebook.
+"""Computes keys (hashes) of everything that a function depends on.
 
-Its objects are looked at, as they are in memory, and not the text of the program.
+Used for functions submitted to an executor, and for ``make_calls`` in a notebook.  The keys come
+from the live objects in memory, not from the program's source.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from pyboinc.slave.calls.random_streams import Streams
 
 
 def reach(function: Callable[..., Any], initializer: object = None) -> Reached:
-    """Return everything on which the results of *function* may depend, but its arguments."""
+    """Return everything that the results of *function* may depend on, except its arguments."""
     reached = Reached()
     reached.times = []
     called = function
@@ -33,8 +34,8 @@ def reach(function: Callable[..., Any], initializer: object = None) -> Reached:
 
 
 def function_name(function: Any) -> str:
-    """Return the name of *function* in messages."""
-    while hasattr(function, "func"):  # of a partial
+    """Return the name of *function* for use in messages."""
+    while hasattr(function, "func"):  # unwrap functools.partial
         function = function.func
     name = str(getattr(function, "__name__", type(function).__name__))
     if isinstance(function, MethodType):
@@ -44,7 +45,7 @@ def function_name(function: Any) -> str:
 
 
 def display_name(part: str) -> str:
-    """Return how people call a *part* of the program, such as a function or a variable."""
+    """Return a readable name for a *part* of the program, such as a function or a variable."""
     name = re.sub(r" [0-9a-f]{8}\b.*|^arguments \d+\.", "", part)
     return name.removeprefix("__main__").lstrip(".:").replace(":", ".")
 
@@ -52,13 +53,13 @@ def display_name(part: str) -> str:
 def keys_of_function(function: Callable[..., object]) -> tuple[dict[str, str], bool]:
     """Return a key for each thing that *function* depends on, by name.
 
-    Also return whether there may be more in an open file or a cache.  A generator that the program
-    has not seeded does not count, as its numbers differ in each run.
+    Also return whether an open file or a cache may hide further dependencies.  Unseeded random
+    generators are ignored, because their numbers differ in every run.
     """
     reached = reach(function)
-    reached.keys.pop("package pyboinc", None)  # a later version goes on with what is here
+    reached.keys.pop("package pyboinc", None)  # upgrading PyBOINC must not invalidate results
     keys: dict[str, str] = defaultdict(str)
-    for name, key in sorted(reached.keys.items()):  # several may have the same name
+    for name, key in sorted(reached.keys.items()):  # several keys may share a display name
         keys[display_name(name)] += key.hex()
     for name, seed in Streams(reached.generators).seeds.items():
         keys[f"the seed of {name}"] = seed

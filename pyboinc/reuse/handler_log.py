@@ -1,11 +1,11 @@
-"""Remembers which files a program changes while it handles results, and which it reads.
+"""Logs which files a program changes and reads while its handlers process results.
 
-In the next run ``make_calls`` may read the changed files, to skip what is done or to begin with the
-best result so far.  But that run has to go on with the same calls, or its answer would lack the
-earlier results.  So a change by a handler is no reason to make the calls again.
+In the next run, ``make_calls`` may read the changed files, to skip finished work or to start from
+the best result so far.  That run must still continue with the same calls, or its answer would lack
+the earlier results.  A change made by a handler therefore never invalidates the calls.
 
-A change in a file that handlers only read is a reason for it, but only for the later calls: those
-of handlers, and of later phases.
+A change to a file that handlers only read does invalidate calls, but only the later ones: those
+made by handlers and by later phases (further calls of ``pyboinc_master``).
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ _VARIABLES = "variables"
 _CHANGED_BETWEEN_PHASES = "between phases"
 _PROGRAM_ENDED = "ended"
 _EVENT_KINDS = (_REMOVED, _CHANGED_BETWEEN_PHASES, _PROGRAM_ENDED)
-"""Kinds of lines that only say that something has happened."""
+"""The kinds of log line that only mark an event."""
 
 
 class HandlerLog:
-    """The log of what handlers have read and changed since the calls of an *edition* were made.
+    """The log of what handlers read and changed in one *edition* (version) of the program's calls.
 
-    Each line has the journal's edition, a name as :class:`PathKeys` gives it, a value and, if it is
-    not about a file, a kind.  There are three types of values:
+    Each line holds the edition, a name from :class:`PathKeys`, a value and, unless the line is
+    about a file, a kind.  The value is one of:
 
-    * a bool if the file was changed: whether it was there before;
-    * a key of the content if the file was only read;
-    * a list with such a key if it is a database that is open, and may be changed later.
+    * a bool for a changed file: whether it existed before;
+    * a key (hash) of the content for a file that was only read;
+    * that key wrapped in a list for an open database, which may yet be changed.
     """
 
     def __init__(self, job_directory: Path, edition: int) -> None:
@@ -62,7 +62,7 @@ class HandlerLog:
                 self._names_by_event[kind].add(name)
                 continue
             if isinstance(value, list):  # the master was killed while it had the database open
-                key = self._key_now(kind, name)
+                key = self._current_key(kind, name)
                 value = key if [key] == value else True
             if isinstance(value, bool):
                 self.existed_before[name] = value
@@ -70,7 +70,7 @@ class HandlerLog:
                 self._read[kind, name] = value
 
     def note_change(self, path: str) -> None:
-        """Record that the program is about to make, change or remove the file *path*."""
+        """Record that the program is about to create, change or remove the file *path*."""
         name = self._path_keys.name_of(path)
         self._unchanged_databases.pop(name, None)
         if name not in self.existed_before:
@@ -80,21 +80,21 @@ class HandlerLog:
     def note_change_between(self, path: str) -> None:
         """Record that the program changes the file *path* between two phases.
 
-        It may keep the answer of a phase there, and skip that phase when it finds the file.
+        The program may save a phase's answer there, and skip the phase when it finds the file.
         """
         self.note_change(path)
         self._note_event(self._path_keys.name_of(path), _CHANGED_BETWEEN_PHASES)
 
     def note_end(self) -> None:
-        """Record that the program has come to its end."""
+        """Record that the program ran to completion."""
         self._note_event("", _PROGRAM_ENDED)
 
     def has_ended(self) -> bool:
-        """Whether the program has come to its end since its calls were made."""
+        """Whether the program has run to completion since its calls were made."""
         return bool(self._names_by_event[_PROGRAM_ENDED])
 
     def changed_between_phases(self, patterns: Iterable[str]) -> bool:
-        """Whether one of the *patterns* fits a file that the program has changed between phases."""
+        """Whether any of *patterns* matches a file that the program changed between phases."""
         recorded = [*map(self._path_keys.name_of, patterns)]
         return any(
             fnmatch(name, pattern)
@@ -103,7 +103,7 @@ class HandlerLog:
         )
 
     def note_removal(self, path: str) -> None:
-        """Record that the program is about to remove the file *path*, or to rename it."""
+        """Record that the program is about to remove or rename the file *path*."""
         self.note_change(path)
         name = self._path_keys.name_of(path)
         self._note_event(name, _REMOVED)
@@ -114,9 +114,9 @@ class HandlerLog:
             self._append(name, True, kind)
 
     def changes_kept_by_user(self) -> dict[str, bool]:
-        """Return ``existed_before`` without the files that the user has removed.
+        """Return ``existed_before`` without the files that the user has deleted.
 
-        If he removes earlier answers, he wants to have them computed anew.
+        A user who deletes earlier answers wants them computed again.
         """
         removed = self._names_by_event[_REMOVED]
         return {
@@ -126,35 +126,35 @@ class HandlerLog:
         }
 
     def note_read(self, kind: str, path: str) -> None:
-        """Record what is in a file, a folder or a variable that is about to be read."""
+        """Record the content of a file, directory or variable that is about to be read."""
         name = path if kind == _VARIABLES else self._path_keys.name_of(path)
         if kind == "code" or (kind, name) in self._read_in_this_run or self._is_changed(name):
             return
         self._read_in_this_run.add((kind, name))
-        key = self._key_now(kind, name)
+        key = self._current_key(kind, name)
         if self._read.get((kind, name)) != key:
             self._read[kind, name] = key
             self._append(name, key, *([] if kind == _FILES else [kind]))
 
     def note_database(self, path: str) -> None:
-        """Record what is in an open SQLite database, which handlers may read or change."""
+        """Record the content of an open SQLite database, which handlers may read or change."""
         name = self._path_keys.name_of(path)
         if name not in self._unchanged_databases and not self._is_changed(name):
-            # The next change of these files must give them other dates.
+            # Ensure that the next write gives these files a different timestamp.
             wait_for_new_dates(path, f"{path}-wal")
-            self._unchanged_databases[name] = self._key_now(_FILES, name)
+            self._unchanged_databases[name] = self._current_key(_FILES, name)
             self._append(name, [self._unchanged_databases[name]])
 
     def have_inputs_changed(self) -> bool:
-        """Whether something has changed that handlers have read."""
+        """Whether anything that handlers read has changed since."""
         return any(
-            self._key_now(kind, name) != key
+            self._current_key(kind, name) != key
             for (kind, name), key in self._read.items()
             if not self._is_changed(name)
         )
 
     def close(self) -> None:
-        """Close the log, and record that the databases which are unchanged were only read."""
+        """Record the unchanged databases as merely read, and close the log."""
         for name, key in self._unchanged_databases.items():
             self._append(name, key)
         self._unchanged_databases.clear()
@@ -162,19 +162,19 @@ class HandlerLog:
             self._log.close()
             self._log = None
 
-    def _key_now(self, kind: str, name: str) -> str:
+    def _current_key(self, kind: str, name: str) -> str:
         if kind == _VARIABLES:
             return short_digest(variable_value(name))
         return self._path_keys.key(kind, self._path_keys.path_of(name)) or ""
 
     def _is_changed(self, name: str) -> bool:
-        """Whether handlers have changed the file *name*, or made a folder that it is in."""
+        """Whether handlers changed the file *name*, or created a directory that contains it."""
         return name in self.existed_before or any(
             self.existed_before.get(str(folder)) is False for folder in Path(name).parents
         )
 
     def _is_in_same_folder(self) -> bool:
-        """Whether the batch was not moved; there may be another one in its place."""
+        """Whether the job directory is still in place, and was not moved or replaced."""
         with suppress(FileNotFoundError):
             return os.path.samestat(os.stat(self._path.parent), self._folder_status)
         return False
@@ -184,14 +184,14 @@ class HandlerLog:
             if not self._is_in_same_folder():
                 return
             self._log = disk.AppendLog(self._path)
-        # The line break comes first: a line before it may be torn.
+        # Write the newline first, because a crash may have left the previous line incomplete.
         line = json.dumps([self._edition, name, value, *kind])
         self._log.append(f"\n{line}".encode())
         self._log.flush()
 
 
 def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
-    """Return the last value of each name in this *edition*, by its kind."""
+    """Return the last logged value for each (kind, name) in *edition*."""
     try:
         lines = disk.read_bounded(path, _MAX_LOG_BYTES).splitlines()
     except FileNotFoundError:
@@ -201,7 +201,7 @@ def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
         try:
             line_edition, name, value, *kind = json.loads(line)
         except ValueError:
-            continue  # the empty first line, or a torn one
+            continue  # the empty first line, or one cut short by a crash
         if line_edition == edition:
             values[kind[0] if kind else _FILES, name] = value
     return values

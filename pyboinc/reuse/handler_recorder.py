@@ -1,4 +1,4 @@
-"""Records what the handlers of a program read and change, in its log (``handler_log.py``)."""
+"""Forwards the file accesses of a program's result handlers to its :class:`HandlerLog`."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from pyboinc.reuse.program_reads import PROGRAM_READS
 
 @contextmanager
 def recording_handler(log: HandlerLog) -> Iterator[None]:
-    """Write into *log* what is read and changed in this context."""
+    """Record in *log* everything that is read or changed inside this context."""
     for name in PROGRAM_READS.old_databases:
         log.note_database(name)
-    PROGRAM_READS.take_changed_databases()  # not by this handler
+    PROGRAM_READS.take_changed_databases()  # discard changes made before this handler
     try:
         with LISTENER.reporting_to(_HandlerRecorder(log)):
             yield
@@ -40,8 +40,8 @@ class _HandlerRecorder(Recorder):
         self._log.note_read("files", name)
 
     def note_database(self, name: str) -> None:
-        is_there = PROGRAM_READS.watch_database(name)
-        (self._log.note_database if is_there else self._log.note_change)(name)
+        exists = PROGRAM_READS.watch_database(name)
+        (self._log.note_database if exists else self._log.note_change)(name)
 
     def note_change(self, name: str) -> None:
         if may_be_data(name):

@@ -1,7 +1,7 @@
-"""Finds the earlier job for a call of a changed program: the one with the same slave and input.
+"""Matches the calls of a changed program to earlier jobs with the same slave and input.
 
-If a job has no output yet, it must also have the same limits, because with others it might fail or
-succeed.  Each job is found only once, so N equal calls are N jobs.
+A job without an output must also have the same limits, since limits can decide whether it succeeds.
+Each job is matched only once, so N equal calls remain N jobs.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from pyboinc.reuse.value_keys import key_of_value
 _UNREADABLE_INPUT = b""
 
 _Limits = frozenset[tuple[str, Any]] | None
-"""The limits that a call must have to get an earlier job; None if any will do."""
+"""The limits that a call needs in order to match an earlier job; None if any will do."""
 
 
 class KnownJobs:
-    """The jobs of *spool* that are no call of *program* yet.
+    """An index of the *free* jobs in *spool*: those not yet assigned to a call of *program*.
 
-    There may be a million jobs, so inputs are read only if they may be the right ones.  *done* are
-    the jobs with an output.  Slaves that were *renamed* may have any name now.
+    There may be a million jobs, so only the inputs of likely matches are read.  *done* holds the
+    jobs that have an output.  A slave in *renamed* may match under any name.
     """
 
     def __init__(
@@ -45,11 +45,11 @@ class KnownJobs:
         self._done = done
         self._renamed = renamed
         self._job_count = len(spool)
-        #: for each job 1 if it is no call yet, else 0
+        #: 1 for each job that is still free, otherwise 0
         self._is_free = bytearray(program.call_of(job) is None for job in range(self._job_count))
-        #: the slaves that were called, each with its archive, in the order of their first jobs
+        #: the (slave, archive) pairs that were called, in order of first use
         self._archives: dict[tuple[str, str], None] = {}
-        #: the free jobs of a slave, by limits and the key of the input; made when it is needed
+        #: each slave's free jobs by limits and input key; built lazily
         self._jobs_by_value: dict[tuple[str, str], dict[tuple[_Limits, bytes], list[int]]] = {}
         #: jobs by a hash of slave, limits, size and checksum of the input, from last to first
         self._jobs_by_hash: dict[int, list[int]] = {}
@@ -66,8 +66,8 @@ class KnownJobs:
         return None if call.sequence in self._done else frozenset(call.limits.items())
 
     def take(self, slave: str, bundle: str, data: bytes, limits: Mapping[str, Any]) -> int | None:
-        """Return a job of *slave* with the input *data*, once; None if none is left."""
-        # Jobs with an output have None as their limits, because any will do for them.
+        """Claim and return a free job of *slave* with the input *data*; None if there is none."""
+        # Jobs with an output are indexed under None, because any limits will do for them.
         possible_limits: tuple[_Limits, ...] = None, frozenset(limits.items())
         for name, archive in self._archives:
             may_be_this_slave = name == slave or name in self._renamed
@@ -108,7 +108,7 @@ class KnownJobs:
         return candidates[-1] if candidates else None
 
     def _index_by_value(self, slave: str, archive: str) -> dict[tuple[_Limits, bytes], list[int]]:
-        """Return the free jobs by limits and the key of their input; the last job comes first."""
+        """Index the free jobs by limits and input key; each list is in descending order."""
         jobs: dict[tuple[_Limits, bytes], list[int]] = defaultdict(list)
         for call in self._spool.calls(0, self._job_count):
             if self._is_free[call.sequence] and (call.slave, call.bundle) == (slave, archive):

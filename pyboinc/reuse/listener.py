@@ -1,9 +1,9 @@
-"""Hears what a process reads and changes, and tells a recorder.
+"""Observes what a process reads and changes, and reports it to a recorder.
 
-Python reports each file that it opens to audit hooks, also if numpy or pandas open it.  What Python
-does not report comes from ``os_hooks.py``.  A hook can't be removed, so the listener has no
-recorder while PyBOINC itself is at work.  There are three recorders: for the program, for its
-handlers, and for the calls of a pool.
+Python's audit hooks see every file that Python code opens, including in numpy and pandas.
+``os_hooks.py`` supplies the events that Python lacks.  An audit hook cannot be removed, so while
+PyBOINC's own code runs the listener simply has no recorder.  There are three recorders: for the
+program, for its handlers, and for an executor's calls.
 """
 
 from __future__ import annotations
@@ -27,63 +27,63 @@ from pyboinc.worker.folder_watcher import FolderWatcher
 WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 
 STREAMS = (os_hooks.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
-"""Begin the names of what the shell has opened for the program."""
+"""Path prefixes of the streams that the shell opened for the program."""
 
 
 class Recorder:
-    """The base class of what a listener reports to; names of files are absolute paths."""
+    """The base class for objects that a listener reports to.  File names are absolute paths."""
 
     written: set[str]
-    """Files that the process has written, so that it does not count if it reads them."""
+    """Files that the process wrote itself; reading them is not a dependency."""
     actions: Mapping[str, Callable[..., None]]
-    """What to call for audit events that only this recorder wants, with their arguments."""
+    """Callbacks for the extra audit events that only this recorder needs, by event name."""
 
     def note_read(self, kind: str, name: str) -> None:
-        """Take note of what is about to be read.
+        """Called before something is read.
 
-        The *kind* is ``files``, ``dates`` (for the time and size of a file), ``links``,
-        ``folders``, ``patterns``, ``code``, or ``variables`` (of the environment).
+        *kind* is ``files``, ``dates`` (a file's time and size), ``links``, ``folders``,
+        ``patterns``, ``code``, or ``variables`` (of the environment).
         """
 
     def note_relative_name(self, name: str) -> None:
-        """Take note that a file is opened by a name that begins in the working directory."""
+        """Called when a file is opened by a path relative to the working directory."""
 
     def note_stream(self, name: str) -> None:
-        """Take note that one of the ``STREAMS`` is read."""
+        """Called when one of the ``STREAMS`` is read."""
 
     def note_database(self, name: str) -> None:
-        """Take note of an SQLite database that is about to be opened, or made."""
+        """Called before an SQLite database is opened or created."""
 
     def note_change(self, name: str) -> None:
-        """Take note of a file or folder that is about to be made or changed."""
+        """Called before a file or directory is created or changed."""
 
     def note_write(self, name: str, reads: bool, appends: bool) -> None:
-        """Take note of a file that is about to be opened for writing."""
+        """Called before a file is opened for writing."""
         if reads and may_be_data(name):
             self.note_read("files", name)
         self.note_change(name)
 
     def note_removal(self, name: str) -> None:
-        """Take note of a file or folder that is about to be removed."""
+        """Called before a file or directory is removed."""
         self.note_change(name)
 
     def note_rename(self, source: str, target: str) -> None:
-        """Take note of a file or folder that is about to be renamed."""
+        """Called before a file or directory is renamed."""
         self.note_change(target)
 
     def note_opened(self, files: list[tuple[str, bool]]) -> None:
-        """Take note of files that the kernel has seen opened, and whether they were changed."""
+        """Called with the files that the kernel saw opened, as (path, was changed) pairs."""
 
 
 class Listener:
-    """Turns what a process does into notes for its ``recorder``, if it has one."""
+    """Translates a process's audit events into calls on its ``recorder``, if it has one."""
 
     def __init__(self, recorder: Recorder | None = None) -> None:
         self.recorder = recorder
         self._files_opened: FolderWatcher | None = None
         self._folders_seen: set[str] = set()
-        self._busy_threads: set[int] = set()  # those in which PyBOINC is at work, not the program
-        # What is called for an event, with the recorder and the arguments of that event.
+        self._paused_threads: set[int] = set()  # threads that are running PyBOINC's own code
+        # Each callback receives the recorder, followed by the event's arguments.
         self._actions: dict[str, Callable[..., None]] = {
             "open": _on_open,
             "os.listdir": self._on_listing,
@@ -104,7 +104,7 @@ class Listener:
         }
 
     def install(self) -> None:
-        """Listen to this process from now on."""
+        """Start observing this process."""
         sys.addaudithook(self._dispatch)
         os_hooks.report_to(self._dispatch)
 
@@ -113,22 +113,22 @@ class Listener:
         if recorder is None or not (event in self._actions or event in recorder.actions):
             return
         thread = get_ident()
-        if thread in self._busy_threads:
+        if thread in self._paused_threads:
             return
-        self._busy_threads.add(thread)
+        self._paused_threads.add(thread)
         try:
             if event in self._actions:
                 self._actions[event](recorder, *arguments)
             else:
                 recorder.actions[event](*arguments)
-        except Exception:  # noqa: BLE001  # it would make the program's own action fail
+        except Exception:  # noqa: BLE001  # raising would abort the program's own operation
             pass
         finally:
-            self._busy_threads.remove(thread)
+            self._paused_threads.remove(thread)
 
     @contextmanager
     def reporting_to(self, recorder: Recorder | None) -> Iterator[None]:
-        """Tell *recorder* what happens in this context."""
+        """Report to *recorder* inside this context."""
         before = self._switch_to(recorder)
         try:
             yield
@@ -136,7 +136,7 @@ class Listener:
             self._switch_to(before)
 
     def _switch_to(self, recorder: Recorder | None) -> Recorder | None:
-        """Give the present recorder what the kernel has seen; replace it, and return it."""
+        """Flush pending kernel events to the current recorder, then replace and return it."""
         before, self.recorder = self.recorder, None
         files = [*self._files_opened.read_events()] if self._files_opened else []
         if before is not None and files:
@@ -145,25 +145,25 @@ class Listener:
         return before
 
     def paused(self) -> AbstractContextManager[None]:
-        """Record nothing in this context, because PyBOINC itself is at work."""
+        """Record nothing inside this context, which is meant for PyBOINC's own work."""
         return self.reporting_to(None)
 
     @contextmanager
     def paused_in_this_thread(self) -> Iterator[None]:
-        """Record nothing that this thread does in this context, but go on with the others."""
+        """Ignore this thread inside this context, but keep recording the others."""
         thread = get_ident()
-        is_outermost = thread not in self._busy_threads
-        self._busy_threads.add(thread)
+        is_outermost = thread not in self._paused_threads
+        self._paused_threads.add(thread)
         try:
             yield
         finally:
             if is_outermost:
-                self._busy_threads.discard(thread)
+                self._paused_threads.discard(thread)
 
     def watch_folder(self, folder: str) -> None:
-        """Notice also what a library in C, or another program, opens in *folder* and below.
+        """Also detect the files that C libraries or other programs open under *folder*.
 
-        That goes for folders elsewhere, too, from when the program first asks for something there.
+        Other directories are added as soon as the program first asks about something in them.
         """
         with self.paused_in_this_thread():
             self._files_opened = FolderWatcher([folder])
@@ -171,7 +171,7 @@ class Listener:
             self._folders_seen = {folder}
 
     def watch_folder_of(self, name: str) -> None:
-        """Look into the folder that *name* is, or is in."""
+        """Also watch *name* if it is a directory, or else its parent."""
         folder = name if os.path.isdir(name) else os.path.dirname(name)
         if self._files_opened is not None and folder not in self._folders_seen:
             self._folders_seen.add(folder)
@@ -183,12 +183,12 @@ class Listener:
             path = os.readlink(f"/proc/self/fd/{path}")
         name = absolute(path or ".")
         self.watch_folder_of(name)
-        # If a glob lists the folder, only its pattern counts, and not the other files there.
+        # When glob lists a directory, only the matches of its pattern are a dependency.
         if may_be_data(name) and not current_request().is_search:
             recorder.note_read("folders", name)
 
     def _on_stat(self, recorder: Recorder, path: Any) -> None:
-        """Hear that somebody asks whether a file is there, how large it is, or how old."""
+        """Handle a query for a file's existence, size or modification time."""
         if isinstance(path, int):
             return
         name = absolute(path)
@@ -199,7 +199,7 @@ class Listener:
         if request.requester == Requester.NOBODY:
             return
         if request.requester == Requester.PACKAGE and os.path.isfile(name):
-            recorder.note_read("files", name)  # a package goes on to read it, perhaps in C
+            recorder.note_read("files", name)  # the package may go on to read it in C
         elif os.path.isdir(name) or request.is_existence_test:
             recorder.note_read("patterns", escape(name))
         else:
@@ -212,7 +212,8 @@ def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> Non
     name = os_hooks.STANDARD_INPUT if path == 0 else absolute(path)
     if path != 0 and not os.path.isabs(path):
         recorder.note_relative_name(name)
-    if flags & WRITE_FLAGS if mode is None else set(mode) & set("wax+"):
+    is_write = flags & WRITE_FLAGS if mode is None else set(mode) & set("wax+")
+    if is_write:
         if not current_request().is_import:
             reads = not flags & (os.O_WRONLY | os.O_CREAT)  # mode "r+", which numpy.memmap uses
             recorder.note_write(name, reads, appends="a" in (mode or ""))
@@ -223,7 +224,7 @@ def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> Non
         if is_users_file(source):
             recorder.note_read("code", source)
     elif name not in recorder.written and may_be_data(name):
-        # A hidden file may be a package's cache or settings.
+        # A hidden file may just be a package's cache or settings.
         is_for_program = "/." not in name or current_request().requester != Requester.NOBODY
         if is_for_program:
             recorder.note_read("files", name)
@@ -246,7 +247,7 @@ def _on_path_rglob(recorder: Recorder, folder: Any, pattern: Any) -> None:
 
 
 def _on_path_glob(recorder: Recorder, folder: Any, pattern: Any) -> None:
-    start = escape(absolute(folder or "."))  # a * in the name of the folder is just a character
+    start = escape(absolute(folder or "."))  # a * in the directory's name is not a wildcard
     name = os.path.normpath(os.path.join(start, os.fsdecode(pattern)))
     if may_be_data(name):
         recorder.note_read("patterns", name)
@@ -261,7 +262,7 @@ def _on_database(recorder: Recorder, database: Any) -> None:
 
 
 def _on_link(recorder: Recorder, path: Any) -> None:
-    """Hear that somebody asks where a link leads, unless the program itself lies there."""
+    """Handle a readlink, unless the link is the working directory or one of its parents."""
     name = absolute(path)
     if may_be_data(name) and not f"{os.getcwd()}/".startswith(f"{name}/"):
         recorder.note_read("links", name)
@@ -273,7 +274,7 @@ def _on_variable(recorder: Recorder, name: str) -> None:
 
 
 def absolute(path: Any) -> str:
-    """Return a *path* of any type as an absolute one, without following links."""
+    """Return *path* (str, bytes or path-like) as an absolute str, without resolving links."""
     return os.path.abspath(os.fsdecode(path))
 
 
@@ -283,4 +284,4 @@ def may_be_data(name: str) -> bool:
 
 
 LISTENER = Listener()
-"""The listener of the program's own process."""
+"""The listener for the program's own process."""

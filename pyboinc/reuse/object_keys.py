@@ -1,9 +1,9 @@
-"""Makes keys from objects in memory: equal keys mean that a function does the same with them.
+"""Computes keys (hashes) of objects in memory: equal keys mean that a function behaves the same.
 
-The key of a function is made of what it can reach by name: functions, classes and values of the
-script and of the user's modules, and the versions of the packages that these use.  Lines, comments
-and docstrings do not count.  Nor does the state of what draws random numbers, as a call has streams
-of its own (:mod:`pyboinc.slave.calls.random_streams`).
+A function's key covers everything that it can reach by name: the functions, classes and values of
+the script and the user's modules, and the versions of the packages that they use.  Line numbers,
+comments and docstrings are ignored.  So is the state of random generators, because each call gets
+its own random streams (:mod:`pyboinc.slave.calls.random_streams`).
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ from pyboinc.slave.calls.random_streams import is_generator
 from pyboinc.users_files import users_file
 
 _KEY_BYTES = 16
+_CO_NEWLOCALS = 0x2  # the code flag that distinguishes functions from modules and classes
+_STAT_START_TIME = 19  # the index of starttime in /proc/self/stat, counted after the command
 
 _IGNORED_CLASS_ATTRIBUTES = {
     *("__dict__", "__weakref__", "__doc__", "__module__", "__firstlineno__", "_abc_impl"),
@@ -40,7 +42,7 @@ _IGNORED_CLASS_ATTRIBUTES = {
 }
 _LOCK_TYPES = ("_thread.lock", "_thread.RLock")
 _DYNAMIC_LOOKUPS = {"vars", "getattr", "globals", "eval", "exec", "import_module", "__import__"}
-"""Functions with which code can find objects by computed names."""
+"""Functions that let code look up objects by computed names."""
 
 _DEFINITION_TYPES = types.FunctionType | types.ModuleType | type
 
@@ -49,7 +51,7 @@ _VIEW_TYPES: dict[type, Callable[[Any], Any]] = {
     memoryview: bytes,
     **dict.fromkeys(map(type, ({}.keys(), {}.values(), {}.items())), list),
 }
-"""Types of objects that are no more than a view of others, and what returns the content."""
+"""Maps each type that is only a view of another object to a function that copies its content."""
 
 
 def digest(*data: bytes) -> bytes:
@@ -58,24 +60,24 @@ def digest(*data: bytes) -> bytes:
 
 
 def text_of(value: Any) -> bytes:
-    """Return a text for a plain value, or a tuple of some."""
+    """Serialise a plain value, or a tuple of plain values, for hashing."""
     try:
         return repr(value).encode("utf-8", "surrogatepass")
-    except ValueError:  # Python writes no integer of more than 4300 digits
+    except ValueError:  # repr refuses integers of more than 4300 digits
         return pickle.dumps(value, 5)
 
 
 def key_of(value: Any) -> bytes:
-    """Return the key of *value* with all that it leads to."""
+    """Return the key of *value* and everything reachable from it."""
     reached = Reached()
     reached.add(value, "value")
     return reached.key()
 
 
 class Reached:
-    """The keys of everything that a function, or an argument, can reach.
+    """Collects the keys of everything that is reachable from a function or an argument.
 
-    *names* are the attributes that the function reads, if this is for its arguments.
+    When hashing a function's arguments, pass the attributes that the function reads as *names*.
     """
 
     def __init__(self, names: Iterable[str] = ()) -> None:
@@ -84,20 +86,20 @@ class Reached:
         self.variables: dict[tuple[str, str], Any] = {}
         """The user's variables, by module and name."""
         self.packages: set[str] = set()
-        """The installed packages."""
+        """The third-party packages reached."""
         self.modules: set[str] = set()
-        """The installed packages, and the modules of the standard library."""
+        """The third-party packages and standard library modules reached."""
         self.generators: dict[str, Any] = {}
-        """The random generators, by the names of the variables that lead to them."""
+        """The random generators, by the name of the variable that holds each."""
         self.locks: dict[int, Any] = {}
         self.is_shared = False
-        """Whether there is memory that several processes see: a call may leave its result there."""
+        """Whether shared memory was reached, in which a call might leave its result."""
         self.hides_files = False
         """Whether a cache or an open file may hold something that the program has read."""
         self.times: list[Any] | None = None
-        """Values read from a clock.  If this is a list, they go there, and all have one key."""
+        """If a list, it collects the values read from a clock, which then all get the same key."""
         self.names = set(names)
-        """The attributes that functions read."""
+        """The attribute names that the reached functions read."""
         self._pending: list[types.FunctionType | type] = []
         self._argparse_objects: list[Any] = []
         self._names_by_id: dict[int, tuple[Any, str]] = {}
@@ -106,16 +108,16 @@ class Reached:
         self._generators_by_name: dict[str, dict[int, Any]] = defaultdict(dict)
 
     def key(self) -> bytes:
-        """Return the key of all that was reached."""
+        """Return the combined key of everything reached."""
         return digest(*(f"{name} ".encode() + key for name, key in sorted(self.keys.items())))
 
     def add(self, value: Any, name: str) -> None:
-        """Add *value*, which is found under this *name*, and all that it leads to."""
+        """Add *value* under *name*, along with everything reachable from it."""
         self._add_value(name, value)
         self._add_pending()
-        # Only those command-line options count that are read: another --output changes no key.
+        # Only the command-line options that are read count: a new --output changes no key.
         name_count = -1
-        while name_count < len(self.names):  # an option may be a function that reads others
+        while name_count < len(self.names):  # an option may be a function that reads more options
             name_count = len(self.names)
             for number, options in enumerate(self._argparse_objects):
                 for option, setting in vars(options).items():
@@ -124,7 +126,7 @@ class Reached:
             self._add_pending()
 
     def add_unnamed(self) -> None:
-        """Add the definitions that no code names, if the function looks up computed names."""
+        """If the code looks up computed names, also add the definitions that no code mentions."""
         script = _code_of_script()
         if script is None or self.names.isdisjoint(_DYNAMIC_LOOKUPS):
             return
@@ -149,42 +151,42 @@ class Reached:
 
     def _add_value(self, name: str, value: Any) -> None:
         if name not in self.keys:
-            self.keys[name] = b""  # it may lead to itself
+            self.keys[name] = b""  # a placeholder that ends cycles
             outer, self._current_name = self._current_name, name
             self.keys[name] = self.key_of(value)
             self._current_name = outer
 
     def note_object(self, name: str, value: Any) -> None:
-        """Note *value*; each attribute of an object by itself, so that a change has a name."""
+        """Add *value* one attribute at a time, so that a change can be reported by name."""
         attributes = _attributes(value)
         for attribute, item in attributes.items():
             self._add_value(f"{name}.{attribute}", item)
         self._add_value(name, type(value) if attributes else value)
 
     def key_of(self, value: Any) -> bytes:
-        """Return the key of a value; functions and classes in it stand for themselves, by name."""
+        """Return the key of *value*; functions and classes inside it contribute only a name."""
         if self.times is not None and _is_clock_reading(value):
             self.times.append(value)
             return digest(b"a time")
         if type(value) in PLAIN_TYPES:
             return digest(text_of(value))
-        # Without a memo, equal strings have equal keys whether or not they are one object.  But a
-        # value that holds itself needs the memo, and one that can't be pickled needs tolerance.
+        # Try fast mode first: without pickle's memo, equal strings get equal keys even if they are
+        # distinct objects.  A cyclic value needs the memo, and an unpicklable one tolerant mode.
         for is_fast, is_tolerant in ((True, False), (False, False), (False, True)):
             file = _HashingFile()
             pickler = _Pickler(file, self, is_tolerant)
             pickler.fast = is_fast
             try:
                 pickler.dump(value)
-            except Exception:  # noqa: BLE001  # it holds itself, or what can't be pickled
+            except Exception:  # noqa: BLE001  # a cycle, or an unpicklable part
                 continue
             return file.key.digest()
-        return os.urandom(_KEY_BYTES)  # nested too deeply to be looked at: equal to nothing
+        return os.urandom(_KEY_BYTES)  # nested too deeply to inspect, so equal to nothing
 
     def name_of(self, item: Any) -> str:
-        """Return a name for a function, class or module, which is looked at if it is the user's.
+        """Return a name for a function, class or module, and queue the user's for inspection.
 
-        So is a function that a package has made of something else.
+        A function that a package generated, such as a decorator's wrapper, is queued too.
         """
         if id(item) not in self._names_by_id:
             self._names_by_id[id(item)] = item, self._new_name(item)
@@ -207,11 +209,11 @@ class Reached:
         if is_function:
             name += f" {_code_key(item.__code__).hex()[:8]}"  # lambdas share a name
         self._pending.append(item)
-        self._name_counts[name] += 1  # made in a loop, say, with other variables
+        self._name_counts[name] += 1  # a loop can create many closures with one name
         return name if self._name_counts[name] == 1 else f"{name} {self._name_counts[name]}"
 
     def note_generator(self, generator: Any) -> bytes:
-        """Record a random generator; return what stands for it in keys."""
+        """Record a random generator, and return the placeholder that represents it in keys."""
         name = self._current_name
         known = self._generators_by_name[name]
         if id(generator) not in known:
@@ -232,11 +234,11 @@ class Reached:
         if is_users(function.__module__):
             self._add_names(used, attributes, function.__globals__)
         elif function.__globals__ is not getattr(sys.modules.get(module), "__dict__", None):
-            for variable in used & function.__globals__.keys():  # it was made by `exec`
+            for variable in used & function.__globals__.keys():  # created by `exec`
                 self._add_value(f"{name}.{variable}", function.__globals__[variable])
 
     def _add_defaults(self, function: types.FunctionType) -> None:
-        """Add default values that the program may have changed since they were made."""
+        """Register the function's defaults as a variable if the program may have mutated them."""
         values = [value for value in function.__defaults__ or () if not callable(value)]
         has_name = loaded(function.__module__, function.__qualname__) is function
         if has_name and not PLAIN_TYPES.issuperset(map(type, values)):
@@ -246,18 +248,18 @@ class Reached:
     def _add_names(
         self, variables: frozenset[str], attributes: frozenset[str], namespace: dict[str, Any]
     ) -> None:
-        """Add these *variables* of a *namespace*, and these *attributes* of modules among them."""
+        """Add the *variables* of *namespace*, and the *attributes* of any modules among them."""
         self.names |= attributes
         module = str(namespace.get("__name__"))
         is_sent = not is_importable(module)
         for name in variables:
-            # A function may import a module itself.
+            # Fall back to sys.modules, because a function may import a module locally.
             value: Any = namespace.get(name, sys.modules.get(name))
             if name not in namespace and value is None:
                 continue
             if is_sent and name in namespace:
                 self.variables[module, name] = value
-            kind = type(value)  # not `isinstance`, which asks the object for its class
+            kind = type(value)  # `isinstance` would consult the object's __class__
             if issubclass(kind, types.ModuleType):
                 used = attributes & vars(value).keys()
                 if self.name_of(value) in sys.modules and is_users(value.__name__):
@@ -275,9 +277,9 @@ class Reached:
                 self.variables[module, name] = value
 
     def _add_options(self, module: types.ModuleType, names: Iterable[str]) -> None:
-        """Add plain values that the program may have set in an installed *module*.
+        """Add the plain values that the program may have set in an installed *module*.
 
-        Some are in an object whose methods are the module's functions, as ``calendar`` has one.
+        Some live in an object whose methods are the module's functions, as in ``calendar``.
         """
         for name in names:
             value = vars(module)[name]
@@ -290,7 +292,7 @@ class Reached:
 
     def _add_class(self, cls: type) -> None:
         name = self.name_of(cls)
-        # A class without a name is sent whole, and members of an enumeration stay what they are.
+        # A class that cannot be imported is sent whole, and the members of an enum never change.
         has_variables = is_importable(cls.__module__) and not issubclass(cls, Enum)
         for key, item in vars(cls).items():
             if key not in _IGNORED_CLASS_ATTRIBUTES:
@@ -312,7 +314,7 @@ class _HashingFile:
 
 
 class _Pickler(pickle.Pickler):
-    """Writes a value as bytes that are the same in each process."""
+    """A pickler whose output for a value is the same in every process."""
 
     fast: bool
 
@@ -349,7 +351,7 @@ class _Pickler(pickle.Pickler):
         if type(value).__module__ == "argparse":
             self._reached._argparse_objects.append(value)
             return _token, (b"arguments",)
-        if isinstance(value, threading.Condition):  # its other attributes are about waiters
+        if isinstance(value, threading.Condition):  # its other attributes only track waiters
             return _token, (b"condition", value._lock)  # type: ignore[attr-defined]
         if isinstance(value, threading.Thread):
             return _token, (b"thread",)
@@ -360,7 +362,7 @@ class _Pickler(pickle.Pickler):
         if self._is_tolerant:
             try:
                 value.__reduce_ex__(4)
-            except Exception:  # noqa: BLE001  # an open file, say: its attributes stand for it
+            except Exception:  # noqa: BLE001  # an open file, say: use its attributes instead
                 self._reached.hides_files = True
                 return _token, (kind.encode(), getattr(value, "__dict__", None))
         return NotImplemented
@@ -368,32 +370,36 @@ class _Pickler(pickle.Pickler):
 
 @functools.cache
 def _process_start_time() -> float:
-    """Return when this process began, in seconds since the computer did."""
+    """Return the start time of this process, in seconds since boot."""
     words = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-    return int(words[19]) / os.sysconf("SC_CLK_TCK")
+    return int(words[_STAT_START_TIME]) / os.sysconf("SC_CLK_TCK")
 
 
 def _is_clock_reading(value: Any) -> bool:
-    """Whether a clock has shown *value* since this process began."""
+    """Whether *value* could have been read from a clock since this process started."""
     if type(value) not in (float, datetime) or not sys.platform.startswith("linux"):
         return False
     age = time.clock_gettime(time.CLOCK_BOOTTIME) - _process_start_time()
     if type(value) is datetime:
         return 0 <= (datetime.now(value.tzinfo) - value).total_seconds() <= age
-    is_exact = not value.is_integer()  # as nobody writes a number of their own
-    return is_exact and any(0 <= clock() - value <= age for clock in (time.time, time.monotonic))
+    has_fraction = not value.is_integer()  # a whole number was probably typed by the user
+    return has_fraction and any(
+        0 <= clock() - value <= age for clock in (time.time, time.monotonic)
+    )
 
 
 def _is_shared(value: Any) -> bool:
-    """Whether other processes see what is written into *value*: an array, a queue, a memory map."""
+    """Whether other processes see writes to *value*, as with a shared array, queue or mmap."""
     while type(value).__name__ == "ndarray" and value.base is not None:
         value = value.base
     value = value.obj if isinstance(value, memoryview) else value
     if type(value).__name__ == "memmap":
         return bool(value.flags.writeable)
     module = type(value).__module__
-    is_of_processes = module.startswith("multiprocessing.") and not module.endswith(".synchronize")
-    return is_of_processes or "_wrapper" in getattr(value, "__dict__", ())  # of a RawArray
+    is_multiprocessing = module.startswith("multiprocessing.") and not module.endswith(
+        ".synchronize"
+    )
+    return is_multiprocessing or "_wrapper" in getattr(value, "__dict__", ())  # a RawArray
 
 
 def _attributes(value: Any) -> dict[str, Any]:
@@ -402,18 +408,18 @@ def _attributes(value: Any) -> dict[str, Any]:
         return {}
     try:
         constructor, arguments, state, *others = value.__reduce_ex__(2)
-    except Exception:  # noqa: BLE001  # its class allows no copy, or returns something else
+    except Exception:  # noqa: BLE001  # the class forbids copying, or reduces differently
         return {}
     is_plain = constructor is copyreg.__newobj__ and arguments == (type(value),)  # type: ignore[attr-defined]
     return state if is_plain and type(state) is dict and not any(others) else {}
 
 
 def _token(*_: Any) -> None:
-    """Stands for an object in a pickle that is only hashed; its name is part of all keys."""
+    """Stands in for an object in a pickle that is only hashed.  Renaming it would change keys."""
 
 
 def _key_of_array(array: Any) -> bytes:
-    # Most processors have instructions for SHA-256.
+    # SHA-256 is hardware-accelerated on most processors.
     key = sha256(repr((array.dtype.descr, array.shape)).encode())
     if array.nbytes:
         whole = array if array.flags.c_contiguous else array.copy()
@@ -423,21 +429,21 @@ def _key_of_array(array: Any) -> bytes:
 
 @functools.cache
 def is_users(module: str | None) -> bool:
-    """Whether the module of this name is the script, a notebook, or the user's."""
+    """Whether *module* names the script, a notebook, or one of the user's own modules."""
     return module in ("__main__", "__mp_main__") or users_file(sys.modules.get(module or "")) != ""
 
 
 def is_importable(module: str) -> bool:
-    """Whether other processes can import the module of this name: nobody can import a notebook."""
+    """Whether other processes can import *module*; they cannot import a notebook."""
     main = sys.modules["__main__"]
     return module != "__main__" or os.path.isfile(getattr(main, "__file__", None) or "")
 
 
 @functools.cache
 def _package_key(package: str) -> bytes:
-    """Return the key of an installed package: that of its list of files, which has their contents.
+    """Return the key of an installed package: a hash of its RECORD, which has each file's hash.
 
-    One without such a list goes by its own file.
+    A package without a RECORD is identified by the content of its main file.
     """
     module = sys.modules.get(package)
     path = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", [])), "")
@@ -451,7 +457,7 @@ def _package_key(package: str) -> bytes:
 
 
 def _code_of_script() -> types.CodeType | None:
-    """Return the code of the script, which is running; None in a notebook."""
+    """Return the code object of the running script; None in a notebook."""
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
     while frame is not None and (
         frame.f_globals is not vars(sys.modules["__main__"]) or frame.f_code.co_name != "<module>"
@@ -469,9 +475,11 @@ def _cell_value(cell: Any) -> Any:
 
 @functools.cache
 def _code_key(code: types.CodeType) -> bytes:
-    """Return the key of compiled code without its lines, its file and its docstrings."""
+    """Return the key of compiled code, ignoring line numbers, file name and docstrings."""
     constants = list(code.co_consts)
-    if constants and type(constants[0]) is str and code.co_flags & 0x2:  # a function's docstring
+    if (
+        constants and type(constants[0]) is str and code.co_flags & _CO_NEWLOCALS
+    ):  # a function's docstring
         constants[0] = None
     texts = map(_constant_text, constants)
     names = repr((code.co_names, code.co_varnames, code.co_freevars, code.co_flags)).encode()
@@ -492,9 +500,10 @@ _GLOBAL_OPERATIONS = {"LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "IMPORT_NAME"}
 
 @functools.cache
 def _names_used(code: types.CodeType) -> tuple[frozenset[str], frozenset[str]]:
-    """Return the global variables and modules that *code* uses, and all of its other names.
+    """Return the globals and modules that *code* uses, and the set of all names that it uses.
 
-    With ``getattr`` its texts are names, too.  What a script only defines, it does not use.
+    If the code calls ``getattr``, its string constants count as names too.  A name that a script
+    merely defines does not count as used.
     """
     instructions = [*dis.get_instructions(code)]
     used = {op.argval for op in instructions if op.opname in _GLOBAL_OPERATIONS}

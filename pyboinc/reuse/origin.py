@@ -1,9 +1,9 @@
-"""Records what the calls of a program depend on, and finds what of that has changed.
+"""Records the *origin* of a program's calls, meaning all they depend on, and detects changes.
 
-When a program is run again its recorded calls hold, so that random inputs stay what they were.
-That is right only while nothing has changed that the calls depend on: the program's arguments and
-code, the files that it has read, and the environment variables that it uses.  If something can't be
-compared, it counts as changed.
+A restarted program keeps its recorded calls, so that random inputs stay the same.  That is correct
+only while the calls' dependencies are unchanged: the program's arguments and code, the files that
+it read, and the environment variables that it uses.  Anything that cannot be compared counts as
+changed.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ from pyboinc.users_files import users_file
 _SHA_256 = re.compile("[0-9a-f]{64}")
 
 _STARTUP_MODULES = ("/sitecustomize.py", "/usercustomize.py")
-"""Modules that Python imports at its start, whatever it runs."""
+"""Modules that Python imports at start-up, whichever program it runs."""
 
 
 @dataclass(slots=True)
 class Origin:
-    """What the calls of a program depend on, as it is recorded in ``run.json``.
+    """What the calls of a program depend on, as recorded in ``run.json``.
 
-    Names are relative to the job directory if they are in it.  Each has a key of what was there, or
-    None if nothing was.  Of arguments, environment variables and what was typed there are only
-    digests, because there may be passwords among them.
+    Paths inside the job directory are relative to it.  Each maps to a key (fingerprint) of its
+    content, or to None if it did not exist.  Arguments, environment variables and typed input are
+    stored only as digests, because they may contain passwords.
     """
 
     program: str = ""
     function: str = ""
-    """The name of the function that has made the calls."""
+    """The name of the function that made the calls."""
     making: str = ""
-    """The key of that part of the program which makes the calls; empty if it is not known."""
+    """The key of the part of the program that makes the calls; empty if unknown."""
     arguments: list[str] = field(default_factory=list)
     typed: list[str] = field(default_factory=list)
     variables: dict[str, str | None] = field(default_factory=dict)
@@ -53,34 +53,34 @@ class Origin:
     dates: dict[str, str | None] = field(default_factory=dict)
     """Files of which only the time or size was read."""
     links: dict[str, str | None] = field(default_factory=dict)
-    """Links of which the program asked where they lead."""
+    """Symbolic links whose targets the program read."""
     folders: dict[str, str | None] = field(default_factory=dict)
     patterns: dict[str, str | None] = field(default_factory=dict)
-    """Patterns that were listed, and names if the program only asked whether they are there."""
+    """Glob patterns, and paths that the program only tested for existence."""
     written: dict[str, str | None] = field(default_factory=dict)
-    """Files that the program has written before its calls."""
+    """Files that the program wrote before making its calls."""
     early: dict[str, str] = field(default_factory=dict)
-    """Variables that were set before PyBOINC began to record what is read."""
+    """Variables that were set before PyBOINC started recording reads."""
     others: list[str] = field(default_factory=list)
-    """Sources that can't be compared."""
+    """Sources that can't be compared, such as servers and pipes."""
     is_accepted: bool = False
-    """Whether the user has chosen to keep these calls, although the program makes others."""
+    """Whether the user chose to keep these calls although the program now makes different ones."""
     has_digests: bool = True
 
     def as_data(self) -> dict[str, Any]:
-        """Return all fields by name, to be written as JSON."""
+        """Return the fields as a dict that can be written as JSON."""
         return asdict(self)
 
     @classmethod
     def from_data(cls, data: Mapping[str, Any] | None) -> Origin | None:
-        """Read what :meth:`as_data` wrote; None if nothing is known."""
+        """Load the output of :meth:`as_data`; return None if *data* is None."""
         if data is None:
             return None
         origin = cls(**{"has_digests": False, **data})
-        if origin.typed and _SHA_256.fullmatch(origin.typed[-1]):  # as an earlier version had it
+        if origin.typed and _SHA_256.fullmatch(origin.typed[-1]):  # an older version's layout
             origin.files = {**origin.files, STANDARD_INPUT: origin.typed[-1]}
             origin.typed = origin.typed[:-1]
-        if not origin.has_digests:  # an earlier version recorded the values themselves
+        if not origin.has_digests:  # an older version stored the raw values
             origin.arguments = [*map(short_digest, origin.arguments)]
             origin.typed = [*map(short_digest, origin.typed)]
             origin.variables = {
@@ -90,7 +90,7 @@ class Origin:
         return origin
 
     def changes(self, current: Origin) -> list[str]:
-        """Return a phrase for each thing that is not as it was."""
+        """Return a phrase for each difference between this origin and *current*."""
         phrases = []
         if self.program != current.program:
             phrases.append(f"the program is {current.program or 'another'}, and was {self.program}")
@@ -110,8 +110,8 @@ class Origin:
             if kind == "files":  # one run may have written a file that the next one only reads
                 reread = self.written.keys() & new_keys
                 old_keys = {name: self.written[name] for name in reread} | old_keys
-            # Names that only this run has read don't count.  If it reads something new, that is
-            # because something else has changed that was read before.
+            # Ignore names that only this run read: a new read can only result from a change to
+            # something that was read before.
             phrases += [
                 f"{name} {_how_changed(key, new_keys.get(name))}"
                 for name, key in sorted(old_keys.items())
@@ -124,7 +124,7 @@ class Origin:
             phrases = [
                 f"{name}, which is set before pyboinc is imported, changed" for name in names
             ]
-        return list(dict.fromkeys(phrases))  # one name may be in several kinds
+        return list(dict.fromkeys(phrases))  # a name may appear under several kinds
 
 
 def _how_changed(before: str | None, after: str | None) -> str:
@@ -140,14 +140,14 @@ def find_origin(
 ) -> Origin:
     """Return what the calls of *program* in the job directory *root* depend on now.
 
-    *existed_before* has the files that handlers have changed, which count as they were before.
-    The files of *previous* are compared as well, because this run has not read them yet.  It reads
-    them only if the calls are made again.
+    *existed_before* lists the files that handlers changed; these are treated as unchanged.  The
+    files in *previous* are included too, because this run reads them only if it makes the calls
+    again.
     """
     path_keys = PathKeys(root, existed_before)
     load_digests(root / ".pyboinc")
     sources = _source_files(program, [*sys.modules.values()], PROGRAM_READS.code)
-    PROGRAM_READS.note_unheard_input()
+    PROGRAM_READS.note_unreported_input()
     earlier = previous or Origin()
     origin = Origin(
         program=path_keys.name_of(str(program)) if program else "",
@@ -183,7 +183,7 @@ def find_origin(
 
 
 def _undo_changes_by_handlers(origin: Origin, earlier: Origin, changed: Iterable[str]) -> None:
-    """Let files that handlers have *changed* be as in the *earlier* origin, or leave them out."""
+    """Reset the files that handlers *changed* to their *earlier* keys, or omit them."""
     for name in changed:
         for keys, before in ((origin.files, earlier.files), (origin.dates, earlier.dates)):
             keys.pop(name, None)
@@ -196,7 +196,7 @@ def _undo_changes_by_handlers(origin: Origin, earlier: Origin, changed: Iterable
 def _source_files(
     program: Path | None, modules: Iterable[object], read: Iterable[str]
 ) -> list[Path]:
-    """Return the files of the user's *modules*, the program, and other code that it has *read*."""
+    """Return the files of the program, the user's *modules*, and other code that was *read*."""
     names = {*read, *([str(program)] if program is not None else [])}
     names |= {name for name in map(users_file, modules) if name.endswith(".py")}
     names = {name for name in names if not name.endswith(_STARTUP_MODULES)}

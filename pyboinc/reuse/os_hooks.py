@@ -1,10 +1,10 @@
-"""Reports which environment variables a program reads, and which files it asks about.
+"""Reports the reads for which Python has no audit events, by patching ``os`` and stdin.
 
-Python has no audit events for these.  So ``os.environ``, which ``os.getenv`` reads as well, gets a
-dictionary that reports each name.  And two functions are replaced by others that report each path:
-``os.stat``, which programs call to find out whether a file is there, how large it is or how old,
-often by ``os.path.exists`` or ``Path.is_file``; and ``os.readlink``, which ``Path.resolve`` calls.
-The file below ``sys.stdin`` gets methods that report that it is read.
+* ``os.environ``, which also backs ``os.getenv``, gets a dictionary that reports each lookup.
+* ``os.stat`` is wrapped.  Programs call it for a file's existence, size or age, often through
+  ``os.path.exists`` or ``Path.is_file``.
+* ``os.readlink``, which ``Path.resolve`` calls, is wrapped too.
+* The raw file under ``sys.stdin`` gets read methods that report each call.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ VARIABLE_READ, INPUT_READ = "pyboinc.environ", "pyboinc.stdin"
 STAT_CALLED, LINK_READ = "pyboinc.stat", "pyboinc.readlink"
 
 STANDARD_INPUT = "/dev/stdin"
-"""The name by which standard input counts among the files that a program reads."""
+"""The name under which standard input is listed among the files that a program reads."""
 
 ALL_VARIABLES = "*"
-"""Stands for the names of all variables, when a program lists them."""
+"""Stands for the set of all variable names, which a program reads by listing them."""
 
 _TERMINAL_VARIABLES = re.compile(
     r"_|PATH|HOME|USER(NAME)?|LOGNAME|MAIL|(OLD)?PWD|HOST(NAME|TYPE)?|(MACH|OS)TYPE|LANG(UAGE)?|CI"
@@ -38,19 +38,18 @@ _TERMINAL_VARIABLES = re.compile(
     r"|GNOME|KDE|GTK|ITERM|WT|VSCODE|DEBUGINFOD)(_.*)?|PYTHON.*|WSL.*|SH(ELL|LVL)"
     r"|\w+_(NUM_THREADS|DEVICES|SESSION_ID|PID)"
 )
-"""Variables that differ from terminal to terminal.
+"""Variables that differ from one terminal session to the next.
 
-If a program reads all variables in turn, it is not these that it looks for.
+They are ignored when a program iterates over the whole environment.
 """
 
 _PYBOINC_VARIABLES = re.compile(r"(PY)?BOINC_.*")
 
 
 class ReportingEnvironment(dict[bytes, bytes]):
-    """The environment variables by name; *report* is called with each name that is read.
+    """The environment variables by name; calls *report* with each name that is read.
 
-    Some programs read all variables in turn.  This notices it when they ask for the names in the
-    order of the dictionary.
+    Iteration over all values is recognised by lookups that follow the dictionary's own order.
     """
 
     def __init__(self, variables: dict[bytes, bytes], report: Callable[[str], None]) -> None:
@@ -80,11 +79,11 @@ class ReportingEnvironment(dict[bytes, bytes]):
 
 
 _listeners: list[Callable[[str, tuple[Any, ...]], None]] = []
-"""Only the last one is told."""
+"""Only the most recent listener receives events."""
 
 
 def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
-    """Call *listener* from now on, as an audit hook is called, instead of an earlier listener."""
+    """Send events to *listener*, which is called like an audit hook, from now on."""
     _listeners.append(listener)
     if len(_listeners) > 1:
         return
@@ -109,7 +108,7 @@ def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
     os.stat, os.readlink = stat, readlink
     with suppress(AttributeError):  # there is no standard input
         raw = cast("Any", sys.__stdin__).buffer.raw
-        for method in ("read", "readall", "readinto"):  # its buffer looks them up by name
+        for method in ("read", "readall", "readinto"):  # the buffer looks these up by name
             setattr(raw, method, _reporting_input(getattr(raw, method)))
 
 
@@ -122,11 +121,11 @@ def _reporting_input(read: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def position_of_standard_input() -> int:
-    """Return a number that grows when standard input is read, also by ``os.read`` or in C."""
+    """Return a number that grows when standard input is read, even by ``os.read`` or C code."""
     with suppress(OSError):
         if os.path.isfile(STANDARD_INPUT):
             return os.lseek(0, 0, os.SEEK_CUR)
-        if not os.isatty(0):  # what waits there may be meant for the shell
+        if not os.isatty(0):  # a terminal's pending input may be meant for the shell
             return -int.from_bytes(ioctl(0, FIONREAD, bytes(4)), sys.byteorder)
     return 0
 
@@ -145,6 +144,6 @@ def variable_value(name: str) -> str | None:
 
 
 def short_digest(value: str | None) -> str:
-    """Return a digest that tells values apart, but is too short to find out a password."""
+    """Return a digest that distinguishes values but is too short to reveal a password."""
     data = b"not set" if value is None else b"=" + os.fsencode(value)
     return blake2b(data, digest_size=4).hexdigest()

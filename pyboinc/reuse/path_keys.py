@@ -1,4 +1,4 @@
-"""Makes keys of the files and folders that a program reads, without the changes by handlers."""
+"""Computes keys (fingerprints) of the files and directories that a program reads."""
 
 from __future__ import annotations
 
@@ -17,18 +17,16 @@ from pyboinc.jobdir.ownership import OUTCOME_FOLDERS, is_left_by_runs
 
 _NO_CHANGES: Mapping[str, bool] = MappingProxyType({})
 
-_FILES_OF_EDITORS = re.compile(
-    r"\.(DS_Store|nfs\w+|~lock\..*|#.*|.*\.sw[a-p]|git.*|ipynb_checkpoints)"
-)
-"""Files that systems and editors leave in a folder when somebody opens it."""
+_EDITOR_FILES = re.compile(r"\.(DS_Store|nfs\w+|~lock\..*|#.*|.*\.sw[a-p]|git.*|ipynb_checkpoints)")
+"""Files that operating systems and editors leave in a directory as a side effect."""
 
 
 class PathKeys:
-    """Makes a key of each thing that a program reads, which is another one when that has changed.
+    """Computes for each path a key that changes whenever the path's content does.
 
-    Paths are relative to the job directory *root*, because that may be moved.  *existed_before*
-    says of each file that handlers have changed whether it was there before.  So the key of a
-    folder can be made as if the handlers had changed nothing.
+    Names are relative to the job directory *root*, because it may be moved.  *existed_before*
+    tells, for each file that result handlers changed, whether it existed beforehand.  With that, a
+    directory's key is computed as if the handlers had changed nothing.
     """
 
     def __init__(self, root: Path, existed_before: Mapping[str, bool] = _NO_CHANGES) -> None:
@@ -43,17 +41,17 @@ class PathKeys:
         }
 
     def name_of(self, path: str) -> str:
-        """Return the name by which *path* is recorded.
+        """Return the name under which *path* is recorded.
 
-        It is relative to the job directory if the path is there.  Links in it are not followed,
-        because they may lead elsewhere later.
+        The name is relative if the path is inside the job directory.  Symbolic links are not
+        resolved, because their targets may change.
         """
         path = os.path.abspath(path)
-        for root in (self._root, escape(self._root)):  # the second one is that of a pattern
+        for root in (self._root, escape(self._root)):  # the escaped form occurs in glob patterns
             if path.startswith(root):
                 return path[len(root) :]
         folder = path
-        while folder != os.path.dirname(folder):  # the path to the job directory may have a link
+        while folder != os.path.dirname(folder):  # *path* may reach the root through a link
             if os.path.join(_real_folder(folder), "") == self._root:
                 return path[len(folder) + 1 :] or "."
             folder = os.path.dirname(folder)
@@ -64,16 +62,16 @@ class PathKeys:
         return os.path.join(self._root, name)
 
     def key(self, kind: str, path: str) -> str | None:
-        """Return the key of a path; None if nothing is there.
+        """Return the key of *path*, or None if it does not exist.
 
-        The *kind* is ``files``, ``dates``, ``links``, ``folders`` or ``patterns``.
+        *kind* is ``files``, ``dates``, ``links``, ``folders`` or ``patterns``.
         """
         return self._key_functions[kind](path)
 
     def keys(
         self, kind: str, read: Iterable[str], earlier: Iterable[str] = ()
     ) -> dict[str, str | None]:
-        """Return the keys of all paths in *read*, and of the names that were recorded *earlier*."""
+        """Return the keys of the paths in *read*, and of the names recorded *earlier*."""
         paths = dict.fromkeys([*read, *map(self.path_of, earlier)])
         return {self.name_of(path): self.key(kind, path) for path in paths}
 
@@ -83,22 +81,22 @@ class PathKeys:
         except OSError:
             names = set()
         names = {name for name in names if not is_left_by_runs(os.path.join(path, name))}
-        names = {name for name in names if not _FILES_OF_EDITORS.fullmatch(name)}
+        names = {name for name in names if not _EDITOR_FILES.fullmatch(name)}
         place = os.path.join(os.path.realpath(path), "")
-        if place == self._root:  # where hidden files are settings of editors and other tools
+        if place == self._root:  # hidden files here are settings of editors and other tools
             names = {name for name in names if name[0] != "." and name not in OUTCOME_FOLDERS}
         for name, existed in self._existed_before.items():
-            folder, _, last = self.path_of(name).rpartition(os.sep)
+            folder, _, base_name = self.path_of(name).rpartition(os.sep)
             if folder + os.sep != place:
                 continue
             if existed:
-                names.add(last)
+                names.add(base_name)
             else:
-                names.discard(last)
+                names.discard(base_name)
         return _key_of_names(names)
 
     def _key_of_matches(self, pattern: str) -> str | None:
-        pattern = self.name_of(pattern)  # without the job directory's own path, which is no pattern
+        pattern = self.name_of(pattern)  # strip the root, whose name is not a pattern
         matches = glob(pattern, root_dir=self._root, recursive=True)
         names = {self.name_of(self.path_of(match)) for match in matches}
         for name, existed in self._existed_before.items():

@@ -1,6 +1,6 @@
-"""Finds what a program has set for its whole process, such as the precision of ``decimal``.
+"""Captures process-wide settings, such as the precision of ``decimal``.
 
-That is in no variable of the program, but its answer may depend on it.
+These are not stored in any of the program's variables, but its answer may depend on them.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pyboinc.reuse.dependencies import Unset, Variable
 
 
 class _Setting(NamedTuple):
-    """What the *module* keeps: *get* returns it as a value that can't be changed."""
+    """A setting of *module*, with accessors; *get* returns an immutable value."""
 
     module: str
     get: Callable[[Any], Any]
@@ -43,8 +43,8 @@ def _set_decimal_context(decimal: Any, value: tuple[Any, ...]) -> None:
 
 
 def _folder_of_program() -> str:
-    """Return the folder that others are named from, as it may be moved between two runs."""
-    program = getattr(sys.modules["__main__"], "__file__", None)  # none in a notebook
+    """Return the base for relative directories, which stay valid if the program is moved."""
+    program = getattr(sys.modules["__main__"], "__file__", None)  # None in a notebook
     return os.path.dirname(os.path.abspath(program or os.sep))
 
 
@@ -74,23 +74,23 @@ _SETTINGS = {
 
 
 MODULES_WITH_SETTINGS = frozenset(setting.module for setting in _SETTINGS.values())
-"""The modules whose settings are found here."""
+"""The modules whose settings are captured."""
 
 
 def process_settings() -> dict[str, Variable]:
-    """Return these settings as variables; those of a module that is not imported are unset."""
+    """Return the settings as variables, which are unset if their module is not imported."""
     found: dict[str, Variable] = {}
     for name, (module, get, change) in _SETTINGS.items():
         found[name] = Variable(Unset(), partial(_set_in_module, module, change))
-        with suppress(KeyError, OSError):  # not imported; in a folder that was removed
+        with suppress(KeyError, OSError):  # not imported, or the working directory is gone
             found[name] = found[name]._replace(value=get(sys.modules[module]))
     return found
 
 
 def settings_of(modules: Set[str]) -> dict[str, Any]:
-    """Return these settings as far as *modules* have them, and which warnings are errors.
+    """Return the settings that belong to *modules*, and which warnings are errors.
 
-    The working directory is left out: it is recorded when a call opens a relative path.
+    The working directory is omitted: it is recorded when a call opens a relative path.
     """
     found = {
         name: variable.value

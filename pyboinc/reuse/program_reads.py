@@ -1,6 +1,6 @@
-"""Records what a program reads: files, folders, its environment, and what is typed at its prompts.
+"""Records what a master program reads: files, directories, its environment, and typed input.
 
-That begins when a master program imports pyboinc.  ``listener.py`` hears it.
+Recording starts when the program imports pyboinc.  ``listener.py`` supplies the events.
 """
 
 from __future__ import annotations
@@ -22,19 +22,19 @@ from pyboinc.users_files import users_file
 
 
 class ProgramReads(Recorder):
-    """What the program of this process has read so far, outside of its handlers.
+    """What this process's program has read so far, outside its result handlers.
 
-    * ``files``, and ``folders`` that it lists;
-    * ``dates``: files of which it asks only for the time or the size;
-    * ``links``, of which it asks where they lead;
-    * ``patterns``, which it gives to glob; also paths if it only asks whether they are there;
-    * ``variables`` of the environment;
-    * ``code``: Python files, whether it imports them or not;
+    * ``files`` that it read, and ``folders`` that it listed;
+    * ``dates``: files of which it read only the time or size;
+    * ``links``: symbolic links whose targets it read;
+    * ``patterns``: glob patterns, and paths that it only tested for existence;
+    * ``variables``: environment variables;
+    * ``code``: Python files, whether imported or not;
     * ``typed``: the answers to ``input()`` at a terminal;
-    * ``incomparable_sources``: sources that can't be compared in a later run, such as a server.
+    * ``incomparable_sources``: sources that a later run cannot compare, such as a server.
 
-    ``written`` has the files that the program itself has written before its calls.
-    ``early_variables`` has the names of variables that were there before this began to record.
+    ``written`` holds the files that the program wrote before making its calls. ``early_variables``
+    names the Python variables that existed before recording started.
     """
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class ProgramReads(Recorder):
         }
 
     def forget(self) -> None:
-        """Forget what was read so far, because a new run begins in a notebook."""
+        """Forget everything read so far, as when a notebook starts a new run."""
         self.early_variables: frozenset[str] = frozenset()
         self.code: dict[str, None] = {}
         self.files: dict[str, None] = {}
@@ -60,9 +60,9 @@ class ProgramReads(Recorder):
         self.written = set()
         self.earlier = EarlierContents()
         self.databases: dict[str, object] = {}
-        """The SQLite databases that were opened, and their states when they were last looked at."""
+        """The SQLite databases that were opened, each with its last observed state."""
         self.old_databases: set[str] = set()
-        """Those that were there when they were opened."""
+        """The databases that already existed when they were opened."""
         self._note_late_change: Callable[[str], None] | None = None
         self._input_position = position_of_standard_input()
 
@@ -73,31 +73,31 @@ class ProgramReads(Recorder):
             self.earlier.read_files.add(name)
 
     def note_stream(self, name: str) -> None:
-        """Record a redirected file, or a pipe or a terminal, which can't be read again."""
+        """Record a redirected file, or else a pipe or terminal, which can't be read again."""
         if os.path.isfile(name):
             self.files[name] = None
         else:
             self.incomparable_sources[f"what comes through {name}"] = None
 
-    def note_unheard_input(self) -> None:
-        """Record standard input if something was taken from it, by whatever means."""
+    def note_unreported_input(self) -> None:
+        """Record standard input if it was consumed by any means, even without an event."""
         if position_of_standard_input() > self._input_position:
             self.note_stream(STANDARD_INPUT)
 
     def note_database(self, name: str) -> None:
-        """Record a database that is read; :meth:`open_files` finds those that are made."""
+        """Record an existing database as read; :meth:`open_files` finds newly created ones."""
         if self.watch_database(name):
             self.files[name] = None
 
     def note_change(self, name: str) -> None:
-        """Record a file that the program writes before its calls, or when their phase has ended."""
+        """Record a file that the program writes before its calls or after a phase has ended."""
         if self._note_late_change is None:
             self.written.add(name)
         elif may_be_data(name):
             self._note_late_change(name)
 
     def note_write(self, name: str, reads: bool, appends: bool) -> None:
-        """Record a file that is opened for writing, and whether an earlier run has begun it."""
+        """Record a file opened for writing, and whether it has content from an earlier run."""
         super().note_write(name, reads, appends)
         self.earlier.note_write(name, reads, appends, by_handler=False)
 
@@ -121,18 +121,18 @@ class ProgramReads(Recorder):
             self.incomparable_sources[f"what {os.path.basename(os.fsdecode(program))} says"] = None
 
     def watch_database(self, name: str) -> bool:
-        """Remember how a database is when it is first opened; return whether it is there."""
-        is_there = os.path.isfile(name)
+        """Record a database's state when it is first opened; return whether it exists."""
+        exists = os.path.isfile(name)
         if name not in self.databases:
             self.databases[name] = _state_of_database(name)
-            if is_there and self.earlier.rows is not None:
+            if exists and self.earlier.rows is not None:
                 self.earlier.rows[name] = committed_rows(name)
-        if is_there:
+        if exists:
             self.old_databases.add(name)
-        return is_there
+        return exists
 
     def take_changed_databases(self) -> list[str]:
-        """Return the databases that were changed since the last time."""
+        """Return the databases that changed since the previous call."""
         states = {name: _state_of_database(name) for name in [*self.databases]}
         changed = [name for name, state in states.items() if state != self.databases[name]]
         self.databases |= states
@@ -150,14 +150,14 @@ class ProgramReads(Recorder):
                 self._note_late_change(name)
 
     def patterns_looked_for(self) -> list[str]:
-        """Return patterns of files that the program has read, listed or asked for."""
+        """Return glob patterns for all files that the program read, listed or tested for."""
         patterns_listed = [f"{escape(folder)}/*" for folder in self.folders]
         return [*self.patterns, *map(escape, self.files), *patterns_listed]
 
     def open_files(self) -> Iterator[str]:
-        """Yield the files that the program has open to write into them.
+        """Yield the files that the program has open for writing.
 
-        Databases that were there before are left out, because most of them are only read.
+        Databases that already existed are omitted, because most of them are only read.
         """
         for name in _files_open_for_writing():
             if name not in self.old_databases and may_be_data(name):
@@ -166,7 +166,7 @@ class ProgramReads(Recorder):
 
 
 def _files_open_for_writing() -> Iterator[str]:
-    """Yield the files that this process can write into; none where there is no ``/proc``."""
+    """Yield the files that this process has open for writing; none without ``/proc``."""
     try:
         numbers = os.listdir("/proc/self/fd")
     except OSError:
@@ -176,14 +176,14 @@ def _files_open_for_writing() -> Iterator[str]:
             name = os.readlink(f"/proc/self/fd/{number}")
             text = Path(f"/proc/self/fdinfo/{number}").read_text()
         except OSError:
-            continue  # it belonged to the listing, and is closed again
+            continue  # the descriptor of the listing itself, now closed
         flags = int(text.partition("flags:")[2].split()[0], 8)
         if flags & WRITE_FLAGS and os.path.isfile(name):
             yield name
 
 
 def _state_of_database(name: str) -> list[tuple[int, int]]:
-    """Return times and sizes that change when something is written to an SQLite database."""
+    """Return the mtimes and sizes that change when an SQLite database is written."""
     state = []
     for path in (name, f"{name}-wal"):
         try:
@@ -199,7 +199,7 @@ PROGRAM_READS = ProgramReads()
 
 @cache
 def start_recording() -> None:
-    """Begin to record; called when a master program imports pyboinc."""
+    """Start recording; called when a master program imports pyboinc."""
     LISTENER.install()
     PROGRAM_READS.early_variables = frozenset(_variable_names())
     if sys.platform == "linux":
@@ -211,8 +211,8 @@ def start_recording() -> None:
 
 
 def _variable_names() -> Iterator[str]:
-    """Yield the names of variables in the program and its modules, as ``Dependencies`` has them."""
+    """Yield the names of the user's global variables, in the form that ``Dependencies`` uses."""
     for name, module in [*sys.modules.items()]:
         if name == "__main__" or users_file(module):
-            start = "" if name == "__main__" else f"{name}."
-            yield from (f"{start}{variable}" for variable in vars(module))
+            prefix = "" if name == "__main__" else f"{name}."
+            yield from (f"{prefix}{variable}" for variable in vars(module))

@@ -24,14 +24,14 @@ from pyboinc.users_files import users_file
 
 
 def random_states() -> dict[str, Any]:
-    """Return the states of all that draws random numbers for the program, to be written as JSON.
+    """Return the states of the program's random generators, in a form that JSON can hold.
 
-    That is ``random``, ``numpy.random``, and generators that the program has in its variables.
+    This covers ``random``, ``numpy.random``, and generators held in the program's variables.
     """
     version, words, gauss = random.getstate()
     states: dict[str, Any] = {"python": [version, _encode_words(words), gauss]}
     for name, generator in _generators_in_variables():
-        with suppress(EncodeError):  # that of a package which the codec does not know
+        with suppress(EncodeError):  # the codec does not know this package's generator
             encoded = codec.encode(state_of(generator), name, codec.Registry({}))
             states.setdefault("own", {})[name] = b64encode(encoded).decode()
     numpy_random = sys.modules.get("numpy.random")
@@ -48,11 +48,11 @@ def random_states() -> dict[str, Any]:
 
 
 def restore_random_states(state: dict[str, Any]) -> None:
-    """Restore the states that :func:`random_states` has returned."""
+    """Restore the states returned by :func:`random_states`."""
     version, words, gauss = state["python"]
     random.setstate((version, tuple(_decode_words(words)), gauss))
     if "numpy" in state:
-        with suppress(ImportError):  # numpy itself imports it when it is first used
+        with suppress(ImportError):  # numpy loads numpy.random lazily, so import it here
             key, *others = state["numpy"]
             import_module("numpy.random").set_state(("MT19937", _decode_words(key), *others))
     for name, generator in _generators_in_variables() if "own" in state else ():
@@ -62,9 +62,9 @@ def restore_random_states(state: dict[str, Any]) -> None:
 
 
 def _generators_in_variables() -> Iterator[tuple[str, Any]]:
-    """Yield the random generators in the variables of the user's modules, each with its name.
+    """Yield the name and generator for each random generator in the user's global variables.
 
-    A variable may also have one of their methods: ``draw = default_rng().normal``.
+    A variable that holds a generator's method counts too: ``draw = default_rng().normal``.
     """
     for module_name, module in list(sys.modules.items()):
         if module_name == "__main__" or users_file(module):

@@ -1,7 +1,8 @@
-"""Finds out which files have changed that slaves on this computer read outside their slots.
+"""Detects changes to the files that local slaves read from outside their working directories.
 
-:mod:`pyboinc.worker.read_recorder` writes the record, and describes it.  When the user accepts a
-change, the entry of that file gets another key, so that both contents count as unchanged.
+:mod:`pyboinc.worker.read_recorder` writes and documents the record of those reads.  Each entry has
+keys (hashes) of a file's content.  When the user accepts a change, the new key is added, so that
+both versions count as unchanged.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _GONE = "is gone"
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    """The entry at *path* in the record: the *name* of a file, and its accepted content *keys*."""
+    """The record's entry stored at *path*: a file's *name*, and its accepted content *keys*."""
 
     path: Path
     name: str
@@ -42,7 +43,7 @@ class _Entry:
 
 @dataclass(frozen=True, slots=True)
 class _Change:
-    """A file with a new content key; *is_own* if the program or its slaves have changed it."""
+    """A file with a new content key; *is_own* if the program or its slaves changed it."""
 
     entry: _Entry
     new_key: str
@@ -50,7 +51,7 @@ class _Change:
 
 
 def find_changed_reads(directory: JobDirectory) -> set[str]:
-    """Return a phrase for each file that slaves have read, and that somebody else has changed."""
+    """Return a phrase for each file that slaves read and that someone else has since changed."""
     return {
         f"{change.entry.name} {'is gone' if change.new_key == _GONE else 'changed'}"
         for change in _find_changes(directory)
@@ -64,7 +65,7 @@ def go_on_with_changed_reads(directory: JobDirectory, accept: bool) -> None:
     for change in _find_changes(directory):
         entry = change.entry
         keys = [*entry.keys, change.new_key] if accept else [change.new_key]
-        # What the program has written is known only until its calls are made anew, so mark it here.
+        # Mark the program's own writes now: they are forgotten when it makes new calls.
         path = entry.path.with_suffix(WRITTEN_SUFFIX) if change.is_own else entry.path
         contents[path] = b"".join(os.fsencode(field) + b"\0" for field in (entry.name, *keys))
     disk.publish_all(contents)
@@ -119,12 +120,12 @@ class _OwnWrites:
         }
 
     def has_path(self, path: str) -> bool:
-        """Whether *path* is among them, or a removed folder that contained it."""
+        """Whether *path* was written, or a since removed directory that contained it."""
         removed_folders = [str(parent) for parent in Path(path).parents if not parent.exists()]
         return not self._names.isdisjoint(map(self._path_keys.name_of, [path, *removed_folders]))
 
     def has_content(self, keys: Iterable[str]) -> bool:
-        """Whether one of them has one of these *keys*: of a moved file only the target is known."""
+        """Whether a written file has one of *keys*; after a move, only the target is known."""
         return not self._content_keys.isdisjoint(keys)
 
     @cached_property

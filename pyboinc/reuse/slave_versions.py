@@ -1,8 +1,8 @@
-"""Decides whether the results of one version of a slave hold for another.
+"""Decides whether the results of one version of a slave are valid for another version.
 
-A slave's archive has the files that a result came from.  The result holds for another archive if
-that has all these files, and they do the same.  Comments and layout don't count.  If the other
-archive has more files, they count only if the earlier slave may have looked for them in vain.
+A version is an *archive* of the slave's files, and each file has a *key* (hash) that ignores
+comments and layout.  A result is valid for a new archive that contains all the old files with the
+same keys.  Extra files matter only if the old slave may have looked for them in vain.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ def _key_of_member(name: str, data: bytes) -> str:
 
 
 def _are_equivalent(first: str | None, second: str | None) -> bool:
-    """Whether files with these keys do the same; None stands for a file that is not there.
+    """Whether files with these keys are equivalent; None stands for a missing file.
 
-    A module from outside the job directory has two keys.  Earlier versions of PyBOINC recorded only
-    the first one.
+    A module from outside the job directory has two keys, of which older versions of PyBOINC
+    recorded only the first.
     """
     if first is None or second is None:
         return first is second
@@ -49,7 +49,7 @@ def _are_equivalent(first: str | None, second: str | None) -> bool:
 
 
 def _differing_files(earlier: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
-    """Return the names of the files in which two archives differ, from their keys."""
+    """Return the names of the files that differ between two archives, given their keys."""
     names = sorted(earlier.keys() | current.keys())
     return [name for name in names if not _are_equivalent(earlier.get(name), current.get(name))]
 
@@ -57,9 +57,9 @@ def _differing_files(earlier: Mapping[str, str], current: Mapping[str, str]) -> 
 def _missing_or_changed_files(
     earlier: Mapping[str, str], current: Mapping[str, str], names: Mapping[str, str]
 ) -> list[str]:
-    """Return the *earlier* files that are missing now, or do something else.
+    """Return the *earlier* files that are now missing or different.
 
-    *names* has the new names of files that were renamed.
+    *names* maps renamed files to their new names.
     """
     return [
         name
@@ -69,7 +69,7 @@ def _missing_or_changed_files(
 
 
 def _matches_any(archive: Mapping[str, str], others: Iterable[Mapping[str, str]]) -> bool:
-    """Whether an archive does the same as one of the *others*, from their keys."""
+    """Whether *archive* is equivalent to any of *others*, given their keys."""
     return any(not _differing_files(archive, other) for other in others)
 
 
@@ -80,23 +80,23 @@ def _keys_of_archive(data: bytes) -> dict[str, str]:
 
 
 def _display_name(member: str) -> str:
-    """Return what messages call a member of an archive, which may stand for something else."""
+    """Return the name that messages use for an archive member."""
     if member in _MEMBER_DESCRIPTIONS:
         return _MEMBER_DESCRIPTIONS[member]
     name = member.removeprefix(f"{OUTSIDE_FOLDER}/")
-    # In an archive an absolute path has lost its first slash, and looks like a module's name.
+    # An archive drops the leading slash of an absolute path, so it looks like a module's name.
     is_absolute = name != member and "/" in name and os.path.isdir(os.path.dirname(f"/{name}"))
     return f"/{name}" if is_absolute else name
 
 
 def _describe_change(name: str, earlier: Container[str], current: Container[str]) -> str:
-    """Return a phrase that says what has happened to a file since the *earlier* version."""
+    """Return a phrase that says what happened to a file since the *earlier* version."""
     change = "is new" if name not in earlier else "changed" if name in current else "is gone"
     return f"{_display_name(name)} {change}"
 
 
 def _paths_looked_for(archive: bytes) -> set[str]:
-    """Return texts in the modules of an archive that may name files which it lacks."""
+    """Return the strings in an archive's modules that may name optional files."""
     texts: set[str] = set()
     with ZipFile(BytesIO(archive)) as members:
         names = [name for name in members.namelist() if name.endswith(".py")]
@@ -107,10 +107,10 @@ def _paths_looked_for(archive: bytes) -> set[str]:
 
 
 class Versions:
-    """The versions of slaves that there were in a job directory, by the digests of their archives.
+    """The versions of the slaves in a job directory, identified by their archives' digests.
 
-    Some versions were replaced by others (``RunRecord.replaced``).  Then the jobs that were called
-    with the first version have run the second one since.
+    One version may be replaced by another (``RunRecord.replaced``).  Jobs created with the old
+    version then run the new one.
     """
 
     def __init__(self, directory: JobDirectory) -> None:
@@ -134,9 +134,9 @@ class Versions:
         return self._keys[digest]
 
     def name_now(self, folder: Path, slave: str, archives: Iterable[str]) -> str | None:
-        """Return the present name of the program *slave* of these *archives*; None if it is gone.
+        """Return the current file name of *slave*, or None if it is gone.
 
-        If there is a file in the same folder that does the same, the program was renamed.
+        A file in the same directory that matches the slave in *archives* is taken to be a rename.
         """
         if (folder / slave).exists():
             return slave
@@ -147,10 +147,10 @@ class Versions:
         return None
 
     def changes(self, old: str, new: str, names: Mapping[str, str] = _NO_NEW_NAMES) -> list[str]:
-        """Return a phrase for each file that has changed from the version *old* to *new*.
+        """Return a phrase for each file that changed between the versions *old* and *new*.
 
-        If there is none, results of *old* hold for *new*.  *names* has the new names of files that
-        were renamed.
+        An empty list means that the results of *old* are valid for *new*.  *names* maps renamed
+        files to their new names.
         """
         old = self.current(old)
         if old == new or self._are_accepted(old, new):
@@ -158,14 +158,13 @@ class Versions:
         earlier, current = self._keys_of(old), self._keys_of(new)
         if earlier is None or current is None:
             return ["the slave's earlier archive is gone"]
-        changed = _missing_or_changed_files(earlier, current, names) or self._files_missed_before(
-            old, new
-        )
+        changed = _missing_or_changed_files(earlier, current, names)
+        changed = changed or self._files_missed_before(old, new)
         return [_describe_change(name, earlier, current) for name in changed]
 
-    @cache  # noqa: B019  # there are few versions, and one object for a run
+    @cache  # noqa: B019  # versions are few, and a run has one instance
     def _files_missed_before(self, old: str, new: str) -> list[str]:
-        """Return the data files of the version *new* for which *old* may have looked in vain."""
+        """Return the data files of *new* that *old* may have looked for in vain."""
         earlier, current = self._keys_of(old) or {}, self._keys_of(new) or {}
         names = [name for name in sorted(current.keys() - earlier) if not name.endswith(".py")]
         if not names:
@@ -174,7 +173,7 @@ class Versions:
         return [name for name in names if any(may_be_named_by(name, text) for text in looked_for)]
 
     def _are_accepted(self, old: str, new: str) -> bool:
-        """Whether the user has said that the results of these two versions are the same."""
+        """Whether the user has declared these two versions equivalent."""
         earlier, current = self._keys_of(old), self._keys_of(new)
         if earlier is None or current is None:
             return False
@@ -184,7 +183,7 @@ class Versions:
         )
 
     def accept(self, old: str, new: str) -> None:
-        """Record that the results of each version hold for the other, as an edit may be undone."""
+        """Record that two versions are equivalent, in both directions: an edit may be undone."""
         alike = {self.current(old), new}
         for group in [group for group in self._accepted if not alike.isdisjoint(group)]:
             self._accepted.remove(group)
@@ -192,7 +191,7 @@ class Versions:
         self._accepted.append(sorted(alike))
 
     def replace(self, old: str, new: str) -> None:
-        """Record that jobs which were called with the version *old* run *new* instead."""
-        self._replaced.pop(new, None)  # the user may have gone back to this version
+        """Record that jobs created with the version *old* run *new* instead."""
+        self._replaced.pop(new, None)  # the user may have reverted to this version
         if old != new:
             self._replaced[old] = new

@@ -1,8 +1,8 @@
-"""Makes a short key for a value, by which an input is found among a million earlier ones.
+"""Computes a short key (hash) of a value, to look up an input among a million earlier ones.
 
-Equal values of the same types have the same key.  The bytes of an encoded value depend on the order
-of sets and attributes, and on which parts are one object; the key does not.  The order of a
-dictionary counts, because a program that iterates over it may return something else.
+Equal values of the same types have the same key.  Unlike the encoded bytes, the key is independent
+of the order of sets and attributes, and of object identity.  Dictionary order does count, because a
+program that iterates over a dictionary may produce a different result.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from pyboinc import codec
 
 
 def key_of_value(value: Any) -> bytes:
-    """Return the key of *value*, which the codec's loader has made; empty if it has none."""
+    """Return the key of a *value* that the codec decoded; empty if it cannot be hashed."""
     for is_fast in (True, False):
         file = BytesIO()
         pickler = _Pickler(file, 5)
-        pickler.fast = is_fast  # then each part is written anew, also if several are one object
+        pickler.fast = is_fast  # fast mode has no memo, so object identity is ignored
         try:
             pickler.dump(value)
-        except Exception:  # noqa: BLE001  # it contains itself, or its class refuses
+        except Exception:  # noqa: BLE001  # a cycle, or a class that refuses pickling
             continue
         return blake2b(file.getbuffer(), digest_size=16).digest()
     return b""
@@ -41,10 +41,10 @@ class _Pickler(Pickler):
     def reducer_override(self, value: Any) -> Any:
         if value is str:
             return NotImplemented
-        if isinstance(value, type | FunctionType):  # its module may be imported only half-way
+        if isinstance(value, type | FunctionType):  # its module may be only partly imported
             return str, (f"{value.__module__}:{value.__qualname__}",)
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
-            copy = getattr(value, "copy", lambda: value)()  # has the usual layout in memory
+            copy = getattr(value, "copy", lambda: value)()  # normalises the memory layout
             return bytes, (codec.encode(copy, "a part of an input"),)
         reduced = value.__reduce_ex__(5)
         if type(reduced) is tuple and len(reduced) > 2 and type(reduced[2]) is dict:

@@ -1,7 +1,7 @@
-"""Finds which variables have changed, records their values, and sets them again in a later run.
+"""Detects which variables changed, records their values, and restores them in a later run.
 
-A program that goes on need not call ``make_calls`` again, because its calls are recorded.  But it
-may need what that function has put into variables, such as a name for each job.
+A resumed program need not call ``make_calls`` again, because its calls are recorded.  But it may
+still need what that function stored in variables, such as a name for each job.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.users_files import users_file
 
 _MAX_COMPARED_BYTES = 256 * 2**20
-"""Bytes of a value that are compared.  If it has more, only another object counts as a change."""
+"""The largest value compared by content.  Larger values are compared by identity and length."""
 
 _MAX_RECORDED_BYTES = 16 * 2**20
-"""Bytes that are recorded of all changed variables together."""
+"""The maximum total size of the recorded variables."""
 
 _CODE_TYPES = (type, ModuleType, FunctionType, MethodType, BuiltinFunctionType)
 _ATOMIC_TYPES = (*_CODE_TYPES, int, float, complex, str, bytes, type(None))
-"""Types of objects whose parts are not looked at.
+"""Types whose instances are not traversed.
 
-They either can't change, or are code, which belongs to no variable.
+They are either immutable, or code, which belongs to no particular variable.
 """
 
 _COLLECTION_TYPES = (list, tuple, dict, set, frozenset, deque)
@@ -46,7 +46,7 @@ def with_sharing_variables(
 ) -> dict[str, Any]:
     """Return the values of the *changed* variables, and of those that share an object with them.
 
-    If they are recorded together, they share that object again in a later run.
+    Recording them together preserves that sharing in a later run.
     """
     values = {name: variables[name].value for name in changed}
     new = values
@@ -54,7 +54,7 @@ def with_sharing_variables(
         new = {
             name: value
             for name, (value, _, has_parts) in variables.items()
-            # If it has parts, these are variables of their own.
+            # If a value has parts, they are checked as separate variables.
             if name not in values
             and (id(value) in shared if has_parts else not shared.isdisjoint(_ids_within([value])))
         }
@@ -63,7 +63,7 @@ def with_sharing_variables(
 
 
 def _ids_within(values: list[Any]) -> set[int]:
-    """Return the ids of all objects in *values* that can be changed."""
+    """Return the ids of all mutable objects reachable from *values*, emptying that list."""
     seen_objects: dict[int, Any] = {}
     pending = values
     while pending:
@@ -73,14 +73,14 @@ def _ids_within(values: list[Any]) -> set[int]:
         seen_objects[id(value)] = value
         pending += gc.get_referents(value)
     return {
-        number for number, value in seen_objects.items() if type(value) not in (tuple, frozenset)
+        address for address, value in seen_objects.items() if type(value) not in (tuple, frozenset)
     }
 
 
 def keys_by_name(variables: dict[str, Variable]) -> dict[str, str]:
-    """Return a key for each variable, which changes when the value does.
+    """Return a key for each variable that changes when its value does.
 
-    It is a digest.  If a value has none, the key says which object it is, and how long.
+    The key is a digest or, for a value without one, its id and length separated by a space.
     """
     keys = {}
     for name, (value, _, has_parts) in variables.items():
@@ -90,13 +90,13 @@ def keys_by_name(variables: dict[str, Variable]) -> dict[str, str]:
 
 
 def encode_values(values: dict[str, Any]) -> tuple[bytes, dict[str, str]]:
-    """Return the *values* of variables as bytes, and the reason for each that can't be recorded."""
+    """Encode the *values* of variables; also return why each omitted one can't be recorded."""
     classes = _users_classes()
     refused: dict[str, str] = {}
     while True:
         accepted = {name: value for name, value in values.items() if name not in refused}
         try:
-            # They are encoded together, so that variables which share an object still do so later.
+            # Encode them together, so that objects shared between variables stay shared.
             return codec.encode(accepted, "the variables", classes, _BUDGET), refused
         except EncodeError as error:
             reasons = {
@@ -114,12 +114,12 @@ def _reason_not_encodable(name: str, value: Any, classes: codec.Registry) -> str
     try:
         codec.encode(value, name, classes, _BUDGET)
     except EncodeError as error:
-        return str(error).partition(": ")[2].partition("; ")[0]  # without the advice for slaves
+        return str(error).partition(": ")[2].partition("; ")[0]  # strip the advice meant for slaves
     return None
 
 
 def differing_values(variables: dict[str, Variable], data: bytes) -> dict[str, Any]:
-    """Return the values in *data*, from :func:`encode_values`, that *variables* don't have now."""
+    """Return the values in *data* (from :func:`encode_values`) that differ from *variables*."""
     classes = _users_classes()
     differing = {}
     for name, value in codec.decode(data, classes, _BUDGET).items():
@@ -136,11 +136,10 @@ def differing_values(variables: dict[str, Variable], data: bytes) -> dict[str, A
 def restore_values(
     variables: dict[str, Variable], data: bytes, rebound: Container[str]
 ) -> dict[str, str]:
-    """Give *variables* the values in *data*, which :func:`encode_values` has written.
+    """Set *variables* to the values in *data*, which came from :func:`encode_values`.
 
-    Variables that were *rebound* to another object get a new object.  The others keep their object,
-    which is filled again.  Return the reason for each that could not be set because the system
-    refuses it, such as a working directory that is gone.
+    Variables named in *rebound* get a new object; the others are refilled in place.  Return the
+    reason for each assignment that the system refused, such as a missing working directory.
     """
     classes, refused = _users_classes(), {}
     old = {name: variable.value for name, variable in variables.items() if name not in rebound}
@@ -156,9 +155,9 @@ def restore_values(
 
 
 def _add_attribute(variables: dict[str, Variable], name: str, value: Any) -> None:
-    """Give an object an attribute that it does not have yet in this run.
+    """Give an object an attribute that it does not yet have in this run.
 
-    It can't be one with a slot, because all slots are among the variables.
+    The attribute cannot be a slot, because every slot is already among the variables.
     """
     holder_name, _, attribute = name.rpartition(".")
     holder = variables.get(holder_name)
@@ -167,10 +166,10 @@ def _add_attribute(variables: dict[str, Variable], name: str, value: Any) -> Non
 
 
 def may_hold_inputs(value: Any) -> bool:
-    """Whether *value* may have inputs of calls that another run doesn't find again.
+    """Whether *value* may hold inputs of calls that another run could not reproduce.
 
-    It may if there is a number in it, which may have been drawn at random.  It may also if it is a
-    collection: it could have the names of files that handlers have moved since.
+    That is true if it contains a number, which may have been drawn at random, or if it is a
+    collection, which may list files that handlers have since moved.
     """
     if type(value) in _COLLECTION_TYPES:
         return True
@@ -190,7 +189,7 @@ def may_hold_inputs(value: Any) -> bool:
 
 
 class Snapshot:
-    """The values that variables have now, so that a function's changes can be undone."""
+    """The current values of variables, saved so that a function's changes can be undone."""
 
     def __init__(self, variables: dict[str, Variable]) -> None:
         self._variables = variables
@@ -204,9 +203,9 @@ class Snapshot:
         self._data, self._refused = encode_values(with_sharing_variables(leaf_names, variables))
 
     def restore(self, current: dict[str, Variable]) -> dict[str, str]:
-        """Undo all changes since; return the reason for each variable where that is not possible.
+        """Undo all changes since the snapshot; return the reason for each variable that fails.
 
-        *current* has the variables as they are now.
+        *current* holds the variables as they are now.
         """
         classes, keys = _users_classes(), keys_by_name(current)
         changed = [name for name in self._variables if keys.get(name) != self._keys[name]]
@@ -226,18 +225,18 @@ class Snapshot:
             if value is not old[name]:
                 self._variables[name].bind(value)
         for name in current.keys() - self._variables.keys():
-            if name.rpartition(".")[0] in self._variables:  # an object has got a new attribute
+            if name.rpartition(".")[0] in self._variables:  # an object gained an attribute
                 current[name].bind(Unset())
         restore_random_states(self._random)
         return refused
 
 
 def _fill_containers(old: dict[str, Any], new: dict[str, Any], classes: _Classes) -> dict[str, Any]:
-    """Put the *new* values of variables into their *old* containers, because others may hold these.
+    """Copy the *new* values into the *old* containers, which other code may still reference.
 
-    Return the values with the old containers in them.  Variables that shared an object do so again.
+    Return the values with the old containers substituted.  Shared objects stay shared.
     """
-    names: dict[int, str] = {}  # the variables with such a container, by the ids of the new ones
+    names: dict[int, str] = {}  # maps the id of each new container to its variable's name
     contents = dict(new)
     for name, value in new.items():
         content = _content_of(value, old.get(name))
@@ -256,10 +255,10 @@ def _fill_containers(old: dict[str, Any], new: dict[str, Any], classes: _Classes
 
 
 def _content_of(value: Any, old: Any) -> Any:
-    """Return the content of the container *value*; None if *old* can't have the same content."""
+    """Return the content of the container *value*, or None if it does not fit into *old*."""
     if type(old) is not type(value):
         return None
-    if _is_array(value):  # others may be views of it
+    if _is_array(value):  # refill in place, because other arrays may be views of it
         is_alike = (old.shape, old.dtype) == (value.shape, value.dtype)
         return value.copy() if is_alike and old.flags.writeable else None
     if isinstance(value, bytearray):
@@ -282,7 +281,7 @@ def _is_array(value: Any) -> bool:
 
 
 def _fill(container: Any, content: Any) -> None:
-    """Let *container* have this *content*, and nothing else."""
+    """Replace the content of *container* in place."""
     if _is_array(container):
         container[...] = content
         return
@@ -304,7 +303,7 @@ def _fill(container: Any, content: Any) -> None:
 
 
 class _Classes(codec.Registry):
-    """The user's classes, and objects that stand in encoded values only by their names."""
+    """The user's classes, plus objects that encoded values refer to only by name."""
 
     objects_by_name: Mapping[str, Any] = MappingProxyType({})
 
@@ -314,7 +313,7 @@ class _Classes(codec.Registry):
 
 
 def _users_classes() -> _Classes:
-    """Return the classes of the program and of the user's modules that it has imported."""
+    """Return the classes and functions of the program and the user's imported modules."""
     modules = [
         module
         for name, module in list(sys.modules.items())
@@ -330,7 +329,7 @@ def _users_classes() -> _Classes:
 
 
 class _Digest:
-    """A file that only makes a digest of what is written to it."""
+    """A write-only file that hashes whatever is written to it."""
 
     def __init__(self) -> None:
         self.digest = blake2b(digest_size=12)
@@ -343,7 +342,7 @@ class _Digest:
         self.digest.update(data)
 
     def write_buffer(self, buffer: PickleBuffer) -> None:
-        """Add the data of an array to the digest, without a copy."""
+        """Hash the data of an array without copying it."""
         self.write(buffer.raw())
 
 
@@ -352,6 +351,6 @@ def digest_of(value: Any) -> str | None:
     file = _Digest()
     try:
         Pickler(file, 5, buffer_callback=file.write_buffer).dump(value)
-    except Exception:  # noqa: BLE001  # each class may refuse in its own way, such as an open file
+    except Exception:  # noqa: BLE001  # a class may refuse pickling with any exception
         return None
     return file.digest.hexdigest()

@@ -1,7 +1,7 @@
-"""Makes a key of a program without the code that only handles results.
+"""Computes a key (hash) of a program's source, ignoring the code that only handles results.
 
-If only the label of a plot has changed, the program makes the same calls, and need not make them
-again.  That matters if inputs are drawn at random, because new ones would be others.
+If only a plot's label has changed, the program would make the same calls, and need not make them
+again.  That matters when inputs are drawn at random, because a new draw would differ.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _DEFINITIONS = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
 
 def key_of_calls(source: str | bytes) -> str:
-    """Return a text that is the same for two versions of a program that make the same calls.
+    """Return a key that is equal for two versions of a program that make the same calls.
 
-    It is empty if nobody can know that.  One reason is a second call of ``pyboinc_master``, as its
-    calls may depend on results.  Another one is a program that finds functions by their names.
+    The key is empty if that cannot be determined: for example, if ``pyboinc_master`` is called
+    twice, since later calls may depend on results, or if the program looks up functions by name.
     """
     try:
         program = ast.parse(source)
@@ -33,7 +33,7 @@ def key_of_calls(source: str | bytes) -> str:
     if len(masters) != 1 or names & _NAME_LOOKUP_FUNCTIONS:
         return ""
     [master] = masters
-    if any(_is_in(master, loop) for loop in ast.walk(program) if isinstance(loop, _LOOPS)):
+    if any(_is_inside(master, loop) for loop in ast.walk(program) if isinstance(loop, _LOOPS)):
         return ""
     master.args = master.args[:1]
     master.keywords = [keyword for keyword in master.keywords if keyword.arg == "make_calls"]
@@ -42,19 +42,19 @@ def key_of_calls(source: str | bytes) -> str:
     return key_of_tree(program, keeps_docstrings="__doc__" in names)
 
 
-def _is_in(node: ast.AST, place: ast.AST) -> bool:
-    return any(inner is node for inner in ast.walk(place))
+def _is_inside(node: ast.AST, ancestor: ast.AST) -> bool:
+    return any(inner is node for inner in ast.walk(ancestor))
 
 
 def _drop_what_follows(program: ast.Module, master: ast.AST) -> None:
-    """Remove from each block what comes behind the statement with the call."""
+    """Remove from each block the statements after the one that contains *master*."""
     for node in ast.walk(program):
         for name in ("body", "orelse", "finalbody"):
             block = getattr(node, name, ())
-            if not isinstance(block, list):  # of a lambda or an `if` in a line
+            if not isinstance(block, list):  # a lambda or a conditional expression
                 continue
             for number, statement in enumerate(block):
-                if _is_in(master, statement) and not isinstance(statement, _DEFINITIONS):
+                if _is_inside(master, statement) and not isinstance(statement, _DEFINITIONS):
                     del block[number + 1 :]
 
 
@@ -70,7 +70,7 @@ def _drop_unused(program: ast.Module) -> None:
 
 
 def _names_defined(statement: ast.stmt) -> set[str]:
-    """Return the names that *statement* defines; none if it does anything else as well."""
+    """Return the names that *statement* defines, or none if it also has other effects."""
     if isinstance(statement, _DEFINITIONS):
         return set() if statement.decorator_list else {statement.name}
     if isinstance(statement, ast.Import | ast.ImportFrom):
