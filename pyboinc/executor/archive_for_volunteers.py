@@ -1,8 +1,9 @@
-"""Packs a function of the user's program for volunteers.
+"""Builds the zip archive that lets volunteers' computers call a function of the user's program.
 
-The archive has the script and the user's modules that the program has imported, the variables that
-the function uses, the files that its first call has read, and the half of PyBOINC that does its
-calls.  Nothing else leaves the user's computer.
+The archive contains the script, the user's imported modules, the variables that the function uses,
+the files that its first call read, and the part of PyBOINC that executes calls (the *slave half*).
+Nothing else leaves the user's computer.  The *manifest* tells the volunteer's side how to set up
+the program.  *Shared values* are large arguments used by many calls, stored here only once.
 """
 
 from __future__ import annotations
@@ -38,21 +39,21 @@ class Needs:
     """What calls of a function need besides the program's code and variables."""
 
     reads: Reads = field(default_factory=dict)
-    """The files and environment variables that the first call has read, with their digests."""
+    """The files and environment variables (``$NAME``) that the first call read, with digests."""
     included_files: list[str] = field(default_factory=list)
-    """Files that the user wants to be sent."""
+    """Files that the user asked to send, with the ``include`` setting."""
     output_folders: list[str] = field(default_factory=list)
-    """Folders that have to be there, because calls write into them."""
+    """Folders that must exist because calls write to them."""
     sends_named_files: bool = False
     """Whether each call is sent with the files that its arguments name."""
     sends_arguments: bool = False
-    """Whether the program's own arguments are sent, because results depend on them."""
+    """Whether the program's command-line arguments are sent, because results depend on them."""
 
 
 def pack_archive(
     function: FunctionForVolunteers, needs: Needs, shared_values: Mapping[str, bytes]
 ) -> Bundle:
-    """Return the archive of a *function*; *shared_values* are large ones that many calls have."""
+    """Build the archive for *function*; *shared_values* maps names to encoded values."""
     program = function.program
     data_files, notes = _data_files(program, needs)
     manifest = program.manifest() | _manifest(function, needs, data_files)
@@ -78,7 +79,7 @@ def pack_archive(
 
 
 def reuse_archive(path: Path, function: FunctionForVolunteers) -> Bundle | None:
-    """Return the archive *path* of an earlier run, if calls of the *function* can still use it."""
+    """Load the archive of an earlier run from *path*; None if its definitions are out of date."""
     folder = f"{script.SHARED_VALUES_FOLDER}/"
     with ZipFile(path) as archive:
         if archive.read(script.DEFINITIONS_FILE) != function.pickled_definitions:
@@ -114,7 +115,7 @@ def _bundle(
 def _manifest(
     function: FunctionForVolunteers, needs: Needs, data_files: Iterable[str]
 ) -> dict[str, Any]:
-    """Return what the manifest says about the *function*, which is sent with *data_files*."""
+    """Return the manifest entries that describe *function* and its *data_files*."""
     program = function.program
     return {
         "name": function.name,
@@ -135,7 +136,7 @@ def _manifest(
 def _summary(
     function: FunctionForVolunteers, manifest: Mapping[str, Any], contents: Mapping[str, bytes]
 ) -> str:
-    """Return lines that tell the user everything that is in the archive."""
+    """Return a listing of the archive's contents for the user."""
     program = function.program
     environment = manifest["environment"]
     sends_named_files = manifest["needs"]["sends_named_files"]
@@ -155,13 +156,13 @@ def _summary(
 
 
 def _data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], list[str]]:
-    """Return the data files to send, with notes for the user on those that may not travel."""
+    """Return the data files to send, and notes for the user about files that are withheld."""
     files: dict[str, bytes] = {}
     refused = []
     for read in needs.reads:
         path = Path(program.job_directory, read)
         name = relative_name(str(path), program.job_directory)
-        if read[0] == "$" or name in program.sources or not path.is_file():
+        if read.startswith("$") or name in program.sources or not path.is_file():
             continue
         reason = reason_not_to_send(name, path, RequestedBy.TEXT | RequestedBy.PATTERN)
         if reason and read not in needs.included_files:
@@ -172,7 +173,7 @@ def _data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], 
 
 
 def _environment(reads: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment variables that the first call has read, and the time zone."""
+    """Return the environment variables that the first call read, plus the time zone."""
     names = [name[1:] for name in reads if name.startswith("$")]
     variables = {name: os.environ[name] for name in names if name in os.environ}
     return variables | {"TZ": os.environ.get("TZ") or _time_zone()}

@@ -1,9 +1,9 @@
-"""Encodes the calls that volunteers get.
+"""Encodes function calls that are sent to volunteers' computers.
 
-Thousands of calls often have the same data set: as an argument, in a ``functools.partial``, or in
-what a library wraps around the function.  So large values are encoded separately, once, and a call
-names them.  Functions and classes travel with the archive, which is signed, and calls name them,
-too.
+Thousands of calls often share one data set: as an argument, in a ``functools.partial``, or in a
+library's wrapper around the function.  Large values are therefore encoded once, and calls refer to
+them by name; the codec calls such a reference a *part*.  Functions and classes (*definitions*) are
+also referred to by name, because code is sent only in the function's signed archive.
 """
 
 from __future__ import annotations
@@ -37,28 +37,30 @@ from pyboinc.slave.calls.call_runner import (
 )
 
 LARGE_VALUE_BYTES = 1 << 12
-"""From this size on a value is encoded separately."""
+"""Values of at least this size are encoded separately from their calls."""
 
 _PLAIN_VALUE_BYTES = 9
-"""How many bytes a plain value in a list counts."""
+"""The estimated encoded size of one plain value in a collection."""
+
+_MAX_PATH_LENGTH = 300
 
 
 @dataclass(eq=False)
 class LargeValue:
-    """A large value that calls name."""
+    """A large value that is encoded once; calls refer to it by ``name``."""
 
     name: str
     data: bytes
     item: Any
-    """The program's own object."""
+    """The original object."""
     files: set[str]
-    """The files whose paths it holds."""
+    """The files whose paths the value contains."""
 
 
 class _PathEncoder(Registry):
-    """Encodes the paths of the user's files relative to *job_directory*.
+    """A codec registry that encodes paths of the user's files relative to *job_directory*.
 
-    ``files`` has all files that a value names, also those with relative paths.
+    ``files`` collects every file that the encoded values refer to, by absolute or relative path.
     """
 
     def __init__(self, job_directory: str) -> None:
@@ -67,18 +69,18 @@ class _PathEncoder(Registry):
         self.files: set[str] = set()
 
     def part_name(self, item: Any) -> str | None:
-        """Return the text that stands for a path; None if *item* is none."""
+        """Return the portable name of *item* if it is a path, else None; record it in ``files``."""
         if isinstance(item, str | Path) and _is_file(str(item)):
             self.files.add(os.path.abspath(item))
         return portable_paths.encode_path(item, self._job_directory, is_users_path)
 
     def part(self, name: str) -> Any:
-        """Return the path for which *name* stands."""
+        """Return the path that a portable *name* stands for."""
         return portable_paths.decode_path(name, self._job_directory)
 
 
 class AllClasses(Registry):
-    """A registry of every class that the program has."""
+    """A codec registry that accepts every class the program has loaded."""
 
     def find_shape(self, module: str, name: str) -> Shape | None:
         """Return how to rebuild objects of the class with this name."""
@@ -88,47 +90,47 @@ class AllClasses(Registry):
 
 
 class CallEncoder(_PathEncoder, AllClasses):
-    """Encodes calls.
+    """Encodes calls, and collects the values and definitions that they refer to.
 
-    ``uses`` counts the calls that name each large value, and each file.  ``definitions`` has the
-    functions and classes that calls name, and other objects that have to travel with the archive.
+    ``uses`` counts the calls that refer to each large value and each file.  ``definitions`` holds
+    the functions, classes and other objects that must be sent in the archive.
     """
 
     def __init__(self, job_directory: str) -> None:
         super().__init__(job_directory)
         self.uses: Counter[str] = Counter()
         self.definitions: dict[str, Any] = {}
-        #: the installed packages whose objects calls hold
+        #: the packages that define the types of the arguments
         self.packages: set[str] = set()
         self.functions = _FunctionsByName(self)  # type: ignore[assignment]  # only `get` is used
         self._by_digest: WeakValueDictionary[bytes, LargeValue] = WeakValueDictionary()
         self._call_values: dict[str, LargeValue] = {}
-        #: None for one that holds objects, and is encoded with its call
+        #: cache by ``id``; None marks a value that contains objects and is encoded with its call
         self._values_by_id: dict[int, LargeValue | None] = {}
 
     def begin_calls(self) -> None:
-        """Begin with calls that are made together: an object that they share does not change."""
+        """Start a group of calls submitted together; a shared object is encoded once per group."""
         self._values_by_id.clear()
 
     def encode(
         self, own_function: Any, arguments: Arguments, generator_states: list[str], name: str
     ) -> tuple[bytes, dict[str, LargeValue]]:
-        """Return a call as bytes, and the large values that it names.
+        """Return the encoded call and the large values that it refers to.
 
-        If its function is not that of the archive, it is *own_function*; messages call it *name*.
-        *generator_states* are those of the random generators among the *arguments*.
+        *own_function* is the function to call, or None for the archive's function.  *name* is used
+        in error messages.  *generator_states* belong to the random generators in *arguments*.
         """
         try:
             return self._encode_value((own_function, False, generator_states, *arguments), name)
         except EncodeError:
             replaced = replace_items(arguments, self._stand_in_for)
             if replaced is arguments:
-                self._refuse_argument(arguments, name)
+                self._raise_for_bad_argument(arguments, name)
                 raise
             return self._encode_value((own_function, True, generator_states, *replaced), name)
 
-    def _refuse_argument(self, arguments: Arguments, function: str) -> None:
-        """Raise an ``EncodeError`` that names the argument which can't be encoded."""
+    def _raise_for_bad_argument(self, arguments: Arguments, function: str) -> None:
+        """Raise an ``EncodeError`` naming the first argument that can't be encoded, if any."""
         positional, keywords = arguments
         numbered = {f"argument {number}": value for number, value in enumerate(positional, 1)}
         for name, value in {**numbered, **keywords}.items():
@@ -142,13 +144,13 @@ class CallEncoder(_PathEncoder, AllClasses):
         return data, self._call_values
 
     def _stand_in_for(self, value: Any) -> Any:
-        """Return what replaces *value* in a call if it is a class or a ``SimpleNamespace``."""
+        """Return an encodable stand-in for a class or ``SimpleNamespace``; else *value* itself."""
         if type(value) is SimpleNamespace:
             return EncodedNamespace(replace_items(vars(value), self._stand_in_for))
         return NamedClass(self.add_definition(value)) if isinstance(value, type) else value
 
     def add_definition(self, definition: Any) -> str:
-        """Let the archive have a function, a class or the like; return the name for calls."""
+        """Register an object to be sent in the archive; return the name that calls use for it."""
         module = getattr(definition, "__module__", "")
         path = getattr(definition, "__qualname__", "")
         name = f"{module}:{path}"
@@ -159,21 +161,21 @@ class CallEncoder(_PathEncoder, AllClasses):
         return name
 
     def name_count(self) -> int:
-        """Return how many classes and definitions calls name; for more a new archive is needed."""
+        """Count the classes and definitions seen so far; an increase requires a new archive."""
         return len(self.by_class) + len(self.definitions)
 
     def classes(self) -> list[type]:
-        """Return the classes whose objects calls hold."""
+        """Return the classes that have instances in the encoded calls."""
         return [cls for cls, shape in [*self.by_class.items()] if type(shape) is not Functions]
 
     def part(self, name: str) -> Any:
-        """Return the program's own object that a call names."""
+        """Return the original object that *name* refers to."""
         if name in self._call_values:
             return self._call_values[name].item
         return self.definitions[name] if name in self.definitions else super().part(name)
 
     def part_name(self, item: Any) -> str | None:
-        """Return the name of *item* if calls only name it; None if they hold it."""
+        """Return the name by which calls refer to *item*, or None to encode it inline."""
         if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
             return None
         if isinstance(item, re.Pattern | logging.Logger) or _is_unnamed_function(item):
@@ -188,7 +190,7 @@ class CallEncoder(_PathEncoder, AllClasses):
         if (large := self._values_by_id[id(item)]) is None:
             return None
         name = large.name
-        if name in self._call_values:  # two objects of equal value: the call may change one
+        if name in self._call_values:  # equal but distinct objects: the call may mutate one
             name = f"{len(self._call_values)}-{name}"
         self._call_values[name] = large
         return name
@@ -197,7 +199,7 @@ class CallEncoder(_PathEncoder, AllClasses):
         encoder = _PathEncoder(self._job_directory)
         try:
             data = codec.encode(item, "a part of the call", encoder, CALLS_BUDGET)
-        except EncodeError:  # it holds objects
+        except EncodeError:  # it contains instances of classes
             return None
         digest = blake2b(data, digest_size=16).digest()
         large = self._by_digest.get(digest)
@@ -212,11 +214,11 @@ class _FunctionsByName:
 
     def __init__(self, encoder: CallEncoder) -> None:
         self._encoder = encoder
-        #: class methods: Python makes a new object of one each time, and the codec compares ids
+        #: keeps ids stable for the codec: each access to a class method creates a new object
         self._class_methods: dict[Any, Any] = {}
 
     def get(self, key: tuple[str, str]) -> Callable[..., Any] | None:
-        """Return the function of this module and name; None if there is none."""
+        """Return the function for a ``(module, name)`` *key*, or None if there is none."""
         function = loaded(*key)
         if function is None or isinstance(function, type) or not callable(function):
             return None
@@ -228,22 +230,22 @@ class _FunctionsByName:
             return None
         shape.names[id(function)] = key
         self._encoder.definitions[":".join(key)] = function
-        return function  # type: ignore[no-any-return]  # it can be called
+        return function  # type: ignore[no-any-return]  # checked by callable()
 
 
 def _is_file(text: str) -> bool:
     """Whether *text* is the path of a file."""
-    is_short = 0 < len(text) < 300 and "\0" not in text
+    is_short = 0 < len(text) < _MAX_PATH_LENGTH and "\0" not in text
     return is_short and ("." in text or "/" in text) and os.path.isfile(text)
 
 
 def _is_unnamed_function(item: Any) -> bool:
-    """Whether *item* is a function that its module does not have by name, such as a lambda."""
+    """Whether *item* is a function that can't be looked up by name, such as a lambda."""
     return type(item) is FunctionType and loaded(item.__module__, item.__qualname__) is not item
 
 
 def _plain_data_size(item: Any) -> int:
-    """Return about how many bytes *item* takes; 0 if it is small, or holds more than plain data."""
+    """Estimate the size of *item* in bytes; 0 for small collections and for non-plain data."""
     cls = type(item)
     if cls in (str, bytes, bytearray):
         return len(item)

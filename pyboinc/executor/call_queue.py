@@ -1,8 +1,10 @@
-"""Makes the jobs of one function of the user's program, and checks its earlier results.
+"""Queues the calls of one function until they become jobs, and verifies its earlier results.
 
-A key does not see everything on which a result depends.  So after an edit of the program one
-earlier call is computed again, and its results are compared: the *check*.  If they differ, all
-calls of that edition are computed anew, unless the function gives another result each time.
+Earlier results are found by the call's *key*, a hash of the function and its arguments.  A key
+can't cover everything that a result depends on, so each result also belongs to an *edition*: the
+version of the program that computed it.  When the edition changes, one earlier call is recomputed
+and the two results are compared; this is the *check*.  If they differ, all results of the old
+edition are discarded, unless the function returns a different result on every call.
 """
 
 from __future__ import annotations
@@ -25,35 +27,39 @@ from pyboinc.printed import shorten_list
 from pyboinc.reuse.function_keys import display_name
 
 _MAX_INPUT_BYTES = 4 << 20
-"""How much several calls may have to share a job."""
+"""The input size limit for a job with several calls."""
 
 _CHECKS_FILE = "checked"
-"""The file in ``.pyboinc`` with pairs of editions: results of the first hold for the second."""
+"""The file in ``.pyboinc`` that lists pairs of editions, old then new, that passed a check."""
+
+_BYTES_PER_ARGUMENT = 64
+"""The estimated encoded size of a plain argument."""
 
 _MAX_CHECK_CANDIDATES = 1000
-"""Among how many earlier calls the one for the check is chosen."""
+"""How many calls are considered when choosing the call for a check."""
 
 _MAX_NAMES_SHOWN = 3
 
 
 @dataclass
 class _Check:
-    """A *call* that is computed again, because its earlier result is of another *edition*."""
+    """A *call* that is recomputed to test whether results of another *edition* are still valid."""
 
     call: Call
     edition: bytes
     earlier_keys: dict[str, bytes]
-    """The keys of what the earlier call has produced."""
+    """Hashes of what the call produced in the earlier run."""
     repeated_keys: dict[str, bytes] = field(default_factory=dict)
-    """The keys of what *call* has produced, if these differ."""
+    """Hashes from the first recomputation, if they differed from ``earlier_keys``."""
     postponed: list[Call] = field(default_factory=list)
-    """Calls that wait to know whether results of that edition hold."""
+    """Calls that are waiting for the verdict on this edition."""
 
 
 class CallQueue:
-    """The calls of a *function* that have no job yet.
+    """The calls of *function* that are not yet part of a job.
 
-    For ``new_calls`` nobody has looked in *earlier* runs yet; ``waiting`` ones need a job.
+    ``new_calls`` have not been looked up in the *earlier* results yet; ``waiting`` calls need a
+    job.
     """
 
     def __init__(self, function: ProgramFunction, calls: Calls, earlier: EarlierResults) -> None:
@@ -63,13 +69,13 @@ class CallQueue:
         self.call_time = CallTime()
         self._earlier = earlier
         self._checks_path = Path(function.state_folder, _CHECKS_FILE)
-        self._is_valid = dict.fromkeys(self._valid_editions(function.edition_key), True)
+        self._edition_verdicts = dict.fromkeys(self._valid_editions(function.edition_key), True)
         self._check: _Check | None = None
         self._has_explained = False
         calls.store_function_bundle(function.archive)
 
     def _valid_editions(self, edition: bytes) -> set[bytes]:
-        """Return this *edition*, and those whose results were found to hold for it."""
+        """Return *edition* and all editions linked to it by a chain of passed checks."""
         file = self._checks_path
         lines = file.read_text("ascii").splitlines() if file.exists() else []
         pairs = [line.split() for line in lines]
@@ -87,28 +93,29 @@ class CallQueue:
     # Earlier results.
 
     def explain_new_calls(self) -> str | None:
-        """Return, once, why calls are made anew though there are earlier ones."""
+        """Explain why earlier results can't be reused; return None after the first time."""
         if self._has_explained:
             return None
         self._has_explained = True
         parts = self._earlier.changed_parts(self.function)
         if not parts:
             return None
-        parts = [part for part in parts if part != self.name] or parts  # that leads to the others
+        parts = [part for part in parts if part != self.name] or parts  # prefer the root causes
         names = shorten_list([*dict.fromkeys(map(display_name, parts))], _MAX_NAMES_SHOWN)
         return f"{self.name}() is computed anew: since the last run {names} changed"
 
     def best_check_first(self, calls: list[Call]) -> list[Call]:
-        """Return *calls* with the best one for a check first: that with the longest result.
+        """Return *calls* with the best candidate for a check moved to the front.
 
-        A short one may stay the same by chance, and a zero most of all.
+        That is the call with the longest earlier result: a short result, above all a zero, may stay
+        the same by chance.
         """
         if self._check is not None:
             return calls
         sizes = {}
         for number, call in enumerate(calls[:_MAX_CHECK_CANDIDATES]):
-            earlier = self._earlier.find(call.key, self.function, self._is_valid)
-            if earlier and self._earlier.edition_of(earlier) not in self._is_valid:
+            earlier = self._earlier.find(call.key, self.function, self._edition_verdicts)
+            if earlier and self._earlier.edition_of(earlier) not in self._edition_verdicts:
                 sizes[number] = self._earlier.result_size(earlier)
         if not sizes:
             return calls
@@ -116,30 +123,30 @@ class CallQueue:
         return [calls[best], *calls[:best], *calls[best + 1 :]]
 
     def take_earlier(self, call: Call) -> EarlierCall | None:
-        """Return an earlier call with the result for *call*, if there is one that holds.
+        """Claim and return an earlier call whose result is valid for *call*, if there is one.
 
-        This may begin a check, for which other calls then have to wait.
+        As a side effect this may start a check, which other calls must then wait for.
         """
-        while earlier := self._earlier.find(call.key, self.function, self._is_valid):
+        while earlier := self._earlier.find(call.key, self.function, self._edition_verdicts):
             edition = self._earlier.edition_of(earlier)
-            if self._is_valid.get(edition) and self._can_end(earlier, edition):
+            if self._edition_verdicts.get(edition) and self._can_finish(earlier, edition):
                 self._earlier.take(call.key, earlier)
                 self._has_explained = True
                 return earlier
-            if edition not in self._is_valid and self._begin_check(call, edition, earlier):
+            if edition not in self._edition_verdicts and self._begin_check(call, edition, earlier):
                 return None
-            self._earlier.take(call.key, earlier)  # it is not done yet, or does not hold
+            self._earlier.take(call.key, earlier)  # discard it: unfinished or invalid
         return None
 
-    def _can_end(self, earlier: EarlierCall, edition: bytes) -> bool:
-        """Whether the job of an *earlier* call is done or can still be.
+    def _can_finish(self, earlier: EarlierCall, edition: bytes) -> bool:
+        """Whether the job of the *earlier* call has finished or can still finish.
 
-        It needs a copy of the program as it was then: the same *edition*.
+        An unfinished job runs in a copy of the program, which must be of the same *edition*.
         """
         return edition == self.function.edition_key or self._earlier.is_done(earlier)
 
     def _begin_check(self, call: Call, edition: bytes, earlier: EarlierCall) -> bool:
-        """Have *call* computed again, unless there is a check; False if *earlier* is not done."""
+        """Start a check with *call* unless one is running; False if *earlier* has no output."""
         if self._check is None:
             output = self._earlier.read_output(earlier.job)
             if output is None:
@@ -151,35 +158,34 @@ class CallQueue:
         return True
 
     def postpone(self, call: Call) -> bool:
-        """Let *call* wait for the check, if that decides on its earlier result; return whether."""
+        """Postpone *call* if its earlier result awaits the running check; return True if so."""
         if self._check is None:
             return False
-        earlier = self._earlier.find(call.key, self.function, self._is_valid)
-        if earlier is None or self._earlier.edition_of(earlier) in self._is_valid:
+        earlier = self._earlier.find(call.key, self.function, self._edition_verdicts)
+        if earlier is None or self._earlier.edition_of(earlier) in self._edition_verdicts:
             return False
         self._check.postponed.append(call)
         return True
 
     @property
     def is_checking(self) -> bool:
-        """Whether a check decides on earlier results now."""
+        """Whether a check is in progress."""
         return self._check is not None
 
     def is_check(self, call: Call) -> bool:
-        """Whether *call* is computed only for the check."""
+        """Whether *call* exists only for the check."""
         return self._check is not None and call is self._check.call
 
     def compare(self, output: JobOutput | None, number: int = 0) -> str | None:
-        """Compare a result of the check's call with the earlier one.
+        """Compare the check's result with the earlier one; return a message for the user, if any.
 
-        It is that with this *number* in the *output* of a job; None if the job has failed.  If the
-        first one differs, the call is computed once more, to see whether it does so each time.
-        Return what to tell the user, if anything.
+        *number* is the call's position in the job's *output*, which is None if the job failed.
+        After a first mismatch the call is queued once more, to detect a nondeterministic function.
         """
         check = self._check
         assert check is not None
         keys = output.keys_of(number) if output else {"its result": b""}
-        # A file that only the earlier call has written is no difference: now it was there already.
+        # Ignore files that only the earlier call wrote: this time they already existed.
         differing = [name for name, key in keys.items() if check.earlier_keys.get(name) != key]
         if output is not None and output.is_random(number):
             differing = []
@@ -191,7 +197,7 @@ class CallQueue:
         is_valid = all(keys[name] != check.repeated_keys.get(name) for name in differing)
         self._check = None
         self.new_calls += check.postponed
-        self._is_valid |= dict.fromkeys(self._valid_editions(check.edition), is_valid)
+        self._edition_verdicts |= dict.fromkeys(self._valid_editions(check.edition), is_valid)
         if not is_valid:
             return f"{self.name}() is computed anew: it gives another result than before"
         with self._checks_path.open("a", encoding="ascii") as file:
@@ -201,7 +207,7 @@ class CallQueue:
     # Jobs.
 
     def take_calls(self, max_calls: int) -> list[Call]:
-        """Take up to *max_calls* that wait, for the next job; drop those that were cancelled."""
+        """Remove and return up to *max_calls* calls for the next job, skipping cancelled calls."""
         calls: list[Call] = []
         input_bytes = 0
         while self.waiting:
@@ -221,8 +227,9 @@ class CallQueue:
         return calls
 
     def input_size(self, call: Call) -> int:
-        """Return about how many bytes a *call* takes in the input of its job."""
-        return len(call.content) if type(call.content) is bytes else 64 * len(call.content)
+        """Estimate how many bytes *call* adds to the input of its job."""
+        length = len(call.content)
+        return length if type(call.content) is bytes else length * _BYTES_PER_ARGUMENT
 
     def encode_input(self, calls: list[Call], _: Bundle) -> bytes:
         """Return the input of a job with these *calls*."""
@@ -232,7 +239,7 @@ class CallQueue:
         contents: Any = [call.content for call in calls]
         are_plain = all(type(content) is tuple and content for content in contents)
         if are_plain and not attachments and len({*map(len, contents)}) == 1:
-            # A list for each argument is read a hundred times faster than a tuple for each call.
+            # One list per argument decodes a hundred times faster than one tuple per call.
             contents = list(map(list, zip(*contents, strict=True)))
         else:
             contents = contents, attachments

@@ -1,9 +1,9 @@
-"""Does a call of an earlier run again, in the program itself, for ``pyboinc replay``.
+"""Repeats a call of an earlier run inside the user's program, for ``pyboinc replay``.
 
-That verb runs the program with the variable :data:`SLOT_VARIABLE`.  When the program first calls
-the function in question, its variables are as they were in the job, which was a fork of it.  So the
-call is done there, and then the program ends.  Calls before that get their earlier results, and
-nothing is written.
+The command writes the call's input to a *slot* (a job's working directory) and runs the program
+with :data:`SLOT_VARIABLE` set.  When the program first submits the requested function, its state
+matches that of the original job, which was forked at this point.  The call is executed in place,
+and the program exits.  Preceding calls receive their stored results, and nothing is written.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.worker import program_copy
 
 SLOT_VARIABLE = "PYBOINC_REPLAY"
-"""The environment variable with the path of the slot, which has the call as its input."""
+"""The environment variable that holds the path of the slot."""
 
 FUNCTION_FILE = "function"
 """The file in the slot with the :func:`function_id`; it is removed when the call begins."""
 
 DEBUG_FILE = "debug"
-"""If the slot has this file, the debugger opens where the call fails."""
+"""If this file exists in the slot, a failing call opens the debugger."""
 
 
 def function_id(state_folder: str, archive_name: str, edition: str) -> str:
-    """Return what tells a function from all others that the program calls in a run.
+    """Return an identifier that is unique among the functions submitted in one run.
 
-    It stays the same when the function is edited, so that a repair can be tried.
+    It does not change when the function is edited, so that the user can test a fix.
     """
     _, number, _ = edition.split(" ", 2)
     return f"{state_folder} {archive_name} {number}"
 
 
 class Replay:
-    """Answers calls instead of a master; *path* is the job directory."""
+    """Stands in for the pool's master during a replay; *path* is the job directory."""
 
     def __init__(self, path: Path) -> None:
         self._slot = Path(os.environ[SLOT_VARIABLE])
@@ -59,7 +59,7 @@ class Replay:
         return JobOutput(results, {}, [])
 
     def give_earlier_results(self, calls: Sequence[FunctionCall]) -> None:
-        """Give *calls* the results of earlier runs."""
+        """Complete the futures of *calls* with the results of earlier runs."""
         for function, call in calls:
             earlier = self._earlier.find(call.key, function, {})
             output = self._earlier.read_output(earlier.job) if earlier else None
@@ -78,7 +78,7 @@ class Replay:
                 call.future.set_result(output.results[earlier.number])
 
     def replay_if_asked(self, function: ProgramFunction) -> None:
-        """If the user wants to replay a call of this *function*, do that, and end the program."""
+        """If *function* is the one to replay, execute the stored call and exit the process."""
         id_file = self._slot / FUNCTION_FILE
         this_function = function_id(function.state_folder, function.archive.slave, function.edition)
         if id_file.read_text("utf-8") != this_function:
@@ -98,6 +98,6 @@ class Replay:
             os._exit(status)
 
     def _open_debugger(self, error: BaseException) -> None:
-        """Open the debugger where *error* was raised, if the user wants that."""
+        """Open a post-mortem debugger on *error*, if the user asked for it."""
         if (self._slot / DEBUG_FILE).exists():
             pdb.post_mortem(error.__traceback__)

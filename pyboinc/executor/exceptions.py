@@ -1,6 +1,7 @@
-"""Rebuilds the exceptions that functions have raised on volunteers' computers.
+"""Rebuilds exceptions that the user's functions raised on volunteers' computers.
 
-No code of the user's runs with what a stranger has sent.
+An encoded exception is the tuple ``(module, class name, args, attributes, traceback text)``.  It is
+untrusted data, so none of the user's code is run on it.
 """
 
 from __future__ import annotations
@@ -13,17 +14,17 @@ from pyboinc.errors import PyboincError, RejectedResult
 
 
 class SlaveTraceback(PyboincError):
-    """The traceback from the volunteer's computer: the cause of the exception raised here."""
+    """The traceback from the job's process, attached as ``__cause__`` to the rebuilt exception."""
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'
 
 
 def rebuild_exception(encoded: tuple[Any, ...]) -> BaseException:
-    """Return the exception that :mod:`pyboinc.slave.calls.call_runner` has encoded.
+    """Rebuild an exception that :mod:`pyboinc.slave.calls.call_runner` encoded.
 
-    It is a ``PyboincError`` if this program has no such class, or if the exception would end the
-    program without a word.
+    Falls back to ``PyboincError`` if the class is not loaded, or if raising it would end the
+    program silently, as ``SystemExit`` does.
     """
     module, name, arguments, attributes, traceback_text = encoded
     cls = loaded(module, name)
@@ -39,7 +40,7 @@ def rebuild_exception(encoded: tuple[Any, ...]) -> BaseException:
 def decode_exception(encoded: tuple[Any, ...], decode: Callable[[bytes], Any]) -> tuple[Any, ...]:
     """Return the *encoded* exception with its arguments and attributes decoded.
 
-    If these hold objects, they are bytes, which *decode* reads.
+    If they contain objects, they arrive together as one bytes value, which *decode* parses.
     """
     module, name, arguments, attributes, traceback_text = encoded
     if type(arguments) is bytes:
@@ -49,23 +50,23 @@ def decode_exception(encoded: tuple[Any, ...], decode: Callable[[bytes], Any]) -
         arguments, attributes = decoded
     arguments = tuple(
         decode_exception(item, decode) if _is_encoded_exception(item) else item
-        for item in arguments  # those of an ExceptionGroup are exceptions, too
+        for item in arguments  # an ExceptionGroup has nested exceptions here
     )
     return module, name, arguments, attributes, traceback_text
 
 
 def _is_exception_class(cls: Any) -> TypeGuard[type[BaseException]]:
-    """Whether *cls* is a class of exceptions that Python prints if nobody catches them."""
+    """Whether *cls* is an exception class that Python reports when it goes uncaught."""
     not_printed = SystemExit, KeyboardInterrupt, GeneratorExit
     is_exception = isinstance(cls, type) and issubclass(cls, BaseException)
     return is_exception and not issubclass(cls, not_printed)
 
 
 def _make_exception(cls: type[BaseException], arguments: tuple[Any, ...]) -> BaseException:
-    """Return an exception of this class, or a ``PyboincError`` if it can't have the *arguments*.
+    """Create an instance of *cls*, or a ``PyboincError`` if that is impossible.
 
-    Only the built-in base class makes it: no ``__new__`` or ``__init__`` of the user's is called.
-    The arguments of an ``ExceptionGroup`` are its message, and the encoded exceptions in it.
+    Only the built-in base class's ``__new__`` and ``__init__`` run, never the user's.  For an
+    ``ExceptionGroup``, *arguments* are the message followed by the encoded inner exceptions.
     """
     if issubclass(cls, BaseExceptionGroup):
         inner = [rebuild_exception(item) for item in arguments if _is_encoded_exception(item)]
@@ -73,9 +74,9 @@ def _make_exception(cls: type[BaseException], arguments: tuple[Any, ...]) -> Bas
     base = next(base for base in cls.__mro__ if base.__module__ == "builtins")
     try:
         error = base.__new__(cls, *arguments)
-        base.__init__(error, *arguments)  # type: ignore[misc]  # that of the built-in class
+        base.__init__(error, *arguments)  # type: ignore[misc]  # the built-in __init__
     except (TypeError, ValueError, OverflowError):
-        try:  # a UnicodeDecodeError and others want arguments of their own
+        try:  # UnicodeDecodeError, for example, requires specific arguments
             return Exception.__new__(cls, str(arguments))
         except TypeError:
             return PyboincError(f"{cls.__name__}: {arguments}")
@@ -83,7 +84,7 @@ def _make_exception(cls: type[BaseException], arguments: tuple[Any, ...]) -> Bas
 
 
 _OUTPUT_TYPES = ((list, dict), (bytes, dict))
-"""The types of results and exceptions in the output of a job."""
+"""The allowed types of a job's output, a ``(results, exceptions)`` pair."""
 
 _EXCEPTION_TYPES = ((str, str, tuple, dict, str), (str, str, bytes, dict, str))
 """The types of the fields of an encoded exception."""
@@ -94,7 +95,7 @@ def _is_encoded_exception(value: Any) -> bool:
 
 
 def check_output(output: Any) -> None:
-    """Raise :class:`RejectedResult` if *output* is not what a job with calls returns."""
+    """Raise :class:`RejectedResult` unless *output* is a well-formed output of a pool's job."""
     if type(output) is not tuple or tuple(map(type, output)) not in _OUTPUT_TYPES:
         raise RejectedResult("it is not what a function's slave returns")
     for number, item in output[1].items():

@@ -1,4 +1,9 @@
-"""A function of the user's program as volunteers get it, and its calls."""
+"""Prepares a function of the user's program, and its calls, for volunteers' computers.
+
+Volunteers import the script and then load two pickles from the function's archive: the *variables*
+that the function uses, and the *definitions* (functions and classes) that its calls refer to.  Each
+call is also encoded for a local fork of the program, so that a *trial* can compare the two.
+"""
 
 from __future__ import annotations
 
@@ -28,28 +33,28 @@ from pyboinc.worker.processes import LINUX
 _NUMBERS = frozenset({int, float, complex, bool, type(None)})
 
 _PICKLED_NAME = re.compile(rb"\x8c[\0-\xff](\w+)[\w.]*\x94")
-"""Finds short texts in a pickle; the names of modules are among them."""
+"""Matches short strings in a pickle (SHORT_BINUNICODE, then MEMOIZE), module names among them."""
 
 
 @dataclass(eq=False)
 class SentCall(Call):
-    """A call for volunteers."""
+    """A call encoded for volunteers."""
 
     large_values: Mapping[str, LargeValue] = field(default_factory=dict)
-    """The large values that it names."""
+    """The separately encoded values that the call refers to."""
     files: Collection[str] = ()
-    """The files that its arguments name."""
+    """The files whose paths appear in its arguments."""
     local_call: Call | None = None
-    """The same call for a copy of the program."""
+    """The same call, encoded for a local fork of the program."""
 
 
 class FunctionForVolunteers(ProgramFunction):
-    """A function with what volunteers need to call it; a copy of the program tries some calls."""
+    """A function together with everything that volunteers need to call it."""
 
     runner_class = TrialRunner
 
     computers = "volunteers' computers"
-    """Where the calls go, for messages."""
+    """How messages to the user refer to the destination."""
 
     def __init__(
         self,
@@ -74,15 +79,15 @@ class FunctionForVolunteers(ProgramFunction):
         self.pickle_definitions()
 
     def release_objects(self) -> None:
-        """Keep all: archives are packed as long as calls come."""
+        """Release nothing: later calls may need these objects for a new archive."""
 
     def copy_program(self) -> None:
-        """Make a copy of the program where that is possible; elsewhere no call is tried."""
+        """Fork the copy of the program for trials; only Linux supports this."""
         if LINUX:
             super().copy_program()
 
     def pickle_definitions(self) -> None:
-        """Pickle the functions and classes that calls name, and the package settings."""
+        """Pickle the functions and classes that calls refer to, and the package settings."""
         with self._pickle_lock:
             definitions, reached = dict(self.encoder.definitions), Reached()
             reached.add(definitions, "")
@@ -94,14 +99,14 @@ class FunctionForVolunteers(ProgramFunction):
             )
 
     def classes(self) -> list[type]:
-        """Return the classes whose objects calls hold or return."""
+        """Return the classes whose instances appear in arguments or results."""
         return [*self.encoder.classes(), *self._result_classes]
 
     def _installed_classes(self) -> list[type]:
-        """Return those of these classes that installed packages define.
+        """Return the subset of :meth:`classes` that installed packages define.
 
-        Mere records, such as scipy's results, are left out: hosts know them, and each version of a
-        package may have them in another module.
+        Plain result records, such as SciPy's, are omitted: volunteers' computers know them already,
+        and their module may differ between versions of a package.
         """
         classes = dict.fromkeys(self.classes())
         return [cls for cls in classes if not (is_users(cls.__module__) or is_result_class(cls))]
@@ -115,17 +120,14 @@ class FunctionForVolunteers(ProgramFunction):
         return sorted(installed & sys.modules.keys() - sys.stdlib_module_names - {"pyboinc"})
 
     def sent_variables(self) -> dict[tuple[str, str], Any]:
-        """Return the variables that travel, by module and name."""
+        """Return the variables that are sent, keyed by ``(module, name)``."""
         variables = dict(self.reached.variables)
         for name in self.unsent_variables:
             variables.pop(name, None)
         return variables | self.package_settings
 
     def add_package_settings(self, names: Iterable[tuple[str, str]]) -> bool:
-        """Send these variables of installed packages, too; return whether any of them is new.
-
-        A name has the module and the variable.
-        """
+        """Also send these ``(module, variable)`` pairs; return whether any of them is new."""
         settings = {(module, name): getattr(sys.modules[module], name) for module, name in names}
         are_new = not settings.keys() <= self.package_settings.keys()
         self.package_settings |= settings
@@ -137,7 +139,7 @@ class FunctionForVolunteers(ProgramFunction):
         arguments = list(arguments)
         self.encoder.begin_calls()
         unwrapped, first_arguments, first_keywords = unwrap(function)
-        # Another one has the same code, and other variables.
+        # A different function object with the same code, such as a closure, is sent with the call.
         own_function = None if unwrapped is self._unwrapped_function else unwrapped
         names_before = self.encoder.name_count()
         local_calls = super().encode_calls(function, arguments)
@@ -152,13 +154,13 @@ class FunctionForVolunteers(ProgramFunction):
     def _encode_for_volunteers(
         self, local_call: Call, own_function: Any, arguments: Arguments
     ) -> SentCall:
-        """Return *local_call*, which is for a copy of the program, as it travels to volunteers."""
+        """Re-encode *local_call* for volunteers; on failure, set the error on its future."""
         sent = SentCall(
             local_call.content, local_call.key, local_call.future, local_call=local_call
         )
         positional, _ = arguments
         if _NUMBERS.issuperset(map(type, positional)) and positional == local_call.content:
-            return sent  # most calls have numbers alone
+            return sent  # fast path: most calls have only numbers as arguments
         try:
             generators = generators_in(arguments) if local_call.has_own_streams else []
             states = list(map(state_digest, generators))
@@ -172,9 +174,9 @@ class FunctionForVolunteers(ProgramFunction):
         return sent
 
     def allow_classes_in(self, result: Any) -> None:
-        """Accept the classes of objects in *result*, which a call has returned here, from hosts."""
+        """Allow volunteers to return the classes that appear in *result*, a local call's result."""
         encoder = CallEncoder(self.program.job_directory)
-        with suppress(EncodeError):  # the trial as a volunteer's call tells the user
+        with suppress(EncodeError):  # the trial reports this error to the user
             encoder.encode(None, ((result,), {}), [], self.name)
             self._result_classes = encoder.classes()
             self.pickle_definitions()

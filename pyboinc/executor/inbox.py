@@ -1,4 +1,4 @@
-"""Hands calls over from the program's threads to that of the master."""
+"""Passes calls from the program's threads to the master thread, which turns them into jobs."""
 
 from __future__ import annotations
 
@@ -16,21 +16,20 @@ FunctionCall = tuple[ProgramFunction, Call]
 
 _POLL_SECONDS = 0.001
 
-_POLLS_TO_BE_SURE = 2
-"""How often in a row the program must be seen waiting: a thread that was just woken still seems to.
-"""
+_CONFIRMING_POLLS = 2
+"""Consecutive polls that must find the program waiting: a thread just woken still looks asleep."""
 
 _WAITING_FUNCTIONS = {"wait", "join", "_wait_for_tstate_lock"}
-"""The functions of the module threading in which a thread waits for another one."""
+"""The functions in ``threading`` in which one thread blocks on another."""
 
 _CPU_TICK_SECONDS = 0.002
-"""With less processor time a program is not computing, but only polls its futures."""
+"""A program that uses less CPU time than this is only polling its futures, not computing."""
 
 
 class Inbox:
-    """Calls that the master has not taken yet.
+    """A thread-safe queue of calls that the master has not taken yet.
 
-    If it is ``closing``, no others are expected, and the master need not wait for them.
+    While ``closing`` is set, no more calls are expected, and the master does not wait for any.
     """
 
     def __init__(self) -> None:
@@ -45,7 +44,7 @@ class Inbox:
             self._changed.notify_all()
 
     def take(self) -> list[FunctionCall]:
-        """Return the calls that have come, and empty the inbox."""
+        """Remove and return all queued calls."""
         with self._changed:
             calls, self._calls = self._calls, []
             return calls
@@ -61,12 +60,13 @@ class Inbox:
             self._changed.notify_all()
 
     def settle(self, seconds: float, in_virtual_time: bool = False) -> None:
-        """Wait until the program waits for results, or has made no call for *seconds*.
+        """Block until the program waits for results, or has submitted nothing for *seconds*.
 
-        *in_virtual_time* the program must not compute either: that time must not pass meanwhile.
+        With *in_virtual_time* (a simulation), CPU use also counts as activity, because simulated
+        time must not advance while the program computes.
         """
         activity, deadline, times_seen_waiting = None, 0.0, 0
-        while times_seen_waiting < _POLLS_TO_BE_SURE:
+        while times_seen_waiting < _CONFIRMING_POLLS:
             activity_now = len(self._calls), _cpu_ticks() if in_virtual_time else 0
             if activity_now != activity:
                 activity, deadline = activity_now, time.monotonic() + seconds
@@ -76,9 +76,9 @@ class Inbox:
             times_seen_waiting = times_seen_waiting + 1 if _is_program_waiting() else 0
 
     def wait(self, seconds: float) -> bool:
-        """Wait up to *seconds* for a call; return whether there is one.
+        """Wait up to *seconds* for a call; return whether one is queued.
 
-        There is nothing to wait for once the program's main thread has ended.
+        Returns early if the inbox is closing or the program's main thread has ended.
         """
         deadline = time.monotonic() + seconds
         with self._changed:
@@ -91,7 +91,7 @@ class Inbox:
 
 
 def _is_program_waiting() -> bool:
-    """Whether the program's main thread waits for another one, as for a result, or has ended."""
+    """Whether the main thread has ended or is blocked on another thread, e.g.  for a result."""
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
     if frame is None:
         return True

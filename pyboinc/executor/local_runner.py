@@ -1,4 +1,9 @@
-"""Does the calls of a job on this computer, in a fork of the user's program."""
+"""Executes the calls of one job on this computer, in a fork of the user's program.
+
+Besides each call's result, the runner records what the call read, printed and wrote.  The parent
+program uses this record to reproduce the side effects, and to decide in later runs whether the
+result is still valid.  A *trial* is a local test of calls that are meant for volunteers.
+"""
 
 from __future__ import annotations
 
@@ -14,35 +19,24 @@ from pyboinc import slave
 from pyboinc.errors import PyboincError
 from pyboinc.executor import surroundings
 from pyboinc.executor.exceptions import rebuild_exception
-from pyboinc.executor.pickles import (
-    add_next_step,
-    dumps,
-    load_call,
-    load_saved,
-    loads,
-    seal,
-)
+from pyboinc.executor.pickles import add_next_step, dumps, load_call, load_saved, loads, seal
 from pyboinc.executor.program_calls import CallRecord, is_plain
 from pyboinc.executor.unwrapping import unwrap
 from pyboinc.reuse.call_recorder import CallRecorder
-from pyboinc.slave.calls.call_runner import (
-    CallInstance,
-    calls_and_attachments,
-    split_keys,
-)
+from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_streams import Streams, generators_in, seed_for_call
 from pyboinc.worker.own_files import Change, OwnFiles
 
 MAX_TRIAL_SECONDS = 30
-"""A trial that takes longer is ended, and only compared as far as it came."""
+"""A trial is interrupted after this time, and only its finished calls are compared."""
 
 _MAX_PRINTED_BYTES = 1 << 20
-"""How much of what a call prints the program shows."""
+"""The most output per call and stream that is passed on to the program."""
 
 _PLAIN_VALUE_BYTES = 9
-"""About how much of the output a number takes."""
+"""The estimated encoded size of a number in the job's output."""
 
-_WITHOUT_MEMORY = (
+_OUT_OF_MEMORY_ADVICE = (
     "there is not enough memory for this call: "
     "let it do less at once, or run fewer calls at a time, as by Executor(1)"
 )
@@ -50,26 +44,27 @@ _WITHOUT_MEMORY = (
 
 @dataclass
 class LocalRunner:
-    """Calls *function* for each call of a job, and *initializer* before them."""
+    """Runs a job: calls *initializer* once, then *function* for each of the job's calls."""
 
     function: Callable[..., Any]
     initializer: Callable[[], object] | None
     streams: Streams
     state_folder: str
-    """The ``.pyboinc`` of the job directory."""
+    """The ``.pyboinc`` folder in the job directory."""
     writable_folders: list[str]
 
     counts_named_files_as_read = True
-    """Whether a call depends on files that its arguments name, even if nobody saw it read them."""
+    """Whether a file named in the arguments counts as read even if no read was observed."""
 
     def compute(
         self,
         own_files: OwnFiles | None = None,
         on_error: Callable[[BaseException], object] | None = None,
     ) -> None:
-        """Do the calls of the present job; what they write stays in *own_files* until it counts.
+        """Execute the calls of the current job and return their records as its output.
 
-        With *on_error*, which gets each exception, they are done in the program itself.
+        *own_files* keeps the job's file writes private until its result is accepted.  *on_error* is
+        given only for a replay inside the program itself, and receives each exception.
         """
         job = slave.current()
         if own_files:
@@ -84,7 +79,7 @@ class LocalRunner:
         for number, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
             slave.begin(CallInstance(job, number, len(calls)))
             self.streams.begin(key)
-            record = self._do_call(content, key, recorder, on_error)
+            record = self._execute_call(content, key, recorder, on_error)
             printed = _take_printed() if on_error is None else ("", "")
             logged = own_files.logs.take() if own_files else {}
             reads, drawn = recorder.take(), self.streams.drawn()
@@ -94,7 +89,7 @@ class LocalRunner:
             if len(calls) > 1:
                 job.fraction_done((number + 1) / len(calls))
             if output_bytes > job.max_output // 2 or (own_files and own_files.has_written()):
-                break  # what a call writes belongs to it alone
+                break  # ending the job here attributes all written files to its last call
         slave.begin(job)
         if job.alter_output is not None:  # an injected fault: a wrong result
             alter, job.alter_output = job.alter_output, None
@@ -102,14 +97,14 @@ class LocalRunner:
         file_changes = own_files.changes() if own_files else []
         job.return_output((self._encode_records(records, file_changes), {}))
 
-    def _do_call(
+    def _execute_call(
         self,
         content: Any,
         key: bytes,
         recorder: CallRecorder,
         on_error: Callable[[BaseException], object] | None,
     ) -> CallRecord:
-        """Do a call; return a record with only its result or exception."""
+        """Execute one call; return a record that holds only its result or exception."""
         function, arguments, keywords = self.function, content, {}
         try:
             if type(content) is bytes:
@@ -124,9 +119,9 @@ class LocalRunner:
             if is_plain(result):
                 return CallRecord("plain", result)
             return CallRecord("result", _pickle_result(result))
-        except BaseException as error:  # noqa: BLE001  # as a pool's worker does: it is the answer
+        except BaseException as error:  # noqa: BLE001  # passed on to the call's future
             if isinstance(error, MemoryError):
-                add_next_step(error, _WITHOUT_MEMORY)
+                add_next_step(error, _OUT_OF_MEMORY_ADVICE)
             if on_error is not None:
                 on_error(error)
             return CallRecord("raised", _pickle_exception(error))
@@ -134,7 +129,7 @@ class LocalRunner:
     def _encode_records(
         self, records: list[CallRecord], file_changes: Sequence[Change]
     ) -> list[Any] | bytes:
-        """Return just the results if there is nothing else to tell; otherwise all, sealed."""
+        """Return the bare results if that is all there is; otherwise a signed pickle."""
         are_plain = all(record == CallRecord("plain", record.value) for record in records)
         if are_plain and not file_changes:
             return [record.value for record in records]
@@ -142,7 +137,7 @@ class LocalRunner:
 
 
 class TrialRunner(LocalRunner):
-    """Tries calls that are meant for volunteers, and ends them if they take too long."""
+    """Runs trials: calls that are meant for volunteers, under a time limit."""
 
     counts_named_files_as_read = False
 
@@ -151,7 +146,7 @@ class TrialRunner(LocalRunner):
         own_files: OwnFiles | None = None,
         on_error: Callable[[BaseException], object] | None = None,
     ) -> None:
-        """Record the function's surroundings, and do the present job under a time limit."""
+        """Record the variables and settings that the function sees, then run the job."""
         if on_error is None:
             signal.signal(signal.SIGALRM, _end_trial)
             signal.alarm(MAX_TRIAL_SECONDS)
@@ -161,7 +156,7 @@ class TrialRunner(LocalRunner):
 
 
 class _TrialTimeout(BaseException):
-    """Ends a call that is only tried."""
+    """Interrupts a call that exceeds the time limit of a trial."""
 
 
 def _end_trial(*_: object) -> None:
@@ -169,12 +164,12 @@ def _end_trial(*_: object) -> None:
 
 
 def _take_printed() -> tuple[str, str]:
-    """Return what was printed to stdout and stderr since the last time; both go to files."""
+    """Return and clear the captured stdout and stderr, which are redirected to files."""
     return _take_text(1, sys.stdout), _take_text(2, sys.stderr)
 
 
 def _take_text(descriptor: int, stream: Any) -> str:
-    """Return what is in the file of a standard *stream*, and empty that."""
+    """Return the content of the file behind a standard *stream*, and truncate the file."""
     stream.flush()
     size = os.fstat(descriptor).st_size
     if not size:
@@ -204,26 +199,26 @@ def _pickle_result(result: Any) -> bytes:
 
 
 def _pickle_exception(error: BaseException) -> bytes:
-    """Return a pickle of *error*, and of the text of its traceback."""
+    """Pickle *error* with its traceback text, falling back to simpler forms if that fails."""
     trace = error.__traceback__
     error.__traceback__ = trace.tb_next if trace is not None else None
     traceback_text = "".join(traceback.format_exception(error))
     candidates: list[object] = []
-    if isinstance(error, Exception):  # SystemExit would end the program without a word
+    if isinstance(error, Exception):  # SystemExit would end the program silently
         candidates = [error, _ExceptionFields(error, traceback_text)]
     for candidate in candidates:
         try:
             data = dumps((candidate, traceback_text))
             loads(data)
             return data
-        except Exception:  # noqa: BLE001  # of the user's class
+        except Exception:  # noqa: BLE001  # the user's class may raise anything
             continue
     last_line = traceback_text.rstrip().rpartition("\n")[2]
     return dumps((PyboincError(last_line), traceback_text))
 
 
 class _ExceptionFields:
-    """Is pickled in the place of an exception that can't be made from its own arguments."""
+    """Pickled in place of an exception whose constructor does not accept its own ``args``."""
 
     def __init__(self, error: Exception, traceback_text: str) -> None:
         cls = type(error)

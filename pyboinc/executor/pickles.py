@@ -1,7 +1,7 @@
-"""Pickles values for jobs on this computer, and for the way back.
+"""Pickles the arguments and results of jobs that run on this computer.
 
-Functions without a name are pickled by value.  What comes back from a job is sealed with a key of
-the job directory, so that nothing is unpickled that another program has put there.
+Functions that can't be looked up by name are pickled by value.  A job's output is *sealed*: signed
+with the job directory's secret key (HMAC), so that data from other programs is never unpickled.
 """
 
 from __future__ import annotations
@@ -23,22 +23,24 @@ from pyboinc import disk
 from pyboinc.app.shown_values import PICKLE_MARK, SEAL_BYTES
 from pyboinc.errors import RejectedResult
 
+_PROTOCOL = 5
+
 _KEY_FILE = "key"
-"""The file with the key, in ``.pyboinc``."""
+"""The file in ``.pyboinc`` that holds the secret key."""
 
 _LARGE_ARRAY_BYTES = 1 << 14
-"""An array of this size or more gets a file of its own, which all calls share."""
+"""Larger arrays are saved to separate files, which all calls share."""
 
 
 def dumps(value: Any) -> bytes:
-    """Return *value* as a pickle; functions without a name go by value."""
+    """Pickle *value*, including any lambdas and nested functions in it."""
     file = io.BytesIO()
-    _Pickler(file, 5).dump(value)
+    _Pickler(file, _PROTOCOL).dump(value)
     return file.getvalue()
 
 
 def add_next_step(error: BaseException, next_step: str) -> None:
-    """Add to the message of an *error* what its reader can do; of a user's class, to its notes."""
+    """Append the advice *next_step* to the message of *error*; for other types, add a note."""
     if type(error) in (TypeError, AttributeError, pickle.PicklingError, MemoryError):
         error.args = ("; ".join(filter(None, [str(error), next_step])),)
     else:
@@ -46,12 +48,12 @@ def add_next_step(error: BaseException, next_step: str) -> None:
 
 
 def loads(data: bytes) -> Any:
-    """Return the value of a pickle that this process has made, or has unsealed."""
+    """Unpickle trusted *data*: made by this process, or verified by :func:`unseal`."""
     return pickle.loads(data)
 
 
 def make_key(state_folder: Path) -> None:
-    """Make the key of the job directory with this *state_folder*, if there is none yet."""
+    """Create the secret key in *state_folder* unless it exists."""
     if not (state_folder / _KEY_FILE).exists():
         disk.publish(state_folder / _KEY_FILE, secrets.token_bytes(32))
         os.chmod(state_folder / _KEY_FILE, 0o600)
@@ -64,12 +66,12 @@ def seal(state_folder: str, value: Any) -> bytes:
 
 
 def is_sealed(data: bytes) -> bool:
-    """Whether *data* looks like something that :func:`seal` has returned."""
+    """Whether *data* starts like the output of :func:`seal`; the signature is not checked."""
     return data.startswith(PICKLE_MARK)
 
 
 def unseal(state_folder: str, data: bytes) -> Any:
-    """Return what a job has sealed; raises :class:`RejectedResult` for anything else."""
+    """Verify and unpickle sealed *data*; raise :class:`RejectedResult` if it is not authentic."""
     actual_seal, pickled = data[:SEAL_BYTES], data[SEAL_BYTES:]
     if not hmac.compare_digest(actual_seal, PICKLE_MARK + _signature(state_folder, pickled)):
         raise RejectedResult("it was not written by a job of this program")
@@ -82,7 +84,7 @@ def _signature(state_folder: str, data: bytes) -> bytes:
 
 
 class _Pickler(pickle.Pickler):
-    """Pickles functions without a name by value: lambdas, and those within other functions."""
+    """A pickler that stores lambdas and nested functions by value."""
 
     def reducer_override(self, value: Any) -> Any:
         if _is_unnamed_function(value):
@@ -94,7 +96,7 @@ class _Pickler(pickle.Pickler):
 
 
 def _is_unnamed_function(value: Any) -> bool:
-    """Whether *value* is a function that its module does not have by name, such as a lambda."""
+    """Whether *value* is a function that can't be looked up by name, such as a lambda."""
     if type(value) is not types.FunctionType:
         return False
     target: Any = sys.modules.get(value.__module__)
@@ -115,7 +117,7 @@ def _rebuild_function(
 
 
 def save_pickle(data: bytes, folder: str) -> str:
-    """Save a pickle in a file that is named by its content; return its path."""
+    """Save *data* in *folder* under its hash; return the file's path."""
     path = Path(folder, sha256(data).hexdigest())
     if not path.exists():
         disk.make_directory(path.parent)
@@ -125,7 +127,7 @@ def save_pickle(data: bytes, folder: str) -> str:
 
 @cache
 def load_saved(path: str) -> Any:
-    """Return what :func:`save_pickle` has saved; a process reads each file only once."""
+    """Load a file written by :func:`save_pickle`, caching the value in this process."""
     with open(path, "rb") as file:
         return pickle.load(file)
 
@@ -138,19 +140,19 @@ def dump_call(call: Any, folder: str) -> bytes:
 
 
 def load_call(data: bytes) -> Any:
-    """Return what :func:`dump_call` has pickled, with its own copy of each array."""
+    """Load a pickle made by :func:`dump_call`; each call gets its own copy of every array."""
     return _CallUnpickler(io.BytesIO(data)).load()
 
 
 class _CallPickler(_Pickler):
     def __init__(self, file: io.BytesIO, folder: str) -> None:
-        super().__init__(file, 5)
+        super().__init__(file, _PROTOCOL)
         self._folder = folder
 
     def persistent_id(self, value: Any) -> Any:
         is_array = type(value).__name__ == "ndarray" and value.dtype != object
         if is_array and value.nbytes > _LARGE_ARRAY_BYTES:
-            return save_pickle(pickle.dumps(value, 5), self._folder)
+            return save_pickle(pickle.dumps(value, _PROTOCOL), self._folder)
         return None
 
 

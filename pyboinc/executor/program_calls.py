@@ -1,4 +1,7 @@
-"""The calls of a pool, and what comes back from the jobs that do them."""
+"""Data types for the calls submitted to an ``Executor``, and for the outputs of their jobs.
+
+A job contains one or more calls.  A *key* is a hash used to recognise equal calls or values.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from pyboinc.executor.exceptions import SlaveTraceback
-from pyboinc.executor.pickles import (
-    loads,
-    unseal,
-)
+from pyboinc.executor.pickles import loads, unseal
 from pyboinc.reuse.call_recorder import Reads
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave.calls import PLAIN_TYPES
@@ -24,25 +24,26 @@ Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 """The positional arguments of a call, and its keyword arguments."""
 
 _MAX_CALLS_IN_JOB = 1 << 15
+_MAX_PLAIN_INT_BITS = 1 << 13
 
 
 @dataclass(eq=False)
 class Call:
-    """A call as it is sent to a job, and the future of its result.
+    """An encoded call, with the future for its result.
 
-    Its key tells which earlier call was the same.
+    ``content`` is a tuple of plain arguments, or encoded bytes.  ``key`` identifies it across runs.
     """
 
     content: tuple[Any, ...] | bytes
     key: bytes
     future: Future[Any] = field(default_factory=Future)
     chunk: object = None
-    """If it is not None, the call shares a job with all others that have the same object here."""
+    """Calls with the same ``chunk`` object share a job; None leaves the grouping open."""
     max_calls_in_job: int = _MAX_CALLS_IN_JOB
     is_reused: bool = False
-    """Whether its result is that of an earlier run."""
+    """Whether its result comes from an earlier run."""
     has_own_streams: bool = False
-    """Whether an earlier call has got one of its generators of random numbers, too."""
+    """Whether it needs reseeding, because an earlier call received the same random generator."""
 
 
 def writable_folders(directory: Path) -> list[str]:
@@ -51,42 +52,42 @@ def writable_folders(directory: Path) -> list[str]:
 
 
 class CallRecord(NamedTuple):
-    """What a call has returned or raised, read, drawn and printed.
+    """The outcome of one call, with what it read, which seeds it used, and what it printed.
 
-    Its result may also depend on what earlier calls of its job have read.
+    The result may also depend on what preceding calls in the same job read.
     """
 
     kind: Literal["plain", "result", "raised"]
     value: Any
     """A plain value, a pickled result, or a pickled exception with the text of its traceback."""
-    reads: Reads = {}  # noqa: RUF012  # nobody changes it
+    reads: Reads = {}  # noqa: RUF012  # never mutated
     seeds_drawn: Mapping[str, str] = {}
     printed: tuple[str, str] = ("", "")
-    logged: LogTexts = {}  # noqa: RUF012  # in files that the program has open
+    logged: LogTexts = {}  # noqa: RUF012  # written to files that the program has open
 
 
 class JobOutput(NamedTuple):
-    """The results of a job's calls, and the exceptions that some have raised, by their numbers.
+    """The decoded output of a job: results and exceptions, indexed by the call's position.
 
-    Jobs on this computer also have a record for each call.
+    ``records`` has one item per call for local jobs, and is empty for volunteers' jobs.
     """
 
     results: list[Any]
     exceptions: dict[int, BaseException]
     records: list[CallRecord]
     file_changes: Sequence[Change] = ()
-    """What the last call has written into the program's folders."""
+    """The files written by the job's last call."""
 
     def keys_of(self, number: int) -> dict[str, bytes]:
-        """Return the keys of a call's result, and of the files that it has written, by name.
+        """Return hashes of a call's result and of each file that it wrote, by name.
 
-        If there is neither, the call may have printed its result, so the texts count.
+        A call that returns None and writes nothing may print its result, so its text is hashed too.
         """
         error = self.exceptions.get(number)
         result = self.results[number] if error is None else repr(error)
         keys = {"its result": key_of(result)}
         if number == len(self.results) - 1:  # only the last call may have written files
-            # Folders don't count: one is made only where there is none yet.
+            # Skip folders: creating one is only a change if it did not exist yet.
             files = [change for change in self.file_changes if change.kind != FOLDER]
             keys |= {f"file {file.name}": key_of(file.content_or_digest()) for file in files}
         if result is None and len(keys) == 1 and self.records:
@@ -95,15 +96,12 @@ class JobOutput(NamedTuple):
         return keys
 
     def is_random(self, number: int) -> bool:
-        """Whether a call has drawn from a generator that the program has not seeded."""
+        """Whether the call used a random generator that the program did not seed."""
         return bool(self.records) and "" in self.records[number].seeds_drawn.values()
 
 
 def unseal_output(state_folder: str, data: bytes) -> JobOutput:
-    """Return the output that a job on this computer has sealed.
-
-    Raises ``RejectedResult`` for anything else.
-    """
+    """Decode the signed output of a local job; raise ``RejectedResult`` on a bad signature."""
     records: list[CallRecord]
     records, file_changes = unseal(state_folder, data)
     results: list[Any] = []
@@ -119,5 +117,7 @@ def unseal_output(state_folder: str, data: bytes) -> JobOutput:
 
 
 def is_plain(value: Any) -> bool:
-    """Whether the codec takes *value*: it is quicker than a pickle."""
-    return type(value) in PLAIN_TYPES and (type(value) is not int or value.bit_length() < 1 << 13)
+    """Whether *value* can be stored by the codec, which is faster than pickling it."""
+    if type(value) is int:
+        return value.bit_length() < _MAX_PLAIN_INT_BITS
+    return type(value) in PLAIN_TYPES

@@ -1,4 +1,4 @@
-"""The files of the user's program, with the paths that they have in a volunteer's archive."""
+"""Collects the source files of the user's program for the archive sent to volunteers."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from pyboinc.users_files import is_users_file, users_file
 
 
 class ProgramFiles:
-    """The script and the modules of the user's program, as they are now.
+    """A snapshot of the user's script and of the user's modules that it has imported.
 
     Files are named by their paths relative to *job_directory*.
     """
@@ -45,9 +45,9 @@ class ProgramFiles:
         return sorted(name for name in imported - {"pyboinc"} if not is_users(name))
 
     def modules_to_preload(self) -> tuple[str, ...]:
-        """Return the modules of installed packages from which the program has imported anything.
+        """Return the installed modules from which the user's code imported anything.
 
-        Jobs start faster in a process that has them already.
+        Jobs start faster in a process that has already imported them.
         """
         packages = set(self.installed_packages())
         modules = set()
@@ -58,7 +58,7 @@ class ProgramFiles:
         return tuple(sorted(name for name in modules if name.partition(".")[0] in packages))
 
     def manifest(self) -> dict[str, Any]:
-        """Return what the manifest of an archive says about importing this program."""
+        """Return the entries of the archive's manifest that describe how to import the program."""
         directory = self.job_directory
         import_path = [os.path.abspath(entry) for entry in sys.path if os.path.isdir(entry or ".")]
         return {
@@ -76,15 +76,14 @@ class ProgramFiles:
         }
 
     def display_name(self, name: str) -> str:
-        """Return the path of the file *name* relative to where the user has started the program."""
+        """Return the path of the file *name* relative to the program's working directory."""
         return relative_name(absolute_path(name, self.job_directory), self.working_directory)
 
     def archive_path(self, name: str) -> str:
-        """Return the path that the file *name* has in an archive.
+        """Return the path of the file *name* inside the archive.
 
-        The archive has a folder for each one above the job directory, so that there is also a place
-        for ``../data.csv``.  These folders are all called ``_``, which keeps the user's names
-        private.
+        The archive mirrors the parents of the job directory, so that ``../data.csv`` has a place
+        too.  Each folder on that path is renamed ``_`` to keep the user's folder names private.
         """
         folders_above = "/".join("_" for _ in Path(self.job_directory).parts[1:])
         return posixpath.normpath(posixpath.join(folders_above, name))

@@ -1,4 +1,10 @@
-"""A function whose jobs are forks of the user's program: its key, and the encoding of its calls."""
+"""Identifies a function submitted to an ``Executor``, and encodes its calls for local jobs.
+
+Local jobs are forked from a *copy* of the program, itself a fork made at the function's first call.
+A *key* is a hash by which later runs recognise a function or a call; it covers everything that the
+function *reaches* (refers to, directly or indirectly).  An *edition* is a text that identifies this
+version of the function and of the program around it.
+"""
 
 from __future__ import annotations
 
@@ -17,21 +23,14 @@ from pyboinc.app import bundle
 from pyboinc.executor import surroundings
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner
-from pyboinc.executor.pickles import (
-    add_next_step,
-    dump_call,
-    dumps,
-    save_pickle,
-)
+from pyboinc.executor.pickles import add_next_step, dump_call, dumps, save_pickle
 from pyboinc.executor.program_calls import Arguments, Call, is_plain, writable_folders
 from pyboinc.master.caller import arguments_if_running
 from pyboinc.reuse.call_recorder import Reads, read_by_program
 from pyboinc.reuse.function_keys import function_name, reach
 from pyboinc.reuse.object_keys import Reached, digest, text_of
 from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
-from pyboinc.slave.calls.call_runner import (
-    KEY_BYTES,
-)
+from pyboinc.slave.calls.call_runner import KEY_BYTES
 from pyboinc.slave.calls.random_streams import Streams, generators_in, state_digest
 from pyboinc.slave.calls.script import EDITION_FILE
 from pyboinc.users_files import users_file
@@ -43,10 +42,10 @@ _ARRAYS_FOLDER = "parts"
 
 
 class ProgramFunction:
-    """A function with all that the program has now; its jobs are forks of a copy of the program.
+    """A function together with a snapshot of the program at the time of its first call.
 
-    *initializer* is called first in each job.  *number* tells functions apart that have the same
-    name.  *call_counts* says how often the program has made each call, by its key.
+    *initializer* runs at the start of each job.  *number* distinguishes functions with the same
+    name.  *call_counts* counts how often each call has been submitted, by key.
     """
 
     runner_class = LocalRunner
@@ -95,7 +94,7 @@ class ProgramFunction:
         self._copy: ProgramCopy | None = None
 
     def copy_program(self) -> None:
-        """Make the copy of the program as it is now."""
+        """Fork the copy of the program in its current state."""
         path = f"{self.state_folder}/bundles/{self.archive.digest}"
         locks = list(self.reached.locks.values())
         start_anew = partial(start_fresh_process, self.runner, self.reached)
@@ -103,31 +102,31 @@ class ProgramFunction:
         self.release_objects()
 
     def release_objects(self) -> None:
-        """Let the program free its objects: the copy has them."""
+        """Drop references to the program's objects, which the copy now holds."""
         del self.runner, self.reached
 
     def end_copy(self) -> None:
-        """End the copy: no more calls come."""
+        """Terminate the copy once no more calls are expected."""
         if self._copy:
             self._copy.end()
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
-        """Encode a call for each of *arguments* now, as the program may change them later.
+        """Encode one call per item of *arguments* now, before the program can mutate them.
 
-        The *function* has the same code as that of this object, but may be another one: a method of
-        another object, a closure with other variables, what a library wraps around a function.
+        *function* shares its code with this object's function but may be a different object: a
+        method of another instance, a closure with other variables, or a library's wrapper.
         """
         try:
             path, key = self._save_function(function)
-        except Exception as error:  # noqa: BLE001  # a file or a lock, or of the user's class
+        except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return [_failed_call(error) for _ in arguments]
         return [self._encode_call(function, path, key, *call) for call in arguments]
 
     def _save_function(self, function: Any) -> tuple[str, bytes]:
-        """Pickle *function* into a file for jobs; return its path and the function's key.
+        """Pickle *function* to a file for the jobs; return the path and the function's key.
 
-        Both are empty if the copy of the program has it.  An object that is called may have changed
-        since the copy was made.
+        Both are empty if the copy already has the function.  A callable object is saved if it has
+        changed since the copy was made.
         """
         copied = self._copied_function()
         if function is copied and isinstance(function, FunctionType | type):
@@ -136,7 +135,7 @@ class ProgramFunction:
         reached.add(function, "function")
         key = reached.key()
         is_same_method = type(function) is MethodType and function == copied
-        if function is copied or is_same_method:  # each `model.at` is an object of its own
+        if function is copied or is_same_method:  # each `obj.method` access creates a new object
             self._copied_object_key = self._copied_object_key or key
             if key == self._copied_object_key:
                 return "", b""
@@ -156,7 +155,7 @@ class ProgramFunction:
         states, seeds = self._generator_states((own_function, arguments, keywords))
         try:
             content = dump_call((function_path, arguments, keywords, states), self._arrays_folder)
-        except Exception as error:  # noqa: BLE001  # as above
+        except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return _failed_call(error)
         reached = Reached(self._names)
         reached.add((arguments, keywords), "call")
@@ -164,21 +163,21 @@ class ProgramFunction:
         return Call(content, key, has_own_streams=bool(states))
 
     def _generator_states(self, value: object) -> tuple[list[str], str]:
-        """Return the states of the random generators in *value*, and a text of their seeds.
+        """Return the states of the random generators in *value*, and their seeds as text.
 
-        The states are for a call that needs random numbers of its own, because an earlier call has
-        got one of these generators, too.  Others have none: generators that were made with equal
-        seeds draw equal numbers in a loop, and do so in calls.  The result depends on the seeds.
+        States are returned only if an earlier call received one of the same generator objects; the
+        call then needs its own random numbers.  Separate generators with equal seeds still draw
+        equal numbers, as they would in a loop.  The text becomes part of the call's key.
         """
         generators = {id(generator): generator for generator in generators_in(value)}
         states = list(map(state_digest, generators.values()))
         are_shared = not self._generators_used.keys().isdisjoint(generators)
         self._generators_used.update(generators)
-        seeds = ["" if state[0] == "?" else state for state in states]
+        seeds = ["" if state[0] == "?" else state for state in states]  # "?" marks unseeded
         return states if are_shared else [], f"{seeds} {are_shared}" if states else ""
 
     def _unique_key(self, call: bytes) -> bytes:
-        """Return the key of the next such *call*: several equal calls have different keys."""
+        """Return a key for this occurrence of *call*; repeats of a call get distinct keys."""
         key = digest(self.key, call)
         number = self._call_counts[key]
         self._call_counts[key] += 1
@@ -186,20 +185,20 @@ class ProgramFunction:
 
 
 def _key_of_reached(reached: Reached) -> bytes:
-    """Return the key of what was *reached*, or a random one if calls may leave results in it."""
+    """Return the key of *reached*; a random key if calls may store results in shared state."""
     return digest(reached.key(), os.urandom(KEY_BYTES)) if reached.is_shared else reached.key()
 
 
 def _weak_reference(function: Any) -> Callable[[], Any]:
-    """Return what returns *function* as long as the program has it."""
+    """Return a weak reference to *function*, or a strong one if it supports none."""
     try:
         return WeakMethod(function) if type(function) is MethodType else ref(function)
-    except TypeError:  # an object that allows no such reference
+    except TypeError:
         return lambda: function
 
 
 def _failed_call(error: Exception) -> Call:
-    """Return a call whose arguments, or whose function, can't be copied."""
+    """Return an already failed call, for a function or arguments that can't be pickled."""
     add_next_step(
         error, "a call gets a copy: give it plain values, and make the rest in the function"
     )
@@ -209,10 +208,11 @@ def _failed_call(error: Exception) -> Call:
 
 
 def program_key(modules: Set[str], reads: Reads) -> str:
-    """Return a key of what may matter to any function: the user's code, and global settings.
+    """Hash what may affect any function: the user's source files and process-wide settings.
 
-    Nobody can find all options of the *modules* that it uses.  But a program that sets other ones
-    has other arguments, or has *reads* of another content; so these count if there are modules.
+    The options of arbitrary *modules* can't be enumerated, but a program that sets them differently
+    must have other command-line arguments or other *reads* (files it read).  So both are hashed too
+    if the function uses a module whose settings are not tracked.
     """
     paths = {users_file(module) for module in list(sys.modules.values())} - {""}
     contents = [Path(path).read_bytes() for path in sorted(paths) if os.path.isfile(path)]

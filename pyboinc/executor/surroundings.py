@@ -1,4 +1,8 @@
-"""Records the variables and settings around a function, to find why two processes differ."""
+"""Records a function's *surroundings*: hashes of the variables and settings it may depend on.
+
+A trial job writes them to its *slot* (its working directory).  If a local trial and a simulated
+volunteer's trial disagree, ``trials.py`` compares their surroundings to name the likely cause.
+"""
 
 from __future__ import annotations
 
@@ -11,27 +15,27 @@ from pyboinc.reuse.object_keys import Reached, digest, is_users, key_of, text_of
 from pyboinc.reuse.process_settings import settings_of
 
 _FILE_NAME = "surroundings"
-"""The file in a slot with a line for each variable or setting: its key, and its name."""
+"""The file in the slot, with one ``HASH NAME`` line per variable or setting."""
 
 _PLAIN_TYPES = (bool, int, float, str)
 
 PACKAGE_SEPARATOR = "::"
-"""What is between module and variable in the names of variables of installed packages."""
+"""Separates module and variable in the recorded name of an installed package's variable."""
 
 
 def write(function: Any, initializer: Any, slot: str) -> None:
-    """Write down, in the *slot* of a job, the surroundings of its *function*."""
+    """Write the surroundings of *function* and *initializer* to *slot*."""
     reached = Reached()
     reached.add((function, initializer), "the function")
     packages = {*reached.packages, str(getattr(function, "__module__", "")).partition(".")[0]}
     keys = reached.keys | settings() | _package_variables(packages)
-    del keys["the function"]  # it depends on the others
+    del keys["the function"]  # derived from the other hashes, so it names no cause
     lines = [f"{key.hex()} {name}\n" for name, key in keys.items()]
     Path(slot, _FILE_NAME).write_text("".join(lines), "utf-8")
 
 
 def _package_variables(packages: set[str]) -> dict[str, bytes]:
-    """Return the keys of plain variables in installed *packages*, such as their settings."""
+    """Hash the public scalar variables of installed *packages*, which include their settings."""
     return {
         f"{module_name}{PACKAGE_SEPARATOR}{name}": digest(text_of(value))
         for module_name, module in list(sys.modules.items())
@@ -42,7 +46,7 @@ def _package_variables(packages: set[str]) -> dict[str, bytes]:
 
 
 def settings() -> dict[str, bytes]:
-    """Return the keys of settings of the whole process."""
+    """Return the hashes of process-wide settings, by name."""
     values: dict[str, Any] = {
         "the time zone": time.tzname,
         "the recursion limit": sys.getrecursionlimit(),
@@ -52,9 +56,9 @@ def settings() -> dict[str, bytes]:
 
 
 def read(slot: str) -> dict[str, str]:
-    """Return the keys that a job has written into its *slot*, by name."""
+    """Return the hashes that a job wrote to its *slot*, by name."""
     try:
         lines = Path(slot, _FILE_NAME).read_text("utf-8").splitlines()
-    except FileNotFoundError:  # it has failed before
+    except FileNotFoundError:  # the job failed before writing them
         return {}
     return {name: key for key, _, name in (line.partition(" ") for line in lines)}

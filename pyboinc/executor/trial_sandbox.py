@@ -1,8 +1,8 @@
-"""Hides the user's files from a job that is tried as a volunteer's computer would do it.
+"""Hides the user's files from a local trial job, so that it runs as on a volunteer's computer.
 
-The process that starts such a job imports this module first.  From then on only those files of the
-user's are found that were sent.  The variables and settings around the function are written down,
-so that the user can be told why a result differs.
+The process that starts the job preloads this module, which installs an audit hook.  The job can
+then open only those of the user's files that were sent with it.  The hook also records the
+function's *surroundings* (variables and settings), which help to explain a differing result.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         surroundings.write(function, initializer, slot)
     elif event in _OPEN_EVENTS and slot and isinstance(arguments[0], str | bytes):
         path = os.path.abspath(os.fsdecode(arguments[0]))
-        if not path.startswith(os.path.dirname(slot)) and _is_missing_elsewhere(path):
+        if not path.startswith(os.path.dirname(slot)) and _is_missing_for_volunteers(path):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
 
-def _is_missing_elsewhere(path: str) -> bool:
-    """Whether a volunteer would not have *path*: a file of the user's, or a new one beside them."""
+def _is_missing_for_volunteers(path: str) -> bool:
+    """Whether a volunteer would lack *path*: a user's existing file, or a new file next to one."""
     if not is_users_file(path):
         return False
     if os.path.exists(path):

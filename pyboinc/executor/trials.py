@@ -1,4 +1,8 @@
-"""Tries calls on this computer: as forks of the program, and as a volunteer's computer would."""
+"""Runs *trials*: local test jobs that show whether a function will work for volunteers.
+
+The same calls run twice: *here*, in a fork of the user's program, and *there*, in a sandbox that
+has only what a volunteer's computer would receive.  ``volunteer_call_queue.py`` compares the two.
+"""
 
 from __future__ import annotations
 
@@ -32,24 +36,24 @@ _MAX_NAMES_SHOWN = 3
 
 @dataclass
 class Trial:
-    """What has come of a job that was tried."""
+    """The outcome of one trial job."""
 
     name: str
-    """The name of its function."""
+    """The name of the function."""
     output: JobOutput
     surroundings: dict[str, str]
-    """Keys of variables and settings on which the function may depend, by their names."""
+    """Hashes of the variables and settings that the function may depend on, by name."""
     seconds: float
     stderr: str
 
     @property
     def was_cut_short(self) -> bool:
-        """Whether its calls took too long, and were ended."""
+        """Whether the job was interrupted by the time limit."""
         return self.seconds >= MAX_TRIAL_SECONDS
 
     def difference(self, there: Trial) -> str | None:
-        """Return how the results differ from those of *there*, a volunteer's job, or None."""
-        # A fork of the program ends its job after a call that has written files.
+        """Describe how these results differ from those of the sandboxed trial; None if equal."""
+        # A forked job ends early, after the first call that writes files.
         calls_done = min(len(self.output.results), len(there.output.results))
         for number in range(calls_done):
             error = there.output.exceptions.get(number)
@@ -74,7 +78,7 @@ class Trial:
         return [name for name, key in self.surroundings.items() if keys.get(name, key) != key]
 
     def differing_package_settings(self, there: Trial) -> list[tuple[str, str]]:
-        """Return which variables of installed packages differ: the module and name of each."""
+        """Return ``(module, name)`` for each variable of an installed package that differs."""
         names = (name.partition(PACKAGE_SEPARATOR) for name in self._differing_surroundings(there))
         return [(module, variable) for module, separator, variable in names if separator]
 
@@ -90,7 +94,7 @@ class Trial:
 
 
 def _is_same_value(first: Any, second: Any) -> bool:
-    """Whether two results are equal; equal tables may have different keys."""
+    """Whether two results are equal; equal tables may have different hashes."""
     if key_of(first) == key_of(second):
         return True
     classes = AllClasses({})
@@ -102,7 +106,7 @@ def _is_same_value(first: Any, second: Any) -> bool:
 
 
 def _result_or_error(output: JobOutput, number: int) -> Any:
-    """Return what a call has returned, or the text of the exception that it has raised."""
+    """Return a call's result, or the ``repr`` of the exception that it raised."""
     error = output.exceptions.get(number)
     return output.results[number] if error is None else repr(error)
 
@@ -111,14 +115,14 @@ def _result_text(output: JobOutput, number: int) -> str:
     value = _result_or_error(output, number)
     try:
         return excerpt(value if number in output.exceptions else repr(value))
-    except Exception:  # noqa: BLE001  # of the user's class; or a number with thousands of digits
+    except Exception:  # noqa: BLE001  # the user's __repr__ failed, or an int is too long to print
         return f"another {type(value).__name__}"
 
 
 class Trials:
-    """Tries jobs of the function *name* on this computer.
+    """Runs trial jobs for the function called *name*.
 
-    *unpack* decodes an output.  *stop_if_asked* is called now and then while a job runs.
+    *unpack* decodes a job's output.  *stop_if_asked* is called periodically while a job runs.
     """
 
     def __init__(
@@ -130,19 +134,19 @@ class Trials:
     ) -> None:
         self._name = name
         self._settings = settings
-        #: not in virtual time, where everything has to depend on the seed alone
+        #: False in a simulation, whose outcome must depend on the seed alone
         self.are_timed = settings.backend != "simulated"
         self._unpack = unpack
         self._stop_if_asked = stop_if_asked
 
     def run(self, archive: Bundle, job_input: bytes, state_folder: str = "") -> Trial:
-        """Do a job with this *archive* and input.
+        """Run one job with this *archive* and input, and wait for it.
 
-        With the *state_folder* of a job directory it is a fork of the program.  Otherwise it is as
-        on a volunteer's computer, and finds only the files that were sent.
+        If the job directory's *state_folder* is given, the job is a fork of the program.  Otherwise
+        it runs in the sandbox.
         """
         settings = self._settings
-        # A fork has all of the program's memory.
+        # A fork inherits all of the program's memory, so it gets no limit.
         memory = math.inf if state_folder else settings.memory
         preload = () if state_folder else ("pyboinc.executor.trial_sandbox",)
         with tempfile.TemporaryDirectory(
@@ -162,10 +166,10 @@ class Trials:
                 worker.close()
 
     def _read_trial(self, slot: str, ended: EndedInstance) -> Trial:
-        """Return what a job has left in its *slot*; raises ``ConfigurationError`` if it failed."""
+        """Read a job's output from its *slot*; raise ``ConfigurationError`` if the job failed."""
         if ended.reason == "time limit":
             return Trial(self._name, JobOutput([], {}, []), {}, ended.elapsed, "")
-        stderr_path = Path(slot, STDERR)  # there is none if nothing was written
+        stderr_path = Path(slot, STDERR)  # missing if the job wrote nothing
         stderr = stderr_path.read_text(errors="replace").rstrip() if stderr_path.exists() else ""
         if ended.exit_status:
             cause = f"{ended.reason} reached" if ended.reason else stderr

@@ -1,4 +1,4 @@
-"""Finds the function itself in a partial object, a method or an object that is called."""
+"""Splits a partial, a bound method or a callable object into a function and fixed arguments."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _FUNCTIONS = FunctionType | BuiltinFunctionType | type | functools._lru_cache_wr
 def unwrap(
     function: Callable[..., Any],
 ) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
-    """Return the function itself, and the arguments and keywords that it always gets.
+    """Return the underlying function, and the arguments and keywords bound to it.
 
-    For a ``functools.partial`` that is the function inside.  For a method such as ``line.at`` it is
-    that of the class, and ``line`` is the first argument.  Packages such as scipy wrap an object
-    around a function: then the function is None, and the object is the first argument.
+    A ``functools.partial`` yields the function inside.  A bound method such as ``line.at`` yields
+    the class's function, with ``line`` as the first argument.  A callable object, such as SciPy's
+    wrappers, yields None, with the object as the first argument.
     """
     arguments: tuple[Any, ...] = ()
     keywords: dict[str, Any] = {}
@@ -38,9 +38,9 @@ def unwrap(
 
 
 def _without_wrapper_attributes(function: Any) -> Any:
-    """Return an object that wraps a function without the attributes of ``update_wrapper``.
+    """Strip the attributes set by ``functools.update_wrapper`` from a copy of a callable object.
 
-    They would make it look like the function.
+    They would make the wrapper look like the function that it wraps.
     """
     attributes = {*functools.WRAPPER_ASSIGNMENTS, "__wrapped__"}
     if attributes.isdisjoint(getattr(function, "__dict__", ())):

@@ -1,7 +1,8 @@
-"""Makes the jobs of a function for volunteers, after some calls were tried on this computer.
+"""Queues the calls of one function for volunteers, and builds and tests the archive they need.
 
-Such a *trial* does the same calls twice: here, as a fork of the program, and *there*, as a
-volunteer's computer will.  Nothing is sent unless both give the same results.
+The *archive* is a zip file with the program's code and data.  A *trial* tests it by running the
+same calls twice on this computer: *here*, in a fork of the program, and *there*, in a sandbox that
+mimics a volunteer's computer.  Nothing is sent unless both give the same results.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ from pyboinc.worker.own_files import FOLDER
 from pyboinc.worker.processes import LINUX
 
 _MIN_TRIAL_SECONDS = 2.0
-"""If the first call takes less, more of them are tried."""
+"""The time budget for trying further calls after the first."""
 
 _MAX_CALLS_TRIED = 32
 
@@ -45,7 +46,7 @@ _MAX_NAMES_SHOWN = 3
 
 
 class VolunteerCallQueue(CallQueue):
-    """The calls of a function that have no job yet, and the archives that jobs need."""
+    """A call queue that also prepares the archives for its jobs."""
 
     function: FunctionForVolunteers
 
@@ -62,14 +63,14 @@ class VolunteerCallQueue(CallQueue):
         self._job_directory = function.program.job_directory
         self._needs = Needs()
         self._earlier_archive = earlier.find_archive(function)
-        #: each with the number of names that calls had when it was made
+        #: each archive, after the encoder's ``name_count()`` at the time it was built
         self._archives: list[tuple[int, Bundle]] = []
         self._refusal: ConfigurationError | None = None
 
     def prepare_archive(self, calls: Iterable[Any]) -> Bundle:
-        """Return an archive with the large values that *calls* share with others.
+        """Return an archive for *calls*, including the large values they share with other calls.
 
-        Raises ``ConfigurationError`` if the function does not work as a volunteer's job.
+        Raises ``ConfigurationError`` if the function fails its trial.
         """
         if self._refusal:
             raise self._refusal
@@ -94,7 +95,7 @@ class VolunteerCallQueue(CallQueue):
     def _shared_values(
         self, calls: Iterable[Any], max_bytes: int = MAX_ARCHIVE_BYTES
     ) -> dict[str, LargeValue]:
-        """Return large values that *calls* share with others, up to *max_bytes* of them."""
+        """Return the large values in *calls* that several calls use, up to *max_bytes* in total."""
         shared: dict[str, LargeValue] = {}
         for call in calls:
             for name, value in call.large_values.items():
@@ -107,9 +108,9 @@ class VolunteerCallQueue(CallQueue):
     # Trials.
 
     def _pack_and_try(self, shared_values: Mapping[str, bytes], first_call: SentCall) -> Bundle:
-        """Return an archive with which the *first_call* and some others work as they do here.
+        """Build an archive and verify it with *first_call* and a sample of the waiting calls.
 
-        The trials also show what it needs besides the program.
+        The trials also reveal which files and settings the function needs besides its code.
         """
         if not LINUX:  # the program can't be forked, so there is nothing to compare with
             self._needs = Needs(
@@ -133,7 +134,7 @@ class VolunteerCallQueue(CallQueue):
         return replace(archive, notes=(*archive.notes, *self._notes(here, there)))
 
     def _reuse_archive(self, needed: Mapping[str, LargeValue]) -> Bundle | None:
-        """Return the archive of an earlier run, if it has all that is *needed*, as it is now."""
+        """Return an earlier run's archive if it is up to date and contains the *needed* values."""
         earlier, self._earlier_archive = self._earlier_archive, None
         if earlier is None:
             return None
@@ -151,10 +152,9 @@ class VolunteerCallQueue(CallQueue):
         return archive
 
     def _compare(self, archive: Bundle, here: Trial, *calls: SentCall) -> tuple[Trial, str | None]:
-        """Do *calls* as a volunteer's computer will; return that trial, and how it differs.
+        """Run *calls* in the sandbox; return that trial and its difference from *here*, if any.
 
-        It may be that results differ each time, for example because they tell the time.  That is no
-        difference.
+        A difference is ignored if two local runs also differ, as when a result contains the time.
         """
         there = self._trials.run(archive, self.encode_input(list(calls), archive))
         difference = here.difference(there)
@@ -163,10 +163,10 @@ class VolunteerCallQueue(CallQueue):
         return there, difference
 
     def _add_need(self, first_call: SentCall, here: Trial, there: Trial) -> bool:
-        """Send more, as the *first_call* differs; return False if there is nothing more to send.
+        """After a mismatch, add one more thing to send; return False if nothing is left to add.
 
-        Python does not notice each file that a library in C reads.  What a script defines may
-        depend on its arguments, and a package may have settings of its own.
+        The candidates, in order: files named in the call (a C library may read them unobserved),
+        the command-line arguments (definitions may depend on them), and settings of packages.
         """
         if first_call.files and not self._needs.sends_named_files:
             self._needs.sends_named_files = True
@@ -176,14 +176,14 @@ class VolunteerCallQueue(CallQueue):
             return True
         return self.function.add_package_settings(here.differing_package_settings(there))
 
-    def _sample_calls(self, number: int) -> list[SentCall]:
-        """Return up to this *number* of the calls that wait, evenly spread, the last one first."""
+    def _sample_calls(self, count: int) -> list[SentCall]:
+        """Return up to *count* evenly spaced waiting calls, starting with the last."""
         waiting = cast("deque[SentCall]", self.waiting)
-        number = min(number, _MAX_CALLS_TRIED, len(waiting))
-        return [waiting[-1 - len(waiting) * step // number] for step in range(number)]
+        count = min(count, _MAX_CALLS_TRIED, len(waiting))
+        return [waiting[-1 - len(waiting) * step // count] for step in range(count)]
 
     def _call_here(self, *calls: SentCall) -> Trial:
-        """Have a copy of the program do some calls, and note how long they take."""
+        """Run *calls* in a fork of the program, and record how long they take."""
         local_calls = [cast("Call", call.local_call) for call in calls]
         job_input = self._encode(local_calls, {})
         trial = self._trials.run(self.function.archive, job_input, self.function.state_folder)
@@ -192,7 +192,7 @@ class VolunteerCallQueue(CallQueue):
         return trial
 
     def _notes(self, here: Trial, there: Trial) -> Iterator[str]:
-        """Yield what the user should know about a function after its trial."""
+        """Yield notes for the user about what the trials showed."""
         if here.was_cut_short:
             yield f"a call of {self.name}() takes long, so only its beginning was tried here"
         if any(record.printed != ("", "") for record in here.output.records):
@@ -207,24 +207,24 @@ class VolunteerCallQueue(CallQueue):
                 "there is lost"
             )
 
-    def _can_end(self, earlier: EarlierCall, edition: bytes) -> bool:
-        """Return True: hosts have all that a job needs."""
+    def _can_finish(self, earlier: EarlierCall, edition: bytes) -> bool:
+        """Return True: a volunteer's job is self-contained, so it can always finish."""
         return True
 
     def measure(self) -> None:
-        """Learn how long calls take on this computer, before thousands become jobs."""
+        """Time some calls locally, so that jobs can be sized before they are created."""
         self.prepare_archive([self.waiting[0]])
-        if self.call_time.seconds is None:  # it was tried in an earlier run
+        if self.call_time.seconds is None:  # the archive was reused, so no trial has run
             self._call_here(*self._sample_calls(_MAX_CALLS_TRIED))
 
-    # Files travel with the archive if the first call has read them, or with calls that name them.
+    # Files that the first call read go in the archive; files named in arguments go with their call.
 
     def _needs_of(self, first_call: SentCall, here: Trial) -> Needs:
-        """Return what all calls need, by what the *first_call* has read here.
+        """Infer what all calls need from what *first_call* read in the trial *here*.
 
-        Files that only this call names are left out.
+        Files that only this call names are omitted.
         """
-        if here.output.results:  # there is none if the call had to be killed
+        if here.output.results:  # empty if the call was killed
             self.function.allow_classes_in(here.output.results[0])
         reads = without_written(here.output.records[0].reads) if here.output.records else {}
         uses = self.function.encoder.uses
@@ -239,11 +239,10 @@ class VolunteerCallQueue(CallQueue):
         )
 
     def _output_folders(self, here: Trial) -> list[str]:
-        """Return the folders into which calls have written, but for those that they have made."""
+        """Return the existing folders that the trial wrote to; folders it created are omitted."""
+        roots = self.function.runner.writable_folders
         changes = {
-            os.path.join(
-                self.function.runner.writable_folders[change.folder], change.name
-            ): change.kind
+            os.path.join(roots[change.folder], change.name): change.kind
             for change in here.output.file_changes
         }
         new_folders = {path for path, kind in changes.items() if kind == FOLDER}
@@ -251,7 +250,7 @@ class VolunteerCallQueue(CallQueue):
         return sorted(relative_name(folder, self._job_directory) for folder in folders)
 
     def _included_files(self) -> list[str]:
-        """Return the files that the user wants to be sent."""
+        """Return the files that the user's ``include`` setting selects."""
         program = self.function.program
         root = Path(program.script).parent if program.script else Path(program.working_directory)
         return [
@@ -259,18 +258,18 @@ class VolunteerCallQueue(CallQueue):
         ]
 
     def _file_name(self, path: str) -> str:
-        """Return the name of a file among those that were read: relative in the job directory."""
+        """Return *path* as recorded reads spell it: relative if it is in the job directory."""
         return path.removeprefix(os.path.join(self._job_directory, ""))
 
     def _pack(self, shared_values: Mapping[str, bytes]) -> Bundle:
-        """Return an archive with *shared_values*, and with the needed files as they are now."""
+        """Build an archive from *shared_values* and the current content of the needed files."""
         names = [*self._needs.reads, *self._needs.included_files]
         self._needs.reads = {name: state_of(name, self._job_directory) for name in names}
         self._calls.classes.add_installed(self.function.classes())
         return pack_archive(self.function, self._needs, shared_values)
 
     def _attached_files(self, calls: Iterable[SentCall]) -> dict[str, bytes]:
-        """Return the files that *calls* name, and those that differ from the archive's by now."""
+        """Return the files that *calls* name, plus any that changed since the archive was built."""
         reads = self._needs.reads
         names = {name for name, key in reads.items() if state_of(name, self._job_directory) != key}
         if self._needs.sends_named_files:
@@ -285,7 +284,7 @@ class VolunteerCallQueue(CallQueue):
         }
 
     def input_size(self, call: Any) -> int:
-        """Return about how many bytes a *call* takes in the input of its job."""
+        """Estimate how many bytes *call* adds to the input of its job, including its files."""
         files = call.files if self._needs.sends_named_files else ()
         return super().input_size(call) + sum(map(os.path.getsize, filter(os.path.isfile, files)))
 

@@ -1,4 +1,4 @@
-"""Tells the user in a few lines everything that is sent to volunteers for a function."""
+"""Formats the summary that shows the user what is sent to volunteers for a function."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from pyboinc.config.limit_message import size_text
 _LINE_WIDTH = 110
 _INDENT = 16
 _NO_BREAK = "\0"
-"""A blank where no line may end."""
+"""Temporarily replaces spaces at which a line must not be wrapped."""
 
 _MAX_CHARACTERS_SHOWN = 30
-"""How much of a text is shown."""
+"""The longest value that is shown in full."""
 
 
 def summary(what: str, parts: Mapping[str, Iterable[str]]) -> str:
-    """Return lines that say *what* happens, and list the *parts* that are sent, by their kind."""
+    """Return the headline *what*, followed by the items of *parts* under their headings."""
     lines = [f"{what}, where others can read it:"]
     for kind, items in parts.items():
         # A line may only end between two items.
@@ -37,7 +37,7 @@ def files(contents: Mapping[str, bytes]) -> list[str]:
 
 
 def variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
-    """Return the name of each variable, with its value or what it is."""
+    """Return each variable's name, with its value or a short description."""
     return [
         f"{name if module == '__main__' else f'{module}.{name}'}{_describe_value(value)}"
         for (module, name), value in sorted(values.items(), key=lambda item: item[0])
@@ -46,7 +46,7 @@ def variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
 
 
 def _describe_value(value: Any) -> str:
-    """Return what follows a variable's name: a small value itself, otherwise its type and size."""
+    """Return the text after a variable's name: the value if small, otherwise its type and size."""
     if value is None or isinstance(value, bool | int | float | complex):
         return f" = {value!r:.{_MAX_CHARACTERS_SHOWN}}"
     if isinstance(value, str):
@@ -66,5 +66,5 @@ def _describe_value(value: Any) -> str:
 
 
 def _shorten(names: Iterable[Any]) -> str:
-    """Return as many of these names as fit into a line."""
+    """Join *names* with commas, truncated to fit on a line."""
     return textwrap.shorten(", ".join(map(str, names)), 60, placeholder=" ...") or "empty"
