@@ -1,1 +1,1 @@
-"""One computer's work: slaves as real processes, with limits, in slots of their own."""
+"""Emulates one volunteer's computer: runs jobs as real processes, with resource limits."""

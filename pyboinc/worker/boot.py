@@ -1,9 +1,10 @@
-"""The first file that runs in the processes behind a worker: keepers, and slaves that are spawned.
+"""The entry point of a worker's helper processes: keepers and spawned slaves.
 
     python -P boot.py ROOT keeper CONNECTION ISOLATION PRELOAD
     python -P boot.py ROOT slave SERVER SLOT DIRECTORY NAME MAX_OUTPUT FAULT SALT
 
-ROOT is where the package pyboinc is.
+A *keeper* supervises the jobs of one emulated computer; a *slave* is the process that runs one job.
+ROOT is the directory that contains the ``pyboinc`` package.
 """
 
 from __future__ import annotations
@@ -16,19 +17,16 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 EXIT_SYSTEM_FAILED = 71
-"""The exit status if the system failed this process, so that no slave is to blame.
-
-It is EX_OSERR of sysexits.h.
-"""
+"""The exit status after an ``OSError`` for which no slave is to blame (``EX_OSERR``)."""
 
 END_MESSAGE_START = "pyboinc: a worker of the emulator ends: "
-"""A process that the system has failed writes this to stderr, and then the cause."""
+"""The prefix of the message on stderr that accompanies ``EXIT_SYSTEM_FAILED``."""
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Run a keeper or a spawned slave, as *arguments* say; return the exit status."""
+    """Run a keeper or a spawned slave, as selected by *arguments*; return the exit status."""
     _, role, *role_arguments = arguments
-    if role == "keeper":
+    if role == "keeper":  # imported late, so that each role loads only what it needs
         from pyboinc.worker.keeper import main as run
     else:
         from pyboinc.worker.forkserver import run_spawned_slave as run
@@ -42,8 +40,8 @@ def main(arguments: Sequence[str]) -> int:
 
 if __name__ == "__main__":
     sys.path.insert(0, sys.argv[1])
-    import pyboinc  # noqa: F401  # the same as the master's, whatever is installed
+    import pyboinc  # noqa: F401  # the master's version, not another installed one
 
-    # Before any other import: beside pyboinc there may be old namesakes of standard modules.
+    # Remove ROOT before any other import: it may hold old backports that shadow standard modules.
     del sys.path[0]
     os._exit(main(sys.argv[1:]))

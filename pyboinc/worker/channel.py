@@ -12,20 +12,20 @@ from pyboinc.worker.framing import Receiver, pack
 
 
 class Channel:
-    """One end of a socket between two processes; nobody else reads or writes there."""
+    """One end of a private socket between two processes."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
         self._receiver = Receiver()
 
     def fileno(self) -> int:
-        """Return the descriptor that is readable when something has come; -1 when closed."""
+        """Return the descriptor to poll for incoming messages; -1 once closed."""
         return self._socket.fileno()
 
     def send(self, *messages: object, descriptors: Sequence[int] = ()) -> None:
-        """Send *messages* at once, and copies of *descriptors*.
+        """Send *messages* in one write, along with duplicates of *descriptors*.
 
-        If either end is closed they are lost, without an error; :meth:`receive` tells of that.
+        If either end is closed, the messages are silently dropped; :meth:`receive` reports closure.
         """
         if self.fileno() < 0:
             return
@@ -38,19 +38,19 @@ class Channel:
             pass
 
     def wait(self, seconds: float) -> bool:
-        """Wait until something has come, but at most *seconds*; return whether it has."""
-        poller = select.poll()  # not select(): a program may have a thousand files open
+        """Wait up to *seconds* for incoming data; return whether there is any."""
+        poller = select.poll()  # select() fails on descriptors above about a thousand
         poller.register(self, select.POLLIN)
         return bool(poller.poll(seconds * 1000))
 
     def has_ended(self) -> bool:
-        """Return whether the other end is closed; its last messages may still wait here."""
+        """Return whether the other end is closed; its last messages may still be unread."""
         poller = select.poll()
         poller.register(self, 0)
         return any(event & select.POLLHUP for _, event in poller.poll(0))
 
     def receive(self) -> list[Any] | None:
-        """Return the messages that have come, without waiting; None if the other end is closed."""
+        """Return the messages received so far, without blocking; None if the peer has closed."""
         try:
             data = self._socket.recv(1 << 16, socket.MSG_DONTWAIT)
         except BlockingIOError:
@@ -69,7 +69,7 @@ class Channel:
         descriptors: list[int] = []
         messages: list[Any] = []
         while not messages:
-            missing = self._receiver.missing  # what comes after the message is for receive()
+            missing = self._receiver.missing  # read no further: later messages are for receive()
             try:
                 data, received_fds, _, _ = socket.recv_fds(self._socket, missing, max_descriptors)
             except ConnectionResetError:
@@ -81,28 +81,28 @@ class Channel:
         return messages[0], descriptors
 
     def close(self) -> None:
-        """Close this end, but not the copies that other processes have of it."""
+        """Close this descriptor; duplicates in other processes keep the connection open."""
         self._socket.close()
 
     def end(self) -> None:
-        """End the conversation, even if other processes have copies of this end, and close it."""
+        """Shut the connection down, even if other processes hold duplicates, and close it."""
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
         except OSError:
-            pass  # the other end has gone, or this one is closed already
+            pass  # one of the two ends is already closed
         self._socket.close()
 
 
 def open_channel() -> tuple[Channel, socket.socket]:
-    """Return a new channel and its other end, which a new process is to get as its stdin."""
+    """Return a new channel, and the socket at its other end to pass to a child process."""
     own_end, other_end = socket.socketpair()
     return Channel(own_end), other_end
 
 
 def channel_to_parent() -> Channel:
-    """Return the channel that this process was given as its standard input.
+    """Return the channel that this process received as its standard input.
 
-    From then on standard input is empty, and what the user's code prints goes to stderr.
+    Afterwards stdin is empty, and anything that the user's code prints goes to stderr.
     """
     channel = Channel(socket.socket(fileno=os.dup(0)))
     empty_input = os.open(os.devnull, os.O_RDONLY)

@@ -1,12 +1,12 @@
-"""Puts what jobs have written into the program's folders, each job's part once.
+"""Applies the file changes of finished jobs to the user's folders, exactly once per job.
 
-If a file is as the calls have left it, it stays.  Otherwise each result that is used, a new or an
-earlier one, writes its part again.  So the files are right after a kill, and also in a later run of
-the program, whether or not that run has removed them or begun them anew.
+Jobs write to a private view of the folders and return a list of changes (``own_files.py``).  One
+job's contribution to one file is a *part*.  Whenever a job's result is used, new or from an earlier
+run, its parts are written unless the files still contain them.  The files are therefore correct
+after a kill, and in a later run even if that run deleted or truncated them.
 
-For this there is a record with a line for each part of a file: which job wrote it, where it begins,
-and a fingerprint of it.  The line is written before the part.  So a part that is in the file always
-has a line, and is never written twice.
+A *record* file has one line per part: the job that wrote it, its offset, and a fingerprint.  The
+line is written before the part, so every part in a file is recorded and is never written twice.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from pyboinc.worker.own_files import (
 )
 
 _UNFINISHED_NAME = ".pyboinc-part"
-"""The name of a file until it is complete.  It is always the same, so a kill leaves one at most."""
+"""The temporary name of a file being written.  It is fixed, so kills can't pile up leftovers."""
 
 
 class _Part(NamedTuple):
-    """What a job has written of a file: *length* bytes from *start* on, or all (``WHOLE``)."""
+    """What a job wrote to a file: *length* bytes at offset *start*, or the ``WHOLE`` file."""
 
     start: int
     length: int
@@ -48,41 +48,41 @@ class _Part(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """A change that is to be made to a file; *bytes_done* of it are there already."""
+    """A planned change to a file, of which *bytes_done* bytes are already written."""
 
     change: Change
     start: int
-    """Where in the file the change begins."""
+    """The offset in the file at which the change begins."""
     bytes_done: int
 
 
 class FilesInPlace:
-    """The program's *folders*, as jobs know them, and the *record* of what jobs wrote there."""
+    """Applies jobs' changes to *folders*, and logs each part in the file *record*."""
 
     def __init__(self, folders: Sequence[str], record: Path) -> None:
         self._folders = [os.path.realpath(folder) for folder in folders]
         self._record = record
         self._parts: dict[str, dict[str, _Part]] = {}
-        """The parts of each file by their jobs, in the order in which they were written."""
+        """For each file, its parts by job, in the order in which they were written."""
         self._first_missing_part: dict[str, tuple[str, int]] = {}
-        """For a file that lacks parts, the job of the first missing one, and where that began."""
+        """For each file that has lost parts, the job and offset of the first lost part."""
         data = record.read_bytes() if record.exists() else b""
         end = data.rfind(b"\n") + 1
-        if end < len(data):  # the master was killed while it wrote the last line
+        if end < len(data):  # a kill left the last line incomplete
             os.truncate(record, end)
         for line in data[:end].splitlines():
-            self._note_part(*json.loads(line))
+            self._add_part(*json.loads(line))
 
     def put(self, job: str, changes: Iterable[Change], is_earlier: bool = False) -> bool:
-        """Make the files as if *job* had just run here; return False if it has to run again.
+        """Apply the *changes* of *job*; return False, changing nothing, if it must run again.
 
-        Then no file was changed.  There are three reasons for it:
+        A job must run again in three cases:
 
-        * The job is from an earlier run, and the database that it changed is another one now, or a
-          file with a large part is gone.
-        * The job has begun a file that another job has begun meanwhile, with the same first line.
-          If that is a header, a job that runs now won't write it again.
-        * The job has appended to a file that is another one by now.
+        * It is from an earlier run (*is_earlier*), and a database that it modified has changed
+          since, or the file holding a large part is gone.
+        * It created a file that another job has created in the meantime, with the same first line.
+          If that line is a header, the job will not repeat it when it runs again.
+        * It appended to a file that has since been replaced.
         """
         steps = [
             self._plan_step(job, change)
@@ -99,11 +99,11 @@ class FilesInPlace:
             path = self._path(step.change)
             with disk.wrap_os_errors("write", path):
                 start = _apply(path, step.change, step.bytes_done)
-            if start != step.start:  # the program itself has appended to the file in this moment
+            if start != step.start:  # the program itself appended to the file just now
                 self._append_to_record(job, [step._replace(start=start)])
         for change, _, _ in reversed(steps):
-            is_protected = change.kind == FOLDER and ~change.mode & 0o700
-            if is_protected:  # only now, when all files in the folder are written
+            is_restricted = change.kind == FOLDER and ~change.mode & stat.S_IRWXU
+            if is_restricted:  # restrict permissions last, after the folder's files are written
                 os.chmod(self._path(change), change.mode)
         return True
 
@@ -111,10 +111,10 @@ class FilesInPlace:
         return f"{self._folders[change.folder]}/{change.name}"
 
     def _find_intact_parts(self, change: Change) -> dict[str, _Part]:
-        """Return the parts of a file that it still has, by their jobs.
+        """Return the parts, by job, that the file affected by *change* still contains.
 
-        If the last part is not there as it was written, forget it, and look at the one before it.
-        Parts that later jobs wrote over are returned, too.
+        Parts are verified from the last backwards, and forgotten until one matches its fingerprint.
+        Parts before that one count as intact, even if later jobs overwrote them.
         """
         key = _file_key(change)
         parts = self._parts.setdefault(key, {})
@@ -127,7 +127,7 @@ class FilesInPlace:
         return parts
 
     def _plan_step(self, job: str, change: Change) -> _Step:
-        """Find where a change begins, and how much of it a master that was killed has appended."""
+        """Find the offset for *change*, and how much of it was appended before a kill."""
         path = self._path(change)
         if change.kind != FILE or change.start == WHOLE or not os.path.isfile(path):
             return _Step(change, start=0, bytes_done=0)
@@ -141,44 +141,44 @@ class FilesInPlace:
         return _Step(change, start=size, bytes_done=0)
 
     def _is_outdated(self, step: _Step, is_earlier: bool) -> bool:
-        """Whether the job has to run again, because the file is not as the job has seen it."""
+        """Whether the job must run again because the file no longer matches what the job saw."""
         change, start, _ = step
         if change.kind != FILE:
             return change.kind == SHARED and is_earlier
         if isinstance(change.content, str) and not os.path.exists(change.content):
             return True
         path = self._path(change)
-        was_appended, is_begun = change.start > 0, start > 0
-        if was_appended and not is_begun:
+        was_appended, file_has_content = change.start > 0, start > 0
+        if was_appended and not file_has_content:
             return True
-        if change.before and is_begun:
+        if change.before and file_has_content:
             return common_prefix_digest(path, path, change.start) != change.before
-        if change.start == 0 and is_begun:
+        if change.start == 0 and file_has_content:
             with open(path, "rb") as file, _open_content(change.content) as part:
                 return file.readline(MAX_INLINE_BYTES) == part.readline(MAX_INLINE_BYTES)
         return False
 
     def _append_to_record(self, job: str, steps: Sequence[_Step]) -> None:
-        """Write a line for each step, before the files are changed."""
+        """Record one line per step; this must happen before the files are changed."""
         lines = []
         for change, start, _ in steps:
             key = _file_key(change)
             length, fingerprint = _expected_part(change, self._path(change))
             line = key, len(self._parts[key]), job, start, length, fingerprint
-            self._note_part(*line)
+            self._add_part(*line)
             lines.append(json.dumps(line) + "\n")
         with disk.wrap_os_errors("write", self._record), open(self._record, "a") as file:
             disk.crash_point("append", self._record)
             file.write("".join(lines))
             if any(change.kind == FILE and change.start != WHOLE for change, _, _ in steps):
-                # If a power cut took the line and not the part, the part would be appended twice.
+                # If a power cut lost the line but kept the part, it would be appended twice.
                 file.flush()
                 os.fsync(file.fileno())
 
-    def _note_part(
+    def _add_part(
         self, key: str, parts_before: int, job: str, start: int, length: int, fingerprint: str
     ) -> None:
-        """Take note of a line of the record: a new part of a file, after those that were kept."""
+        """Apply one line of the record: keep a file's first *parts_before* parts, and add one."""
         parts = self._parts.setdefault(key, {})
         while len(parts) > parts_before:
             parts.popitem()
@@ -188,7 +188,7 @@ class FilesInPlace:
 
 
 def _remove_content_file(change: Change) -> None:
-    """Remove the file that holds the content of a large *change*."""
+    """Remove the temporary file that holds the content of a large *change*."""
     if isinstance(change.content, str):
         disk.remove(Path(change.content))
 
@@ -202,7 +202,7 @@ def _open_content(content: bytes | str) -> BinaryIO:
 
 
 def _expected_part(change: Change, path: str) -> tuple[int, str]:
-    """Return the length and the fingerprint that a *change* will have when it is made to *path*."""
+    """Return the length and fingerprint that *change* will have once applied to *path*."""
     if change.kind == REMOVED:
         return 0, ""
     if change.kind == FOLDER:
@@ -218,9 +218,9 @@ def _expected_part(change: Change, path: str) -> tuple[int, str]:
 
 
 def _fingerprint(path: str, start: int, length: int) -> str:
-    """Return a text that is a different one if *path* has changed.
+    """Return a string that changes when the given part of *path* changes.
 
-    For a file that is a digest of the part in question, or size and time if the part is large.
+    For a regular file it is a digest of the part, or size and modification time if that is large.
     """
     if not os.path.lexists(path):
         return ""
@@ -243,9 +243,9 @@ def _digest(data: bytes) -> str:
 
 
 def _apply(path: str, change: Change, bytes_done: int) -> int:
-    """Make a *change* to *path*; return where in the file it begins.
+    """Apply *change* to *path*; return the offset at which it begins.
 
-    The first *bytes_done* bytes of what is to be appended are there already.
+    For an append, the first *bytes_done* bytes are already in the file.
     """
     disk.crash_point("put in place", path)
     os.makedirs(os.path.dirname(path), exist_ok=True)
@@ -255,8 +255,8 @@ def _apply(path: str, change: Change, bytes_done: int) -> int:
         if not os.path.isdir(path):
             disk.remove(Path(path))
             os.mkdir(path)
-        os.chmod(path, change.mode | 0o700)
-    elif change.kind == FILE and _others_have_changed(path, change):
+        os.chmod(path, change.mode | stat.S_IRWXU)
+    elif change.kind == FILE and _is_stale_rewrite(path, change):
         _remove_content_file(change)
     elif change.kind in (FILE, LINK):
         new = _write_new_file(path, change)
@@ -267,7 +267,7 @@ def _apply(path: str, change: Change, bytes_done: int) -> int:
 
 
 def _append(path: str, change: Change, bytes_done: int) -> int:
-    """Append the rest of a change to the file *path*; return where the change begins."""
+    """Append the unwritten rest of *change* to *path*; return the offset at which it begins."""
     with open(path, "ab") as file, _open_content(change.content) as part:
         start = file.tell() - bytes_done
         part.seek(bytes_done)
@@ -277,17 +277,17 @@ def _append(path: str, change: Change, bytes_done: int) -> int:
     return start
 
 
-def _others_have_changed(path: str, change: Change) -> bool:
-    """Whether somebody has changed a file to which the job has written only what was there."""
+def _is_stale_rewrite(path: str, change: Change) -> bool:
+    """Whether the job rewrote a file with identical content, and the file has changed since."""
     if not (change.before and os.path.isfile(path)):
         return False
     return common_prefix_digest(path, path, os.path.getsize(path)) != change.before
 
 
 def _write_new_file(path: str, change: Change) -> str:
-    """Make the link or the file that is to replace *path*, in the same folder; return its path.
+    """Create the link or file that will replace *path*, next to it; return its path.
 
-    A large file is there already, in the folder of its job.
+    Large content is already in a file in the job's scratch folder, which is used as it is.
     """
     new = os.path.join(os.path.dirname(path), _UNFINISHED_NAME)
     disk.remove(Path(new))
@@ -300,7 +300,7 @@ def _write_new_file(path: str, change: Change) -> str:
         with open(new, "xb") as file:
             file.write(change.content)
     if os.path.isfile(path):
-        with suppress(PermissionError):  # only root can give it to the owner of the old file
+        with suppress(PermissionError):  # only root may preserve another user's ownership
             os.chown(new, os.stat(path).st_uid, os.stat(path).st_gid)
     os.chmod(new, change.mode)
     return new

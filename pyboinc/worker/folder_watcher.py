@@ -1,7 +1,7 @@
-"""Watches folders with ``inotify``, to see the files that C libraries and other programs open.
+"""Watches folders with ``inotify`` to detect the files that C libraries and subprocesses open.
 
-The kernel does not say which process has opened a file.  But a job has a private overlay on the
-program's folders, so all events there are the job's.
+The kernel does not report which process opened a file.  However, each job sees the program's
+folders through a private overlay file system, so every event there belongs to that job.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _EVENT_HEADER = struct.Struct("iIII")
 _CHANGES = _IN_MODIFY | _IN_MOVED_TO | _IN_CREATE
 
 _MAX_FOLDERS = 1000
-"""How many folders are watched at most; each costs a job some microseconds."""
+"""The limit on watched folders; each one adds a few microseconds to every job."""
 
 
 def _walk_folders(roots: Iterable[str]) -> Iterator[str]:
@@ -37,16 +37,16 @@ def _walk_folders(roots: Iterable[str]) -> Iterator[str]:
 
 
 class FolderWatcher:
-    """Reports which files are opened in the folders *roots*, and below them.
+    """Reports the files that are opened in *roots* and their subfolders.
 
-    All jobs of a job server share one inotify instance, as the kernel takes 10 ms to close one.
+    Create it once and let successive forked jobs share it: closing an inotify instance takes 10 ms.
     """
 
     def __init__(self, roots: Iterable[str]) -> None:
         self._folders = list(islice(_walk_folders(roots), _MAX_FOLDERS))
         self._libc = ctypes.CDLL(None)
         self._descriptor: int = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-        if 0 <= self._descriptor <= 2:  # a standard stream is closed: don't take its place
+        if 0 <= self._descriptor <= 2:  # a standard stream is closed; don't occupy its number
             standard = self._descriptor
             self._descriptor = fcntl.fcntl(standard, fcntl.F_DUPFD_CLOEXEC, 3)
             os.close(standard)
@@ -54,19 +54,19 @@ class FolderWatcher:
         self._watches: dict[int, str] = {}
 
     def begin(self, changes: bool = False) -> None:
-        """Start to watch the folders; with *changes*, also for files that are written."""
+        """Start watching for opened files; with *changes*, also for written files."""
         for folder in self._folders:
             self.add_folder(folder, changes)
 
     def add_folder(self, folder: str, changes: bool = True) -> None:
-        """Watch another *folder*, without those below it."""
+        """Watch one more *folder*, but not its subfolders."""
         mask = _IN_OPEN | _CHANGES if changes else _IN_OPEN
         watch = self._libc.inotify_add_watch(self._descriptor, os.fsencode(folder), mask)
         self._watches[watch] = folder
 
     def read_events(self) -> Iterator[tuple[str, bool]]:
         """Yield the path of each file that was opened or changed, and whether it was changed."""
-        # The program may have closed the descriptor, and opened something else with its number.
+        # The program may have closed the descriptor and reused its number for another file.
         while _inode(self._descriptor) == self._inode:
             try:
                 data = os.read(self._descriptor, 1 << 16)
@@ -81,9 +81,9 @@ class FolderWatcher:
                     yield path, bool(mask & _CHANGES)
 
     def end(self) -> None:
-        """Remove all watches, also those that a fork has added, and drop pending events.
+        """Remove all watches, including those added by forks, and discard pending events.
 
-        An overlay can't refresh a folder while that is watched.
+        An overlay can't refresh a folder that is being watched.
         """
         if self._descriptor >= 0:
             info = Path(f"/proc/self/fdinfo/{self._descriptor}").read_text()

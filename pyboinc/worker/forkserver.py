@@ -1,16 +1,16 @@
-"""The process that starts slaves: for each order it forks one, and waits until that one has ended.
+"""The fork server: starts one *slave* (the process that runs a job) per order, and waits for it.
 
-A fork takes longer the more memory this process has mapped.  After it each page that either side
-writes to costs a page fault: two microseconds, and a careless slave writes to five hundred pages.
-So this process does as little as possible.  Its parent, the keeper, does all the talking, looks
-after slots and limits, and never forks again.
+Forking gets slower as this process maps more memory, and afterwards each page that either side
+writes costs a page fault: two microseconds, and a careless slave writes five hundred pages.  So
+this process does as little as possible.  Its parent, the *keeper*, handles communication, limits
+and *slots* (the jobs' working directories), and never forks again.
 
-The fork server is warm: it has imported the slave's half of the library and the modules that slaves
-need.  It also has the compiled modules of a program ready, which are the same for all its jobs.
+The server has already imported PyBOINC's slave-side code and the modules that slaves need.  It also
+caches each program's compiled modules, which are the same for all of its jobs.
 
-Before the user's program begins, a slave only makes a process group of its own and closes the
-server's descriptors.  Orders come through one pipe.  The slaves' process numbers go back through a
-second one, and how each slave ended through a third.
+Before running the user's program, a slave only creates its own process group and closes the
+server's descriptors.  The server talks to the keeper over three pipes: *orders* brings requests,
+*pids* returns each slave's process ID, and *endings* returns its exit status.
 """
 
 from __future__ import annotations
@@ -40,30 +40,30 @@ if TYPE_CHECKING:
     from typing import Any, NoReturn
 
 MAX_SLOT_PATH_LENGTH = 70
-"""In a slot with a longer path, ``multiprocessing`` could not make sockets.
+"""The longest slot path in which ``multiprocessing`` can create its sockets.
 
-The whole path of a socket has 107 characters at most.
+The full path of a socket is limited to 107 characters.
 """
 
 KEEPER_DIED_SIGNAL: int = signal.SIGRTMIN + 7 if processes.LINUX else 0
-"""The signal that the fork server gets when the keeper dies.  No program sends or handles it."""
+"""The signal that the fork server receives when the keeper dies; chosen to be otherwise unused."""
 
 
 def main(orders: int, pids: int, endings: int, isolation: str, preload: Iterable[str]) -> None:
     """Run the fork server until the keeper closes the pipe *orders*, or dies.
 
-    The first message on the pipe *endings* is the isolation that slaves really get.  If the modules
-    in *preload* start threads when they are imported, this process can not fork safely.  Then it
-    starts a fresh interpreter for each slave instead.
+    The first message on *endings* is the isolation actually used, "fork" or "spawn".  If importing
+    the modules in *preload* starts threads, forking is unsafe, and each slave is spawned as a new
+    interpreter instead.
     """
     processes.become_subreaper()
     processes.offer_to_oom_killer()
-    _end_with_keeper()
+    _exit_with_keeper()
     modules_before = set(sys.modules)
     for name in filter(None, preload):
         try:
             importlib.import_module(name)
-        except Exception:  # noqa: BLE001  # the slave that needs it shows what is wrong
+        except Exception:  # noqa: BLE001  # the slave that imports it will report the error
             pass
     if isolation == "fork" and processes.count_threads() > 1:
         isolation = "spawn"
@@ -96,22 +96,22 @@ def _start_slaves(
 
 
 def _enter_slot(slot: str) -> None:
-    """Make *slot* the current directory, and name it in the environment that the slave inherits."""
+    """Change to *slot*, and point the environment that the slave will inherit at it."""
     os.chdir(slot)
     os.environ[IN_SLOT] = slot
     os.environ["HOME"] = f"{slot}/{slave.FILES_FOLDER}"
     if len(slot) > MAX_SLOT_PATH_LENGTH and processes.LINUX:
-        os.environ["TMPDIR"] = f"/proc/{os.getpid()}/cwd"  # a short name of the same directory
+        os.environ["TMPDIR"] = f"/proc/{os.getpid()}/cwd"  # a short alias for the slot
     else:
         os.environ["TMPDIR"] = slot
 
 
-def _end_with_keeper() -> None:
-    """Let this process kill its children and end when the keeper dies (Linux)."""
+def _exit_with_keeper() -> None:
+    """Arrange for this process to kill its children and exit when the keeper dies (Linux)."""
     server, keeper = os.getpid(), os.getppid()
 
     def end_server(*_: object) -> None:
-        if os.getpid() == server:  # a forked slave has inherited this handler, and does nothing
+        if os.getpid() == server:  # forked slaves inherit this handler, and must ignore it
             processes.kill_children()
             os._exit(1)
 
@@ -121,7 +121,7 @@ def _end_with_keeper() -> None:
 
 
 class _ForkingStarter:
-    """Starts slaves by forking this process, which has imported *preloaded* modules for them."""
+    """Starts slaves by forking this process, which has imported the *preloaded* modules."""
 
     def __init__(self, preloaded: set[str]) -> None:
         self._preloaded = preloaded
@@ -133,7 +133,7 @@ class _ForkingStarter:
         send_to_stderr()
 
     def start(self, request: RunRequest) -> int:
-        """Start a slave; return its process number."""
+        """Start a slave; return its process ID."""
         program = self._install(request)
         _begin_instance(program, request.slot, request.max_output)
         pid = os.fork()
@@ -143,7 +143,7 @@ class _ForkingStarter:
         return pid
 
     def _install(self, request: RunRequest) -> Program:
-        """Make the program of *request* the one whose modules a fork of this process finds."""
+        """Make the modules of the requested program importable, replacing the last program's."""
         key = request.program_folder, request.slave
         if self._installed is not None:
             if self._programs.get(key) is self._installed:
@@ -154,21 +154,21 @@ class _ForkingStarter:
         if is_new:
             self._programs[key] = Program(*key)
         program = self._installed = self._programs[key]
-        self._hide_namesakes(program)
+        self._hide_shadowing_modules(program)
         if _is_emulator_slot(request.slot):
-            import pyboinc.slave.seeds  # noqa: F401  # otherwise each slave would import it
+            import pyboinc.slave.seeds  # noqa: F401  # once here, not in every slave
         if is_new:
             program.prepare()
         program.install()
-        # Keeps the slaves' garbage collectors away from what they share with this process.
+        # Keep the slaves' garbage collectors off the pages that they share with this process.
         gc.collect()
         gc.freeze()
         return program
 
-    def _hide_namesakes(self, program: Program) -> None:
-        """Remove preloaded modules that are named like the user's, so that slaves import these."""
-        namesakes = [name for name in self._preloaded if name.partition(".")[0] in program.specs]
-        removed = {name: sys.modules.pop(name, None) for name in namesakes}
+    def _hide_shadowing_modules(self, program: Program) -> None:
+        """Remove preloaded modules that would shadow the user's modules of the same name."""
+        shadowing = [name for name in self._preloaded if name.partition(".")[0] in program.specs]
+        removed = {name: sys.modules.pop(name, None) for name in shadowing}
         self._hidden_modules = {
             name: module for name, module in removed.items() if module is not None
         }
@@ -183,7 +183,7 @@ def _begin_instance(program: Program, slot: str, max_output: int) -> None:
 def _run_forked_slave(
     program: Program, request: RunRequest, resets: Iterable[Callable[[], object]]
 ) -> NoReturn:
-    """Run the slave in this process, which was forked for it, and end."""
+    """Run the slave in this newly forked process, then exit."""
     status = 1
     try:
         os.setpgid(0, 0)
@@ -191,16 +191,16 @@ def _run_forked_slave(
         for reset in resets:
             reset()
         status = _run(program, request.fault, request.salt)
-    except BaseException as error:  # noqa: BLE001  # nothing may return into the server
+    except BaseException as error:  # noqa: BLE001  # must never return to the server's loop
         sys.excepthook(type(error), error, error.__traceback__)
     finally:
         os._exit(status)
 
 
 def _run(program: Program, fault: str | None, salt: int) -> int:
-    """Run the slave, with a *fault* if there is one, and record what it reads outside its slot."""
+    """Run the slave, injecting *fault* if given, and record what it reads outside its slot."""
     instance = slave.current()
-    is_pool_call = program.slave.endswith(".call.py")  # a pool records the reads of its calls
+    is_pool_call = program.slave.endswith(".call.py")  # an Executor records its own reads
     records_reads = not is_pool_call and _is_emulator_slot(instance.slot)
     recorder = ReadRecorder(instance.slot) if records_reads else None
     status = slave_faults.run(partial(run_slave, program), fault, salt)
@@ -214,9 +214,9 @@ def _is_emulator_slot(slot: str) -> bool:
 
 
 def _resets_after_fork() -> list[Callable[[], object]]:
-    """Return functions that give a forked slave random numbers and temporary files of its own.
+    """Return functions that give a forked slave its own random numbers and temporary folder.
 
-    The module random seeds itself anew after a fork; numpy's global generator does not.
+    The ``random`` module reseeds itself after a fork; NumPy's global generator does not.
     """
     numpy_random: Any = sys.modules.get("numpy.random")
     tempfile: Any = sys.modules.get("tempfile")
@@ -232,13 +232,13 @@ class _SpawningStarter:
     """Starts each slave as a fresh interpreter, with the same options as this one."""
 
     def __init__(self) -> None:
-        # orig_argv has the interpreter and its options in front of what sys.argv has.
+        # orig_argv is sys.argv preceded by the interpreter and its options.
         interpreter_with_options = sys.orig_argv[: -len(sys.argv)]
         boot, root = sys.argv[:2]
         self._command = [*interpreter_with_options, boot, root, "slave", str(os.getpid())]
 
     def start(self, request: RunRequest) -> int:
-        """Start a slave; return its process number."""
+        """Start a slave; return its process ID."""
         arguments = [request.slot, request.program_folder, request.slave]
         arguments += [str(request.max_output), request.fault or "", str(request.salt)]
         return os.posix_spawn(sys.executable, [*self._command, *arguments], os.environ, setpgroup=0)
@@ -247,7 +247,7 @@ class _SpawningStarter:
 def run_spawned_slave(arguments: list[str]) -> int:
     """Run a slave in this fresh interpreter; return its exit status.
 
-    The *arguments* are those that :class:`_SpawningStarter` gives.
+    *arguments* is the command line built by :class:`_SpawningStarter`.
     """
     server, slot, directory, name, max_output, fault, salt = arguments
     processes.die_with(int(server), signal.SIGKILL)

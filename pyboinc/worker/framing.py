@@ -1,7 +1,7 @@
 """The wire format of messages between PyBOINC's own processes: a length, then marshalled data.
 
-``marshal`` is the quickest way that Python has for plain values, but it trusts its input.  Data
-from other computers goes through the codec instead.
+``marshal`` is Python's fastest serialiser for plain values, but it trusts its input.  Data from
+other computers goes through :mod:`pyboinc.codec` instead.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_MARSHAL_FORMAT = 4  # every Python reads it: a master and its server may run on different ones
+_MARSHAL_FORMAT = 4  # fixed, because the two ends may run different Python versions
 _HEADER_BYTES = 4
 
 
@@ -30,11 +30,11 @@ class Receiver:
 
     @property
     def missing(self) -> int:
-        """How many bytes the next message lacks, at least."""
+        """The minimum number of bytes still needed to complete the next message."""
         return self._message_end() - len(self._buffer)
 
     def unpack(self, data: bytes) -> list[Any]:
-        """Return the messages that *data* completes."""
+        """Buffer *data*, and return the messages that are now complete."""
         self._buffer += data
         messages = []
         while (end := self._message_end()) <= len(self._buffer):

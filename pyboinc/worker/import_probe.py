@@ -1,6 +1,7 @@
-"""Finds the variables that a slave's modules have, when no slave runs on this computer.
+"""Finds the values of module variables as a *slave* (a job's program) would see them.
 
-A fresh process imports the modules from the slave's archive, without running the slave.
+Slaves on this computer record these values themselves.  When none runs here, a new process imports
+the modules from the slave's archive without running the slave.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from pyboinc.slave.program import Program, place_data, unpack
 from pyboinc.worker import processes
 
 _MAX_SECONDS = 10.0
-"""How long the imports may take: the first job waits for them."""
+"""The timeout for the imports, which delay the first job."""
 
 
 @cache
@@ -55,7 +56,7 @@ def variables_in_slave(directory: Path, archive: Path, slave: str, *modules: str
 
 
 def _write_variables(archive: str, slave: str, *modules: str) -> None:
-    """Import *modules* as *slave* would, write their variables down, and end this process."""
+    """Import *modules* as *slave* would, write their variables to a file, and exit."""
     processes.die_with(os.getppid(), signal.SIGKILL)
     slot = os.getcwd()
     unpack(archive, f"{slot}/program")
@@ -66,13 +67,13 @@ def _write_variables(archive: str, slave: str, *modules: str) -> None:
     place_data(program, os.getcwd())
     names = names_in(program.code) if program.code else set()
     for name in modules:
-        with suppress(BaseException):  # only volunteers may have a package that it needs
+        with suppress(BaseException):  # it may need a package that only volunteers have
             variables = vars(import_module(name))
             for key in names & variables.keys():
                 vars(program.main).setdefault(key, variables[key])
     with open(f"{slot}/{VARIABLE_NOTES}", "wb") as notes:
         write_variables(notes.fileno(), MASTER_MARK)
-    os.killpg(0, signal.SIGKILL)  # with all that the modules have started
+    os.killpg(0, signal.SIGKILL)  # also kills any process that the modules started
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Captures what a job writes to files that it has inherited open, such as the program's log.
+"""Captures what a job writes to inherited open files, such as the program's log.
 
-A job is a fork, so it shares these descriptors with the program.  What it writes to them becomes
-part of its result instead, so the program writes it exactly once, also if the result is reused.
+A job is a fork of the user's program and shares its descriptors.  The job's writes are stored in
+its result instead, so that the program writes them exactly once, even when the result is reused.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ class OpenFile(NamedTuple):
 
 
 LogTexts = Mapping[OpenFile, bytes]
-"""What a call has written to each inherited file."""
+"""The bytes that a call wrote to each inherited file."""
 
 
 def list_open_files(*modes: int) -> Iterator[OpenFile]:
     """Yield the regular files that this process has open in one of these access *modes*.
 
-    Standard streams and PyBOINC's own files are left out.
+    Standard streams and PyBOINC's own files are skipped.
     """
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         try:
@@ -37,7 +37,7 @@ def list_open_files(*modes: int) -> Iterator[OpenFile]:
                 path = os.readlink(f"/proc/self/fd/{descriptor}")
                 if "/.pyboinc/" not in path:
                     yield OpenFile(descriptor, path)
-        except OSError:  # the descriptor of the listing itself
+        except OSError:  # the descriptor that listdir() used, now closed
             continue
 
 
@@ -60,7 +60,7 @@ class LogCapture:
         self._originals[file.descriptor] = os.dup(file.descriptor)
         self._offsets[file] = offset
         buffer = os.memfd_create("log")
-        os.ftruncate(buffer, offset)  # so that tell() answers as it does in the program
+        os.ftruncate(buffer, offset)  # so that tell() gives the same position as in the program
         os.lseek(buffer, offset, os.SEEK_SET)
         fcntl.fcntl(buffer, fcntl.F_SETFL, os.O_APPEND)
         replace_descriptor(file.descriptor, buffer)
@@ -92,9 +92,9 @@ def replace_descriptor(descriptor: int, replacement: int) -> None:
 
 
 def write_logs(texts: LogTexts) -> None:
-    """Write *texts* to the files that this program has open.
+    """Append captured *texts* to the matching files that this program has open.
 
-    A name may differ in its digits from that in an earlier run, as logs are often named by date.
+    Logs are often named by date, so a path that differs only in its digits also matches.
     """
     for file, text in texts.items():
         open_files = list(list_open_files(os.O_WRONLY))

@@ -1,7 +1,7 @@
-"""Runs the author's ``validate`` and ``compare`` in a fork, so that they can't crash or hang us.
+"""Runs the user's ``validate`` and ``compare`` in a fork, so that they can't crash or hang us.
 
-If the author's code ends the fork or takes too long, the output is invalid, or does not agree with
-the other one.  The emulated project, the simulator and a real project's validator script use this.
+If the user's code exits or times out, the job's output counts as invalid, or the two outputs as
+different.  The emulated project, the simulator and a real project's validator script use this.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ MAX_VERDICT_SECONDS = 60.0
 """How long ``validate`` or ``compare`` may take."""
 
 _NEED_CHECK_SECONDS = 1.0
-"""How long to wait between two checks whether the answer is still needed."""
+"""The interval between checks that the answer is still needed."""
 
 _END_MARKER = "\0"
-"""Comes after each answer: without it, the process was ended before it had one."""
+"""Terminates an answer; if it is missing, the process died before finishing."""
 
 
 class NoAnswer(Exception):
-    """The author's code has ended its process, or took too long: the text says which.
+    """The user's code exited or timed out; the message says which.
 
-    ``beginning`` is what has come of the answer.
+    ``beginning`` holds the part of the answer that was received.
     """
 
     def __init__(self, reason: str, beginning: bytes) -> None:
@@ -49,17 +49,17 @@ def call_in_fork(
     seconds: float,
     is_needed: Callable[[], bool] = lambda: True,
 ) -> str:
-    """Call *function* in a fork of this process, and return the texts that it yields, joined.
+    """Call *function* in a fork of this process; return the strings that it yields, joined.
 
-    Raises :class:`NoAnswer` if the process ends before the last one, or takes longer than
-    *seconds*, and :class:`BackendError` when *is_needed* returns False.
+    Raises :class:`NoAnswer` if the fork exits early or takes longer than *seconds*, and
+    :class:`BackendError` if *is_needed* returns False in the meantime.
     """
     reader, writer = os.pipe()
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # our web server's thread does no harm
+        warnings.simplefilter("ignore", DeprecationWarning)  # our web server thread is harmless
         child = os.fork()
-    # It has a process group of its own, so that what the author's code starts ends with it.  Both
-    # processes call this, because either may be the first to run.
+    # A separate process group lets us also kill whatever the user's code starts.  Parent and child
+    # both set it, because either may run first.
     os.setpgid(child, child)
     if child == 0:
         _write_answer(function, writer)
@@ -84,7 +84,7 @@ def call_in_fork(
 
 
 def _write_answer(function: Callable[[], Iterable[str]], writer: int) -> NoReturn:
-    """Write the answer into a pipe, and end this process, which was forked for it."""
+    """In the forked child: write the answer to the pipe *writer*, then exit."""
     try:
         empty_input = os.open(os.devnull, os.O_RDONLY)
         os.dup2(empty_input, 0)
@@ -98,10 +98,10 @@ def _write_answer(function: Callable[[], Iterable[str]], writer: int) -> NoRetur
 
 
 class Validator:
-    """Judges outputs by the rules in the ``app_types.py`` of a job directory.
+    """Validates and compares job outputs, using the rules in a job directory's ``app_types.py``.
 
-    Outputs consist of *classes*, and of those in the modules that :meth:`add` is given.  When
-    *is_needed* returns False, the methods stop waiting for the author's code.
+    Outputs may contain instances of *classes*, and of classes in the modules passed to :meth:`add`.
+    The methods stop waiting for the user's code once *is_needed* returns False.
     """
 
     def __init__(
@@ -118,7 +118,7 @@ class Validator:
         self._app_rules: AppRules | None = None
 
     def add(self, modules: Collection[str]) -> None:
-        """Accept outputs with classes of these modules, too."""
+        """Also accept outputs that contain classes from *modules*."""
         self._classes.add(modules)
 
     def _load(self) -> tuple[AppRules, Rules]:
@@ -145,7 +145,7 @@ class Validator:
         return answer == "True"
 
     def _ask(self, name: str, function: Callable[[], Iterable[str]]) -> str:
-        """Return the answer of the author's function *name*, or why it gave none."""
+        """Run the user's function *name* in a fork; return its answer, or why there is none."""
         try:
             return call_in_fork(function, MAX_VERDICT_SECONDS, self._is_needed)
         except NoAnswer as reason:
@@ -153,5 +153,5 @@ class Validator:
             return f"{name} in {TYPES_FILE} {reason}"
 
     def tolerates_rounding(self) -> bool:
-        """Return whether two outputs may agree although they are not equal to the last bit."""
+        """Return whether outputs can agree without being bit-for-bit identical."""
         return self._load()[0].compare not in (None, bitwise)

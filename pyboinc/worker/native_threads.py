@@ -1,4 +1,4 @@
-"""Makes libraries in C compute in one thread, because a fork has none of its parent's threads."""
+"""Restricts native libraries to one thread, because a fork inherits no worker threads."""
 
 from __future__ import annotations
 
@@ -22,14 +22,11 @@ _THREAD_COUNT_SETTERS = (
 """The functions of these libraries that set the number of threads."""
 
 PACKAGES_BROKEN_BY_FORK = frozenset({"polars", "jax", "jaxlib", "tensorflow"})
-"""Packages that wait forever in a fork, because their own threads are missing there."""
+"""Packages that hang in a fork, waiting for threads that do not exist there."""
 
 
 def use_one_thread() -> None:
-    """Let each such library that this process has loaded use one thread.
-
-    Other jobs use the other processors.
-    """
+    """Limit each loaded numerical library to one thread; other jobs use the other cores."""
     with open("/proc/self/maps", encoding="utf-8", errors="replace") as maps:
         paths = set(_LIBRARIES_WITH_THREADS.findall(maps.read()))
     for path in paths:

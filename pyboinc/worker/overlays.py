@@ -1,7 +1,8 @@
-"""Mounts overlays on folders, which only this process and its children see (Linux).
+"""Mounts overlay file systems that only this process and its children can see (Linux).
 
-Writes go to an upper layer, and the real folder stays as it is.  Mounting needs capabilities that
-ordinary users only have in a user namespace, which not every system lets them create.
+``own_files.py`` uses them to give jobs private files: writes go to an *upper layer*, and the real
+folder is unchanged.  Mounting requires capabilities that ordinary users have only in a user
+namespace, which some systems do not let them create.
 """
 
 from __future__ import annotations
@@ -9,68 +10,69 @@ from __future__ import annotations
 import ctypes
 import os
 import re
+import stat
 import struct
 from collections.abc import Iterable
 from functools import cache, partial
 from typing import Any, NamedTuple
 
-_REMOUNT, _BIND, _RECURSIVE, _SLAVE = 32, 4096, 16384, 1 << 19
-"""Flags of ``mount`` (Linux's mount.h)."""
+# Flags of mount(2) and unshare(2), from Linux's mount.h and sched.h.
+_MS_REMOUNT, _MS_BIND, _MS_REC, _MS_SLAVE = 32, 4096, 16384, 1 << 19
+_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
 
-_NEW_MOUNTS, _NEW_USERS = 0x20000, 0x10000000
-"""Flags of ``unshare`` (Linux's sched.h)."""
+_LINUX_CAPABILITY_VERSION_3 = 0x20080522
+_NO_CAPABILITIES = bytes(24)  # two zeroed `struct __user_cap_data_struct`
 
 _OVERLAY_OPTIONS = "userxattr,volatile,index=off,xino=off"
-"""With ``volatile`` an overlay that ends does not wait until all its files are on the disk."""
+"""``volatile`` lets an overlay be unmounted without waiting for its files to reach the disk."""
 
 _MOUNT_FOLDER = "/proc/fs"
-"""Where the layers are mounted.  Every Linux has it, and no program looks for files there."""
+"""Where the layers are mounted: a folder that every Linux has and no program searches."""
 
 LAYERS = f"{_MOUNT_FOLDER}/layers"
 
 _covered: dict[str, str] = {}
-"""The folders that have an overlay, by the paths where their real files are now."""
+"""Maps the path at which a covered folder's real files are mounted to its original path."""
 
 
 class Overlay(NamedTuple):
-    """An overlay on the folder *path*, which is number *number* among those of the program."""
+    """An overlay on the folder *path*; *number* is its index in the list of requested folders."""
 
     number: int
     path: str
     own: str
-    """The upper layer: the files that were written since it was mounted."""
+    """The upper layer, which holds the files written since the overlay was mounted."""
     real: str
-    """Where the real folder is, which the overlay hides."""
+    """A path to the real folder, which the overlay hides."""
 
 
 def enter_namespace() -> None:
-    """Make a namespace, so that only this process and its children see what it mounts.
+    """Enter a new mount namespace, whose mounts only this process and its children can see.
 
     Raises ``OSError`` if the system does not allow it.
     """
     user, group = os.geteuid(), os.getegid()
-    _call_c_function("unshare", _NEW_MOUNTS | (_NEW_USERS if user else 0))
-    if user:
+    _call_c_function("unshare", _CLONE_NEWNS | (_CLONE_NEWUSER if user else 0))
+    if user:  # not root: map our own IDs into the new user namespace
         users, groups = f"{user} {user} 1", f"{group} {group} 1"
         for name, text in (("setgroups", "deny"), ("uid_map", users), ("gid_map", groups)):
             with open(f"/proc/self/{name}", "w", encoding="ascii") as file:
                 file.write(text)
-    _mount("", "/", _RECURSIVE | _SLAVE)
+    _mount("", "/", _MS_REC | _MS_SLAVE)
 
 
 def mount_all(folders: Iterable[str], shared: Iterable[str], scratch: str) -> dict[int, Overlay]:
-    """Mount overlays on *folders*; return each by the device that its files seem to be on.
+    """Mount overlays on *folders*; return them keyed by their device number (``st_dev``).
 
-    What is *shared* or mounted in the folders stays as it is.  What is written goes into the empty
-    folder *scratch*.  The parent of that is hidden: a program that searches it would find the files
-    twice.
+    *shared* paths and existing mount points inside the folders stay uncovered.  Writes go to the
+    empty folder *scratch*.  Its parent is hidden, or a recursive search would find each file twice.
     """
     _mount("", _MOUNT_FOLDER, 0, "tmpfs")
     os.mkdir(LAYERS)
-    _mount(scratch, LAYERS, _BIND)
+    _mount(scratch, LAYERS, _MS_BIND)
     overlays: dict[int, Overlay] = {}
     paths = [os.path.realpath(folder) for folder in folders]
-    for path in sorted({*paths} - {"/"}):  # a folder comes before those in it
+    for path in sorted({*paths} - {"/"}):  # parents sort before their subfolders
         is_covered = os.stat(path).st_dev in overlays
         if is_covered or os.statvfs(path).f_flag & os.ST_RDONLY:
             continue
@@ -89,22 +91,22 @@ def _mount_overlay(overlay: Overlay, shared: list[str]) -> None:
     work = f"{LAYERS}/work{number}"
     for folder in (real, own, work):
         os.mkdir(folder)
-    os.chmod(own, os.stat(path).st_mode & 0o7777)
-    os.setxattr(own, "user.pyboinc", b"")  # fails now where an overlay would fail later
-    _mount(path, real, _BIND | _RECURSIVE)
+    os.chmod(own, stat.S_IMODE(os.stat(path).st_mode))
+    os.setxattr(own, "user.pyboinc", b"")  # fail early if xattrs, which overlays need, are missing
+    _mount(path, real, _MS_BIND | _MS_REC)
     layers = f"lowerdir={real},upperdir={own},workdir={work},{_OVERLAY_OPTIONS}"
     _mount("overlay", path, 0, "overlay", layers)
     for name in ("", "/incompat", "/incompat/volatile", "/incompat/volatile/dirty"):
-        os.chmod(f"{work}/work{name}", 0o700)  # or the user could neither copy nor remove them
+        os.chmod(f"{work}/work{name}", 0o700)  # or the user could not copy or remove them
     last_mounted = "//"
     for inner in sorted(left_uncovered, key=lambda name: name.split("/")):
         if inner.startswith(f"{path}/") and not inner.startswith(f"{last_mounted}/"):
-            _mount(real + inner.removeprefix(path), inner, _BIND | _RECURSIVE)
+            _mount(real + inner.removeprefix(path), inner, _MS_BIND | _MS_REC)
             last_mounted = inner
 
 
 def visible_path(path: str) -> str:
-    """Return the path by which programs know *path*, which may be in a folder with an overlay."""
+    """Translate a *path* in an overlay's real folder to the path that programs see."""
     for real, folder in _covered.items():
         if path.startswith(f"{real}/"):
             return folder + path.removeprefix(real)
@@ -112,21 +114,22 @@ def visible_path(path: str) -> str:
 
 
 def refresh(overlay: Overlay) -> None:
-    """Let an overlay forget which files there were, so that it shows the folder as it is now."""
-    _mount("", overlay.path, _REMOUNT)
+    """Drop an overlay's cached entries, so that it shows the real folder's current content."""
+    _mount("", overlay.path, _MS_REMOUNT)
 
 
 def drop_capabilities() -> None:
     """Drop the capabilities that this process has in its user namespace.
 
-    With them it could write to the user's read-only files.
+    They would let it write to the user's read-only files.
     """
     if os.geteuid():
-        _call_c_function("capset", struct.pack("Ii", 0x20080522, 0), bytes(24))
+        header = struct.pack("Ii", _LINUX_CAPABILITY_VERSION_3, 0)
+        _call_c_function("capset", header, _NO_CAPABILITIES)
 
 
 def is_opaque(own: str) -> bool:
-    """Whether the folder *own* in an overlay replaces a real folder that was removed."""
+    """Whether the upper-layer folder *own* replaces a real folder that was removed."""
     try:
         return os.getxattr(own, "user.overlay.opaque") == b"y"
     except OSError:
@@ -134,13 +137,13 @@ def is_opaque(own: str) -> bool:
 
 
 def can_copy(path: str) -> bool:
-    """Whether an overlay can copy *path*; a user namespace maps only our own user and group."""
+    """Whether an overlay can copy *path* up; a user namespace maps only our own user and group."""
     status = os.stat(path)
     return not os.geteuid() or (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
 
 
 def _folders_of_others(path: str) -> list[str]:
-    """Return the folders in *path* that belong to others, but to which we may write."""
+    """Return the subfolders of *path* that we can write to but do not own."""
     with os.scandir(path) as entries:
         folders = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     return [folder for folder in folders if not can_copy(folder) and os.access(folder, os.W_OK)]
@@ -149,7 +152,7 @@ def _folders_of_others(path: str) -> list[str]:
 def _mount_points() -> list[str]:
     with open("/proc/self/mountinfo", "rb") as file:
         points = [line.split()[4] for line in file]
-    return [  # a blank is written as \040
+    return [  # decode octal escapes, such as \040 for a space
         os.fsdecode(re.sub(rb"\\(\d{3})", lambda code: bytes([int(code[1], 8)]), point))
         for point in points
     ]

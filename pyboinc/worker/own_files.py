@@ -6,13 +6,14 @@
     job server:  own.reset()  # when that job has ended
     master:      FilesInPlace(folders, record).put(job, changes)  # see files_in_place.py
 
-A job server does one job at a time, and reuses its overlays: emptying one is far quicker than
-mounting one.
+The *job server* is the process that forks the jobs of an ``Executor``, one at a time.  The private
+view is an overlay file system, which all its jobs reuse: emptying one is far faster than mounting
+one.  In this module, *own* refers to the overlay's upper layer, and *real* to the folder below it.
 
-Files that are changed in place (databases, ``np.memmap``), locks and sockets stay shared: an audit
-hook sees Python open them, and links to the real file.  The hook does not see C libraries and other
-programs.  What these change in place or append counts as written anew, so of two concurrent jobs
-only one keeps its change.
+Files that are modified in place (databases, ``np.memmap``), locks and sockets stay shared: an audit
+hook sees Python open them, and substitutes a link to the real file.  The hook can't see C libraries
+or subprocesses.  Files that they modify or append to count as rewritten, so if two jobs do so
+concurrently, only one change survives.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from pyboinc.worker.overlays import Overlay
 REMOVED, FOLDER, LINK, FILE, SHARED = "removed", "folder", "link", "file", "shared"
 
 MAX_INLINE_BYTES = 1 << 20
-"""How many bytes of content the changes of a job hold; more is left in files."""
+"""How much file content a job's changes may hold inline; the rest is passed in files."""
 
 WHOLE = -1
 """The ``start`` of a change that replaces the whole file."""
@@ -48,25 +49,25 @@ _blake2b = partial(blake2b, digest_size=16)
 
 
 class Change(NamedTuple):
-    """What calls have done to a file or a folder."""
+    """One change that a job made to a file or folder."""
 
     kind: str
     folder: int
-    """Which of the program's folders it is in."""
+    """The index of the top-level folder that *name* is relative to."""
     name: str
     mode: int = 0
     start: int = WHOLE
-    """Where *content* was appended, 0 if there was no file; or :data:`WHOLE`, if it is all."""
+    """The offset at which *content* was appended (0 for a new file), or :data:`WHOLE`."""
     content: bytes | str = b""
-    """A ``str`` is the path of a file with the content, or where a link leads."""
+    """The data; a ``str`` is the path of a file that holds the data, or the target of a link."""
     before: str = ""
-    """The digest of what the file must have up to *start*, if only that tells what was appended.
+    """For an append that was inferred, not observed: the digest of the file up to *start*.
 
-    With :data:`WHOLE` it says that the file was there, and has been written as it was.
+    With :data:`WHOLE`, a digest means that the file was rewritten with identical content.
     """
 
     def content_or_digest(self) -> bytes | str:
-        """Return the content; if that is in a file, the digest by which the file is named."""
+        """Return the content, or, if it is stored in a file, the digest in that file's name."""
         is_in_file = self.kind == FILE and isinstance(self.content, str)
         return os.path.basename(str(self.content)).partition("-")[0] if is_in_file else self.content
 
@@ -82,17 +83,17 @@ class _Paths(NamedTuple):
 def isolate_folders(folders: Iterable[str], shared: Iterable[str], scratch: str) -> OwnFiles | None:
     """Give each job that this process forks a private view of *folders*.
 
-    Return None, and change nothing, if the system does not allow it.  Otherwise the working
-    directory becomes ``/``.  *shared* paths, absolute or relative to the folders, are not covered.
-    *scratch* holds what jobs write, best on the same disk; it may be removed when all of that is in
-    place, and no job server is left.
+    If the system does not allow this, change nothing and return None.  Otherwise the working
+    directory becomes ``/``.  *shared* paths, absolute or relative to the folders, stay shared.
+    *scratch* holds what jobs write, ideally on the same disk; it may be removed once all changes
+    are applied and no job server is left.
     """
     if not sys.platform.startswith("linux"):
         return None
     folders, shared = list(folders), list(shared)
-    watcher = FolderWatcher(folders)  # now: overlays are not touched between jobs
+    watcher = FolderWatcher(folders)  # before mounting: overlays must stay untouched between jobs
     child = os.fork()
-    if child == 0:  # a trial: a step may fail after others that can't be undone
+    if child == 0:  # try it in a child first: a failed setup can't be undone
         try:
             OwnFiles(folders, shared, scratch, watcher).check()
             os._exit(0)
@@ -104,7 +105,7 @@ def isolate_folders(folders: Iterable[str], shared: Iterable[str], scratch: str)
 
 
 class OwnFiles:
-    """The private files of one job at a time; raises ``OSError`` if the system refuses."""
+    """The private files of one job at a time; raises ``OSError`` if mounting is not allowed."""
 
     def __init__(
         self, folders: Iterable[str], shared: Iterable[str], scratch: str, watcher: FolderWatcher
@@ -133,7 +134,7 @@ class OwnFiles:
                     raise NotImplementedError
 
     def begin(self) -> None:
-        """Begin a job in this process: it sees the folders as they are, and writes privately."""
+        """Start a job in this process: it sees the current files, and its writes are private."""
         os.chdir(self._working_directory)
         overlays.drop_capabilities()
         self.logs = LogCapture()
@@ -142,10 +143,10 @@ class OwnFiles:
         sys.addaudithook(self._audit_hook)
 
     def reset(self) -> None:
-        """Discard the files of the last job; the job server calls this.
+        """Discard the previous job's files; called by the job server.
 
-        Nothing accesses the overlays between jobs, so the next one sees the folders as they are
-        when it begins.  Refreshing them only then would delay it by more than many calls take.
+        Nothing accesses the overlays between jobs, so the next job still sees up-to-date folders.
+        Refreshing them at its start instead would take longer than many calls do.
         """
         self._watcher.end()
         self._clear()
@@ -162,7 +163,7 @@ class OwnFiles:
         return any(os.listdir(overlay.own) for overlay in self._overlays.values())
 
     def changes(self) -> list[Change]:
-        """Return what the job has written, at its end."""
+        """Return what the job wrote, and empty the upper layers; call this when the job ends."""
         changes: list[Change] = []
         for overlay in self._overlays.values():
             changes += self._changes_in(overlay, "")
@@ -175,7 +176,7 @@ class OwnFiles:
             own, real = f"{overlay.own}/{name}", f"{overlay.real}/{name}"
             status = os.lstat(own)
             kind, mode = stat.S_IFMT(status.st_mode), stat.S_IMODE(status.st_mode)
-            if kind == stat.S_IFCHR:  # a whiteout
+            if kind == stat.S_IFCHR:  # a whiteout: the overlay's marker for a deleted file
                 yield Change(REMOVED, overlay.number, name)
             elif kind == stat.S_IFLNK and (target := os.readlink(own)) == real:
                 yield Change(SHARED, overlay.number, name)
@@ -186,10 +187,10 @@ class OwnFiles:
                     yield Change(REMOVED, overlay.number, name)
                 if is_new or mode != _mode(real):
                     yield Change(FOLDER, overlay.number, name, mode)
-                _add_permissions(own, mode, 0o700)
+                _add_permissions(own, mode, stat.S_IRWXU)
                 yield from self._changes_in(overlay, f"{name}/")
             elif kind == stat.S_IFREG:
-                _add_permissions(own, mode, 0o400)
+                _add_permissions(own, mode, stat.S_IRUSR)
                 start, before = self._find_append_offset(f"{overlay.path}/{name}", own, real)
                 if start < status.st_size or mode != _mode(real):
                     content = self._content(own, max(start, 0), status.st_size)
@@ -211,7 +212,7 @@ class OwnFiles:
         return WHOLE if os.path.getsize(own) == start else start, prefix_digest
 
     def _content(self, own: str, start: int, end: int) -> bytes | str:
-        """Return what a file has from *start* on; if that is much, the path of a file with it."""
+        """Return the file's bytes from *start* on; if they are too many, a path to them."""
         with open(own, "rb") as file:
             file.seek(start)
             if end - start <= self._inline_bytes_left:
@@ -227,14 +228,14 @@ class OwnFiles:
         return f"{self._scratch}/{name}"
 
     def has_private_copy(self, path: str) -> bool:
-        """Whether the job has written a file of its own at *path*."""
+        """Whether the job has written its own version of *path*."""
         with suppress(OSError):
             if paths := self._resolve(path):
                 return os.path.exists(paths.own) and not os.path.islink(paths.own)
         return False
 
     def is_untouched(self, path: str) -> bool:
-        """Whether *path* leads to a real file that the job neither changes nor shares."""
+        """Whether *path* refers to a real file that the job has neither changed nor shared."""
         with suppress(OSError):
             if paths := self._resolve(path):
                 return not os.path.lexists(paths.own)
@@ -261,12 +262,12 @@ class OwnFiles:
         try:
             handler(self, *arguments)
         except (OSError, ValueError, TypeError):
-            pass  # what the program is about to do fails as well, and says why
+            pass  # the audited operation will fail too, and report the error
         finally:
             self._hook_state.is_active = False
 
     def _on_open(self, path: Any, _: Any, flags: int) -> None:
-        """Share a file that is to be changed in place; note the end of one that is appended to."""
+        """Share a file opened for in-place changes; record the size of one opened to append."""
         writes = flags & (os.O_WRONLY | os.O_RDWR)
         if not (writes or self._has_locked) or flags & os.O_EXCL or isinstance(path, int):
             return
@@ -274,7 +275,7 @@ class OwnFiles:
             return
         is_own, exists = os.path.lexists(paths.own), os.path.lexists(paths.real)
         if self._has_locked:
-            # Calls take turns, and each goes on with what the last one has written.
+            # Under a lock, calls take turns, and each must see what the previous one wrote.
             if not is_own and (exists or writes):
                 _share(paths)
             return
@@ -287,7 +288,7 @@ class OwnFiles:
     def _note_append(self, path: str, exists: bool) -> None:
         if path not in self._append_offsets:
             self._append_offsets[path] = 0
-            if exists:  # opening it makes the private copy, to which nobody else appends
+            if exists:  # opening creates the private copy, whose size only this job changes
                 with open(path, "ab") as file:
                     self._append_offsets[path] = file.tell()
 
@@ -301,7 +302,7 @@ class OwnFiles:
             _share(paths)
 
     def _on_lock(self, descriptor: int, *_: Any) -> None:
-        """Share an empty file that is locked, as its lock is for all calls."""
+        """Share an empty lock file, and all files opened later: the lock must cover all jobs."""
         self.logs.restore(descriptor)
         self._has_locked = True
         paths = self._resolve(os.readlink(f"/proc/self/fd/{descriptor}"))
@@ -310,7 +311,7 @@ class OwnFiles:
             replace_descriptor(descriptor, os.open(paths.real, os.O_RDWR | os.O_CREAT, 0o666))
 
     def _on_rename(self, source: Any, *_: Any) -> None:
-        """Copy a folder that is to be renamed: an overlay only renames those in its upper layer."""
+        """Copy a folder before a rename: an overlay can only rename folders in its upper layer."""
         paths = self._resolve(source)
         if paths and not os.path.islink(source) and os.path.isdir(paths.real):
             copy = f"{paths.visible}.{secrets.token_hex(4)}"
@@ -330,7 +331,7 @@ _AUDIT_HANDLERS: dict[str, Callable[..., None]] = {
 
 
 def _share(paths: _Paths) -> None:
-    """Link to the real file from the job's view.  A mount could be neither removed nor replaced."""
+    """Put a link to the real file in the job's view; unlike a mount, it can be replaced."""
     os.makedirs(os.path.dirname(paths.real), exist_ok=True)
     with suppress(FileNotFoundError):
         os.unlink(paths.visible)
@@ -348,7 +349,7 @@ def _add_permissions(path: str, mode: int, needed: int) -> None:
 
 
 def common_prefix_digest(path: str, other: str, size: int) -> str | None:
-    """Return a digest of the first *size* bytes of two files; None if these differ."""
+    """Return a digest of the first *size* bytes of two files; None if those bytes differ."""
     digest = _blake2b()
     with open(path, "rb") as first, open(other, "rb") as second:
         while size > 0:

@@ -1,14 +1,15 @@
-"""Records the files outside its slot that a slave on this computer reads, with their content keys.
+"""Records which files a local job reads outside its working directory, with content hashes.
 
-The record is a folder with one entry per file, so a slave sees at once whether another one has
-hashed that file already.  :mod:`pyboinc.reuse.read_by_slaves` compares the files in the next run.
+The job's process is called the *slave*, and its working directory the *slot*.  The record is a
+folder with one entry per file, so a slave can quickly tell whether a file is already hashed.
+:mod:`pyboinc.reuse.read_by_slaves` checks the files for changes in the next run.
 
-    HASH            slaves have read the file
-    HASH.written    slaves have written it, so a change is their own
-    HASH.open-PID   a slave has it open as a database, and may write it; a killed slave leaves this
+    HASH            a slave read the file
+    HASH.written    a slave wrote it, so a change is the program's own doing
+    HASH.open-PID   a slave has it open as a database and may write it; remains after a kill
 
-HASH is a hash of the file's name.  An entry contains that name and the content key, each followed
-by a zero byte.  Every job runs this code, so it imports only what slaves have anyway.
+HASH is a hash of the file's name.  An entry contains the name and the content hash, each followed
+by a zero byte.  Every job runs this code, so it imports only modules that slaves load anyway.
 """
 
 from __future__ import annotations
@@ -33,18 +34,18 @@ _MAX_VALUES_SEARCHED = 1000
 """How many values of a job's input are searched for paths."""
 
 _FILE_CLOCK = 5 if sys.platform == "linux" else time.CLOCK_REALTIME
-"""The clock by which files are dated; on Linux that is CLOCK_REALTIME_COARSE."""
+"""The clock used for file timestamps; 5 is Linux's CLOCK_REALTIME_COARSE."""
 
 _SYSTEM_PATHS = ("/proc/", "/sys/", "/etc/", "/dev/null", f"{sys.prefix}/lib/", "/usr/lib/")
-"""Paths that are not worth an entry; the master leaves out the rest of the system's files."""
+"""Paths that are never recorded; the master filters out the remaining system files."""
 
 
 class ReadRecorder:
-    """Records, by an audit hook, the file accesses of the slave that runs in *slot*."""
+    """Uses an audit hook to record the file accesses of the slave running in *slot*."""
 
     def __init__(self, slot: str) -> None:
         state_folder = slot.rsplit("/", 3)[0]  # a slot is STATE/local/slots/N
-        real_slots_folder = os.path.dirname(os.getcwd())  # without the links that *slot* may have
+        real_slots_folder = os.path.dirname(os.getcwd())  # with symbolic links resolved
         self._job_directory = os.path.dirname(state_folder) + "/"
         self._record_folder = f"{state_folder}/{slave.READ_BY_SLAVES}"
         self._ignored_prefixes = (f"{state_folder}/", f"{real_slots_folder}/", *_SYSTEM_PATHS)
@@ -57,7 +58,7 @@ class ReadRecorder:
     def finish(self, job_input: object) -> None:
         """Record the files that C libraries may have used: databases, and paths in the input.
 
-        Python reports no access to them, so their dates have to tell whether they were written.
+        Python can't observe these accesses, so timestamps decide whether a file was written.
         """
         input_paths = set(filter(None, map(self._data_path, _find_paths(job_input))))
         for path in (input_paths - self._read_paths) | self._databases:
@@ -66,7 +67,7 @@ class ReadRecorder:
                 if path in self._databases:
                     os.unlink(self._entry_path(path, self._open_suffix))
             except (OSError, ValueError):
-                pass  # a text that is no file name, or a full disk
+                pass  # not a valid file name, or the disk is full
 
     def _audit_hook(self, event: str, arguments: tuple[Any, ...]) -> None:
         try:
@@ -80,7 +81,7 @@ class ReadRecorder:
             elif event == "sqlite3.connect":
                 self._on_connect(os.fsdecode(arguments[0]))
         except (OSError, TypeError, ValueError):
-            pass  # the slave gets its own error, if there is any
+            pass  # the slave's own operation will report any error
 
     def _on_read(self, name: Any) -> None:
         path = self._data_path(name)

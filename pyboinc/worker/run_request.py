@@ -1,26 +1,26 @@
-"""The request to run an instance, which is passed on from process to process."""
+"""The request to run an *instance* (one execution of a job), passed from process to process."""
 
 from __future__ import annotations
 
 
 class RunRequest:
-    """One instance to run: what, where and within which limits.
+    """What to run, where, and within which limits.
 
-    ``name`` is the result's name, ``archive`` the path of the zip with the program ``slave``, and
-    ``input`` the encoded input.  The instance runs in the directory ``slot``, which is emptied
-    first unless the same instance has begun there before.  Paths are absolute.
+    ``name`` is the instance's name, ``archive`` the path of the zip file that contains the script
+    ``slave``, and ``input`` the encoded input.  The instance runs in the directory ``slot``, which
+    is emptied first unless the same instance is resuming there.  Paths are absolute.
 
-    ``time_limit`` is in seconds of wall time; ``memory``, ``disk`` and ``max_output`` are in bytes.
+    ``time_limit`` is in wall-clock seconds; ``memory``, ``disk`` and ``max_output`` are in bytes.
 
-    ``fault`` is what the slave does wrong, if anything (``slave_faults.KINDS``), and ``salt``
-    chooses in which way.  A slave that is ``suspended`` stands still for a while.
+    ``fault`` is the fault to inject, if any (``slave_faults.KINDS``), and ``salt`` selects its
+    variant.  If ``suspended`` is set, the process is paused briefly.
 
-    ``sent`` is the time at which the project sent the instance (s, by the project's clock).  The
-    slot recognises the instance by it.
+    ``sent`` is the time, in seconds on the project's clock, at which the instance was sent.  It
+    identifies the instance that owns a slot.
     """
 
-    # This is no dataclass, because importing that module would take longer than all else that a
-    # fork server does at its start.
+    # Not a dataclass: importing that module would take longer than the rest of the fork server's
+    # startup.
     def __init__(
         self,
         name: str,
@@ -53,5 +53,5 @@ class RunRequest:
 
     @property
     def program_folder(self) -> str:
-        """The directory with the unpacked files of the archive, which all its runs share."""
+        """The directory into which the archive is unpacked, shared by all of its runs."""
         return self.archive.removesuffix(".zip")

@@ -1,7 +1,8 @@
-"""A keeper's pipes to the process that forks its slaves.
+"""The pipes between a keeper and the server that forks its slaves.
 
-That is either its own fork server (:mod:`.forkserver`), or a job server, which the copy of the
-user's program forks for the functions of a pool (:mod:`.program_copy`).
+A *keeper* supervises one worker's jobs, and a *slave* is the process that runs one job.  The server
+is either the keeper's own fork server (:mod:`.forkserver`) or, for an ``Executor``'s jobs, a *job
+server* forked from a copy of the user's program (:mod:`.program_copy`).
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ if TYPE_CHECKING:
 
 
 class ServerPipes:
-    """The keeper's ends of the pipes to a server that forks slaves; *process* is its number.
+    """The keeper's ends of the pipes to the server with the process ID *process*.
 
-    The server reads *orders*, and writes to *stderr*, *pids* and *endings*.  Each slave shares
-    *shared_memory* bytes with the server, which do not count as the slave's own.  The server is
-    killed when its *other_pipes* are closed.
+    The server reads *orders*, and writes to *stderr*, *pids* and *endings* (exit statuses).  Each
+    slave shares *shared_memory* bytes with the server, which do not count towards its limit.
+    Closing *other_pipes* kills the server.
     """
 
     def __init__(
@@ -64,11 +65,11 @@ def open_pipes() -> tuple[tuple[int, int, int, int], tuple[int, int, int, int]]:
 
 
 def connect_to_job_server(program: str, project: int) -> ServerPipes:
-    """Let the copy of the user's program fork a server for the functions in *program*.
+    """Ask the copy of the user's program for a job server for the archive folder *program*.
 
-    *project* is the connection to the project.  Raises ``OSError`` if the copy has ended.
+    *project* is the socket to the keeper's parent.  Raises ``OSError`` if the copy has exited.
     """
-    from socket import AF_UNIX, send_fds, socket  # only keepers of pools need it
+    from socket import AF_UNIX, send_fds, socket  # imported late: few keepers need it
 
     from pyboinc.worker.program_address import is_ours, peer_process_and_user
 
@@ -95,7 +96,7 @@ def connect_to_job_server(program: str, project: int) -> ServerPipes:
 
 
 def _connect_to_copy(connection: socket, process: int, archive: str) -> None:
-    """Connect to the copy of the user's program, which is *process* or one of its ancestors."""
+    """Connect to the copy made by the user's program, which is *process* or an ancestor of it."""
     from pyboinc.worker.program_address import copy_address
 
     while True:
@@ -108,6 +109,6 @@ def _connect_to_copy(connection: socket, process: int, archive: str) -> None:
 
 
 def _parent_pid(process: int) -> int:
-    """Return the parent of another process; raises ``OSError`` if it is gone."""
+    """Return the ID of the parent of *process*; raises ``OSError`` if *process* is gone."""
     with open(f"/proc/{process}/stat", "rb") as file:
         return int(file.read().rpartition(b")")[2].split()[1])

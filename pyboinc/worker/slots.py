@@ -1,12 +1,12 @@
-"""The directory that an instance runs in: BOINC's slot.
+"""Manages a *slot*, BOINC's term for the working directory of a running job.
 
-A slot is used again and again, and is emptied before each instance.  The input file gets the time
-at which the project sent the instance.  By it others see whose slot it is, even if the computer's
-clock is changed.  So an instance that goes on after a restart of its host finds its own files, and
-never those of another one.
+An *instance* is one execution of a job, and the *slave* is the process that runs it.  Slots are
+reused, and emptied before each instance.  The input file's modification time is set to the time at
+which the project sent the instance, which identifies the slot's owner even if the clock changes.
+An instance that resumes after a restart therefore finds its own files, and never another's.
 
-What the slave writes to stderr comes through a pipe and is kept in ``stderr.txt``.  Only the
-beginning and the end are kept, so that a slave can not fill the disk.
+The slave's stderr arrives through a pipe and is stored in ``stderr.txt``.  Only its beginning and
+end are kept, so that a slave can't fill the disk.
 """
 
 from __future__ import annotations
@@ -21,43 +21,45 @@ from pyboinc.slave import INPUT, OUTPUT, OUTPUT_TOO_BIG
 STDERR = "stderr.txt"
 
 KEPT_STDERR_BYTES = 1 << 15
-"""How much is kept of the beginning of stderr, and as much of its end."""
+"""How much of the beginning of stderr is kept, and how much of its end."""
 
 _MAX_STDERR_FILE_BYTES = 4 * KEPT_STDERR_BYTES
-"""How much is read of ``stderr.txt``, which normally has less."""
+"""The limit for reading ``stderr.txt``, which is normally smaller."""
 
 PRINTED_FILES = ("stdout.txt", "printed_errors.txt")
-"""The files into which a job prints if it is a fork of the user's program."""
+"""The files that capture stdout and stderr of a job that is a fork of the user's program."""
 
 _MAX_PRINTED_BYTES = 1 << 14
-"""How much is shown of the end of each, if the job has failed or still runs."""
+"""How much of the end of each such file is shown for a failed or running job."""
 
 _TIME_TOLERANCE_SECONDS = 1e-6
-"""By how much a file system may round the time that a file is given."""
+"""How much a file system may round a modification time."""
 
 _LEFT_OUT_LINE = b"\n[... %d bytes left out ...]\n"
 
+_STAT_BLOCK_BYTES = 512
+
 _REPLACED_FILES = (INPUT, OUTPUT, OUTPUT + ".tmp", OUTPUT_TOO_BIG)
-"""Files that are removed even if the instance goes on after a restart of its host."""
+"""Files that are removed even when an instance resumes."""
 
 
 class Slot:
-    """A slot directory.  The process that prepares it makes it its current directory.
+    """A slot directory.  :meth:`prepare` changes into it, and the other methods rely on that.
 
-    ``stderr_size`` is how many bytes the slave has written to stderr.
+    ``stderr_size`` is the number of bytes that the slave has written to stderr.
     """
 
     def __init__(self, path: str) -> None:
         self.path = path
         self.stderr_size = 0
-        self._stderr_end = b""
+        self._stderr_tail = b""
         self._stderr_file = -1
 
     def prepare(self, input_data: bytes, sent: float = 0.0) -> None:
         """Enter the slot, empty it and write the input; raises ``OSError``.
 
-        If the instance that was *sent* at this time has begun here before, it finds its files, such
-        as its checkpoint.  A slot that can not be emptied is renamed, and a new one is made.
+        If the instance with this *sent* time is resuming, its files, such as a checkpoint, are
+        kept.  A slot that can't be emptied is renamed and replaced by a new one.
         """
         try:
             self._enter_and_empty(sent)
@@ -71,7 +73,7 @@ class Slot:
     def _enter_and_empty(self, sent: float) -> None:
         try:
             names = self._enter()
-        except PermissionError:  # a slave has taken our permissions away
+        except PermissionError:  # a slave removed our permissions
             os.chmod(self.path, 0o700)
             names = self._enter()
         is_same_instance = has_begun(".", sent)
@@ -80,27 +82,27 @@ class Slot:
                 _remove(name)
 
     def _enter(self) -> list[str]:
-        """Make the slot the current directory, and make it first if necessary; return its files."""
+        """Change into the slot, creating it if necessary; return the names of its files."""
         try:
             os.chdir(self.path)
         except FileNotFoundError:
-            # Only the slot and the folder above it are made: if somebody has moved the job
-            # directory away, it must not come back.
+            # Create only the slot and its parent: if the job directory was moved away, it must not
+            # be recreated.
             try:
                 os.mkdir(os.path.dirname(self.path))
             except FileExistsError:
-                pass  # it was made for another slot
+                pass  # already created for another slot
             os.mkdir(self.path)
             os.chdir(self.path)
         return os.listdir(".")
 
     def add_stderr(self, data: bytes) -> int:
-        """Keep *data*, which the slave wrote to stderr; return how many bytes it wrote so far."""
+        """Store *data* from the slave's stderr; return the total number of bytes so far."""
         room = max(0, KEPT_STDERR_BYTES - self.stderr_size)
         self.stderr_size += len(data)
         if room:
             self._write_stderr(data[:room])
-        self._stderr_end = (self._stderr_end + data[room:])[-KEPT_STDERR_BYTES:]
+        self._stderr_tail = (self._stderr_tail + data[room:])[-KEPT_STDERR_BYTES:]
         return self.stderr_size
 
     def _write_stderr(self, data: bytes) -> None:
@@ -113,17 +115,17 @@ class Slot:
             pass  # the disk is full: the result matters more than its stderr
 
     def close_stderr(self) -> None:
-        """Write what is kept of the end of stderr."""
+        """Append the buffered end of stderr to the file, and close it."""
         if self._stderr_file >= 0:
-            left_out = self.stderr_size - KEPT_STDERR_BYTES - len(self._stderr_end)
+            left_out = self.stderr_size - KEPT_STDERR_BYTES - len(self._stderr_tail)
             if left_out > 0:
                 self._write_stderr(_LEFT_OUT_LINE % left_out)
-            self._write_stderr(self._stderr_end)
+            self._write_stderr(self._stderr_tail)
             os.close(self._stderr_file)
             self._stderr_file = -1
 
     def disk_usage(self) -> int:
-        """Return the bytes of disk that the slot's files take, except in folders closed to us."""
+        """Return the disk space used by the slot in bytes, skipping unreadable folders."""
         blocks = 0
         folders = ["."]
         while folders:
@@ -134,8 +136,8 @@ class Slot:
                         if entry.is_dir(follow_symlinks=False):
                             folders.append(entry.path)
             except OSError:
-                continue  # the slave has removed the folder, or taken our permissions away
-        return blocks * 512
+                continue  # the slave removed the folder or our permissions
+        return blocks * _STAT_BLOCK_BYTES
 
     def output_size(self) -> int | None:
         """Return the size of the output in bytes; None if there is none."""
@@ -148,7 +150,7 @@ class Slot:
     def refused_output_size(self) -> int | None:
         """Return the size of an output that was too big to return; None if there was none.
 
-        The slave notes the size in a file.  If something else is in that file, the size is 0.
+        The slave writes that size to a marker file.  If the file is unreadable, the size is 0.
         """
         try:
             descriptor = os.open(
@@ -165,9 +167,9 @@ class Slot:
 
 
 def has_begun(slot: str, sent: float) -> bool:
-    """Whether the instance that was *sent* at this time is the last one that began in *slot*.
+    """Whether the instance with this *sent* time is the last one that started in *slot*.
 
-    It is not if *sent* is 0, which stands for an unknown time.
+    A *sent* of 0 stands for an unknown time, and never matches.
     """
     try:
         input_time = os.stat(f"{slot}/{INPUT}", follow_symlinks=False).st_mtime
@@ -180,7 +182,7 @@ def _remove(path: str) -> None:
     try:
         os.unlink(path)
     except OSError:
-        from pyboinc.removal import remove
+        from pyboinc.removal import remove  # imported late: unlink() usually suffices
 
         remove(path)
 
@@ -193,7 +195,7 @@ def _blocks_of(entry: os.DirEntry[str]) -> int:
 
 
 def read_printed(slot: str) -> bytes:
-    """Return the end of what was printed in *slot* by a fork of the user's program."""
+    """Return the end of what a fork of the user's program printed in *slot*."""
     printed = b""
     for name in PRINTED_FILES:
         try:
@@ -201,16 +203,16 @@ def read_printed(slot: str) -> bytes:
                 file.seek(max(0, os.fstat(file.fileno()).st_size - _MAX_PRINTED_BYTES))
                 printed += file.read(_MAX_PRINTED_BYTES)
         except OSError:
-            continue  # it is another kind of job, or it was ended before it had begun
+            continue  # another kind of job, or one that was killed before it started
     return printed
 
 
 def read_stderr(slot: str) -> str:
-    """Return what is kept of a slave's stderr; "" if it wrote nothing."""
-    from pyboinc import disk  # here, because the keeper imports this file and does not need disk
+    """Return the stored stderr of the slave in *slot*; "" if it wrote nothing."""
+    from pyboinc import disk  # imported late: the keeper loads this module but not `disk`
 
     try:
         data = disk.read_bounded(f"{slot}/{STDERR}", _MAX_STDERR_FILE_BYTES)
-    except (OSError, RejectedResult):  # whatever a slave has made of its slot
+    except (OSError, RejectedResult):  # a slave may have done anything to its slot
         return ""
     return data.decode("utf-8", "replace")

@@ -1,9 +1,9 @@
-"""Hands instances to an emulated computer, and reports how each ended.
+"""The interface to one emulated computer: starts jobs on it, and reports how they ended.
 
-A worker runs instances one after the other, each in a process of its own.  There are two processes
-behind it.  The keeper (:mod:`pyboinc.worker.keeper`) lets nothing outlive this process.  The fork
-server (:mod:`pyboinc.worker.forkserver`) starts the slaves.  This side only sends them
-:class:`RunRequest` and receives :class:`EndedInstance`, over one socket.
+An *instance* is one execution of a job, and the *slave* is the process that runs it.  A worker runs
+instances one at a time, with two helper processes: the keeper (:mod:`pyboinc.worker.keeper`)
+supervises and cleans up, and the fork server (:mod:`pyboinc.worker.forkserver`) starts the slaves.
+This module only sends :class:`RunRequest` and receives :class:`EndedInstance`, over one socket.
 """
 
 from __future__ import annotations
@@ -34,11 +34,10 @@ _PACKAGE_PARENT = Path(pyboinc.__file__).parents[1]
 class EndedInstance:
     """How an instance ended, after ``elapsed`` seconds.
 
-    If a signal has ended it, ``signal`` is true, and ``exit_status`` is the signal's number.  If
-    the worker has ended it, ``reason`` says why: "time limit", "memory limit", "disk limit",
-    "output too big", "stderr flood", "killed" or "worker died".  An instance that was "taken back"
-    has not begun.  If it has exceeded a limit of memory or disk, ``used`` is how many bytes it
-    took.
+    If a signal killed it, ``signal`` is true and ``exit_status`` is the signal number.  If the
+    worker ended it, ``reason`` is "time limit", "memory limit", "disk limit", "output too big",
+    "stderr flood", "killed" or "worker died"; "taken back" means that it never started.  If it
+    exceeded a memory or disk limit, ``used`` is the number of bytes it used.
     """
 
     name: str
@@ -50,18 +49,17 @@ class EndedInstance:
 
 
 class Worker:
-    """One emulated computer: it runs instances in the order in which they were started.
+    """One emulated computer, which runs instances in the order in which they are submitted.
 
-    With the ``isolation`` "fork", each slave is a fork of a server that has imported the modules
-    ``preload``.  With "spawn", it is a fresh interpreter.  If those modules start threads, the
-    server can't fork safely, and spawns instead.  So the attribute ``isolation`` may change.
-    Slaves do not find the files in ``job_directory``, even if that is in PYTHONPATH, but only what
-    was packed.
+    With *isolation* "fork", each slave is forked from a server that has imported the *preload*
+    modules; with "spawn", it is a new interpreter.  If those modules start threads, forking is
+    unsafe, and the ``isolation`` attribute changes to "spawn".  Slaves can import only the files in
+    their archive, not those in *job_directory*, even if it is on PYTHONPATH.
 
-    When :meth:`fileno` is readable, call :meth:`reports`.  ``is_ready`` says whether this worker
-    has been able to start slaves.
+    Call :meth:`reports` when :meth:`fileno` is readable.  ``is_ready`` becomes true once the worker
+    can start slaves.
 
-    All processes behind a worker end with the process that made it, even if that is killed.
+    All of a worker's processes exit with the process that created it, even if that one is killed.
     """
 
     def __init__(
@@ -95,7 +93,7 @@ class Worker:
         return self._channel.fileno()
 
     def start(self, request: RunRequest) -> None:
-        """Run an instance when the earlier ones have ended."""
+        """Queue an instance, to run after those submitted before it."""
         if request.archive not in self._unpacked:
             slave_program.unpack(request.archive, request.program_folder)
             self._unpacked.add(request.archive)
@@ -103,7 +101,7 @@ class Worker:
         self._channel.send(("run", vars(request)))
 
     def kill(self, name: str) -> None:
-        """End the instance *name*, also if it still waits; it is reported as "killed"."""
+        """Kill the instance *name*, whether running or waiting; it is reported as "killed"."""
         self._channel.send(("kill", name))
 
     def take_back(self) -> None:
@@ -113,9 +111,9 @@ class Worker:
     def reports(self) -> list[EndedInstance]:
         """Return the instances that have ended since the last call, without waiting.
 
-        If the processes behind this worker have died, :meth:`alive` returns False afterwards.  The
-        instance that was running may have killed them, so its reason is "worker died".  Those that
-        waited behind it are "taken back".
+        If the worker's processes have died, :meth:`alive` returns False afterwards.  The running
+        instance, which may have killed them, is reported as "worker died", and the waiting
+        instances as "taken back".
         """
         messages = self._channel.receive() if self.alive() else None
         if messages is None:
@@ -152,16 +150,16 @@ class Worker:
         return self._channel.fileno() >= 0
 
     def check_system(self, stderr: str) -> None:
-        """Raise :class:`BackendError` if this worker died because the system failed it.
+        """Raise :class:`BackendError` if this worker died of an operating system error.
 
-        *stderr* is that of the last instance.  If the worker died while it ran that, the last line
-        says why.
+        *stderr* is that of the last instance; if the worker died while running it, the last line
+        gives the cause.
         """
         if self._keeper.returncode == EXIT_SYSTEM_FAILED:
             last_line = stderr.rstrip("\n").rpartition("\n")[2]
             cause = ", as they said above"
             if last_line.startswith(END_MESSAGE_START) and last_line.isprintable():
-                # It must be printable, because a slave may write anything.
+                # isprintable() guards against control characters: a slave can write anything.
                 cause = f": {last_line.removeprefix(END_MESSAGE_START)}"
             raise BackendError(
                 f"the processes that run slaves fail{cause}; nothing is lost: mend that and run "
@@ -169,11 +167,11 @@ class Worker:
             )
 
     def close(self) -> None:
-        """End everything behind this worker, and wait until it has."""
+        """Shut down all of this worker's processes, and wait for them to exit."""
         self._channel.end()
         self._keeper.wait()
 
     def release_in_fork(self) -> None:
-        """Release this worker in a fork of the process that made it, without ending it there."""
+        """In a fork of the owning process: drop this worker without shutting it down."""
         self._channel.close()
-        self._keeper.returncode = 0  # it is no child of this process, which can't wait for it
+        self._keeper.returncode = 0  # the keeper is not our child, so we can't wait for it

@@ -1,7 +1,8 @@
-"""The fault ``wrong``: changes one value in an output to a plausible wrong one.
+"""Implements the injected fault ``wrong``: makes one value in a job's output plausibly wrong.
 
 A *leaf* is a value that can be changed directly, such as a number or a numeric array.  Containers
-and other objects have *parts*.  The salt chooses a path through the parts down to a leaf.
+and other objects have *parts*.  The *salt*, an integer chosen by the emulator, selects a path
+through the parts down to a leaf, and the *step* by which that leaf changes.
 """
 
 from __future__ import annotations
@@ -13,30 +14,27 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-_WRONG_VALUES = 1009
-"""How many wrong values there are for one right one, before they repeat.
-
-These are more than a job has instances, and few enough to keep wrong values near the right one.
-"""
+_STEP_COUNT = 1009
+"""The number of distinct steps: more than a job has attempts, yet few enough to stay plausible."""
 
 
 def make_wrong(output: Any, salt: int) -> Any:
     """Return a copy of *output* with one leaf changed; *output* itself if it has no leaf.
 
-    Different salts give different outputs, unless there are few other values, as for a bool.  Each
-    part of a value is chosen as often as the others, however much it holds.
+    Different salts give different outputs, unless the type has few values, as ``bool`` does.  All
+    parts of a value are equally likely to be chosen, regardless of their size.
     """
     if not _has_leaf(output, {}):
         return output
-    import copy  # few slaves need it
+    import copy  # imported late: few jobs need it
 
     return _change_leaf(copy.deepcopy(output), salt, {})
 
 
 def _change_leaf(value: Any, salt: int, ancestors: dict[int, Any]) -> Any:
-    """Return *value* with one leaf changed, in place if possible; cycles end at *ancestors*."""
+    """Return *value* with one leaf changed, in place if possible; *ancestors* breaks cycles."""
     if change := _changer_for(value):
-        return change(value, 1 + salt % _WRONG_VALUES)
+        return change(value, 1 + salt % _STEP_COUNT)
     ancestors = {**ancestors, id(value): value}
     parts = _parts_of(value)
     keys = [key for key, part in parts.items() if _has_leaf(part, dict(ancestors))]
@@ -45,7 +43,7 @@ def _change_leaf(value: Any, salt: int, ancestors: dict[int, Any]) -> Any:
 
 
 def _has_leaf(value: Any, visited: dict[int, Any]) -> bool:
-    """Whether *value* is or holds a leaf; *visited* has the values to skip, by their IDs."""
+    """Whether *value* is or contains a leaf; *visited* holds the values to skip, by ``id``."""
     if _changer_for(value):
         return True
     if id(value) in visited:
@@ -74,7 +72,7 @@ def _parts_of(value: Any) -> dict[Any, Any]:
 
 def _attributes_of(value: Any) -> dict[str, Any]:
     if isinstance(value, type) or _is_instance(value, "enum", "Enum"):
-        return {}  # copies share them with the right output
+        return {}  # deepcopy shares these with the original output
     names = list(getattr(value, "__dict__", ()))
     for base in type(value).__mro__:
         slots = vars(base).get("__slots__", ())
@@ -83,7 +81,7 @@ def _attributes_of(value: Any) -> dict[str, Any]:
 
 
 def _replace_part(value: Any, key: Any, part: Any) -> Any:
-    """Return *value* with another *part* at *key*; it is changed in place if possible."""
+    """Return *value* with *part* stored at *key*, modifying it in place if possible."""
     if isinstance(value, tuple | set | frozenset):
         items = {**_parts_of(value), key: part}.values()
         make = getattr(type(value), "_make", type(value))  # a named tuple has _make
@@ -91,7 +89,7 @@ def _replace_part(value: Any, key: Any, part: Any) -> Any:
     if _is_instance(value, "pandas", "Series"):
         try:
             return type(value)(part, value.index, dtype=value.dtype, name=value.name)
-        except (TypeError, ValueError):  # a half among whole numbers, say
+        except (TypeError, ValueError):  # the new values don't fit the dtype, e.g. 0.5 in int
             return type(value)(part, value.index, name=value.name)
     if _is_instance(value, "pandas", "DataFrame"):
         value.isetitem(key, part)
@@ -115,7 +113,7 @@ def _is_numpy(value: Any) -> bool:
 
 
 def _changer_for(value: Any) -> Callable[[Any, int], Any] | None:
-    """Return the function that changes *value*; None if it is no leaf."""
+    """Return the function that changes *value*; None if *value* is not a leaf."""
     for base in type(value).__mro__:
         if change := _CHANGERS.get(f"{base.__module__}.{base.__qualname__}"):
             return change if _has_other_values(value) else None
@@ -123,7 +121,7 @@ def _changer_for(value: Any) -> Callable[[Any, int], Any] | None:
 
 
 def _has_other_values(value: Any) -> bool:
-    """Whether there is another value of the same kind."""
+    """Whether *value* can be changed; an empty array or a one-member enum, for example, can't."""
     if _is_numpy(value):
         return bool(value.size) and value.dtype.kind in "biufcSUmM"
     if hasattr(type(value), "__members__"):
@@ -137,6 +135,7 @@ def _other_member(value: Any, step: int) -> Any:
 
 
 def _other_float(value: float, step: int) -> float:
+    """Scale *value* up by roughly 1 to 97 %, or down if that would overflow."""
     if value - value != 0 or value == 0:  # infinite, NaN or zero: nothing to scale
         return step / 8
     other = value * (1 + 0.01 * (1 + step % 97) + 1e-7 * step)
@@ -144,6 +143,7 @@ def _other_float(value: float, step: int) -> float:
 
 
 def _other_text(value: str, step: int) -> str:
+    """Replace one character: a digit by another digit, anything else by a letter."""
     if not value:
         return "x" * (1 + step % 9)
     index = step % len(value)
@@ -171,16 +171,17 @@ def _other_time(value: Any, step: int) -> Any:
 
 
 def _other_array(value: Any, step: int) -> Any:
+    """Return a copy of a NumPy array with one element changed."""
     flat = value.reshape(-1).copy()
     index = step % flat.size
-    kind = flat.dtype.kind
+    kind = flat.dtype.kind  # b: bool, f: float, c: complex, S: bytes, U: str
     if kind == "b":
         flat[index] = not flat[index]
     elif kind in "fc":
         flat[index] = flat[index] * 1.25 + step if abs(flat[index]) < 1e30 else step
     elif kind in "SU":
         raw = flat[index : index + 1].view("u1" if kind == "S" else "u4")
-        raw[0] = 97 + (int(raw[0]) - 97 + 1 + step % 25) % 26
+        raw[0] = ord("a") + (int(raw[0]) - ord("a") + 1 + step % 25) % 26
     else:
         raw = flat[index : index + 1].view(f"u{flat.dtype.itemsize}")
         raw[0] ^= 1 + step % 127
@@ -203,4 +204,4 @@ _CHANGERS: dict[str, Callable[[Any, int], Any]] = {
     "numpy.ndarray": _other_array,
     "numpy.generic": lambda value, step: _other_array(value.reshape(1), step)[0],
 }
-"""The functions that change a value, by its class or the first of its bases that is here."""
+"""The function that changes a leaf, by class name; the first match in the MRO is used."""
