@@ -46,7 +46,7 @@ def decode_exception(encoded: tuple[Any, ...], decode: Callable[[bytes], Any]) -
     if type(arguments) is bytes:
         decoded = decode(arguments)
         if type(decoded) is not tuple or tuple(map(type, decoded)) != (tuple, dict):
-            raise RejectedResult("an exception that is none")
+            raise RejectedResult("it contains a malformed exception")
         arguments, attributes = decoded
     arguments = tuple(
         decode_exception(item, decode) if _is_encoded_exception(item) else item
@@ -100,4 +100,4 @@ def check_output(output: Any) -> None:
         raise RejectedResult("it is not what a function's slave returns")
     for number, item in output[1].items():
         if type(number) is not int or not _is_encoded_exception(item):
-            raise RejectedResult("an exception that is none")
+            raise RejectedResult("it contains a malformed exception")
