@@ -1,9 +1,9 @@
-"""The served project: the emulated one, with real BOINC clients that come over HTTP.
+"""The served backend: the emulated project, opened to real BOINC clients over HTTP.
 
-This module is the master's end.  The project's process (:mod:`.server`) is the emulator's, with a
-web server (:mod:`.web_server`) and a scheduler that speaks BOINC's protocol (:mod:`.scheduler`).
-If PyBOINC starts clients itself, another process keeps them running (:mod:`.client_keeper`), so
-that they outlive a project that is killed.
+This module is the side used by the master (the user's program).  The server process
+(:mod:`.server`) extends the emulator's with a web server (:mod:`.web_server`) and a BOINC scheduler
+(:mod:`.scheduler`).  Clients that PyBOINC starts itself are supervised by a separate process, the
+*keeper* (:mod:`.client_keeper`), so that they survive a killed server.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from dataclasses import asdict, dataclass
 from importlib.util import find_spec
 from pathlib import Path
 from shutil import which
+from stat import S_IXOTH
 from typing import Any
 
 from pyboinc.backends.local import LocalBackend
@@ -31,21 +32,20 @@ from pyboinc.worker import processes
 _NEEDED_PACKAGES = ("aiohttp", "cryptography")
 
 SNAPSHOT = "local/page.html"
-"""The file in ``.pyboinc`` in which a server that ends saves the last state of its page."""
+"""The file, relative to ``.pyboinc``, in which the server saves its web page on shutdown."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServedOptions(ServerOptions):
-    """The options of an emulated project, and those that only a served project has.
+    """The emulator's options, plus those of a project that serves BOINC clients.
 
-    *clients* is how many clients PyBOINC starts itself.  If the project *is_open*, people may
-    attach others.  *app* is the application whose versions ``pyboinc build`` has made.
-    *signing_key* is the private key that signs slaves' archives, if it is not the project's own.
-    *public_url* is the address of a proxy that leads clients here.  *tls_files* are the
-    certificate and the private key for HTTPS.
+    *clients* is the number of clients that PyBOINC starts itself; if the project *is_open*, people
+    may attach more.  *app* names the application built by ``pyboinc build``.  *signing_key* is the
+    path of the key that signs code archives (default: the project's own key).  *public_url* is the
+    URL of a reverse proxy.  *tls_files* are the certificate and the private key for HTTPS.
 
-    A server that outlives its masters gets two descriptors.  *listener* is a socket that is bound
-    already.  *lifeline* is one end of a connection: the server ends when the other end is closed.
+    A server that outlives its masters inherits two descriptors: *listener*, an already bound
+    socket, and *lifeline*, a connection whose closing tells the server to exit.
     """
 
     host: str = "127.0.0.1"
@@ -71,7 +71,7 @@ class ServedBackend(LocalBackend):
         self._client_program = _find_client_program() if settings.boinc_clients else ""
         self._client_keeper: subprocess.Popen[bytes] | None = None
         self._server_address: dict[str, Any] = {}
-        """The server's URLs, and account keys for clients (``serving`` in ``served/server.py``)."""
+        """The server's URLs and account keys: the ``serving`` message of :mod:`.server`."""
         self._has_printed_address = False
 
     def options(self) -> ServedOptions:
@@ -101,7 +101,7 @@ class ServedBackend(LocalBackend):
         )
 
     def start(self) -> None:
-        """Let the hosts begin, and start the clients."""
+        """Let the emulated hosts start working, and start the BOINC clients."""
         super().start()
         if self._settings.serve is not None:
             self.print_address()
@@ -114,7 +114,7 @@ class ServedBackend(LocalBackend):
         super()._handle_message(message)
 
     def set_address(self, address: dict[str, Any]) -> None:
-        """Remember where the server is; if it has moved, start the clients again."""
+        """Store the server's address, and restart the clients if it has changed."""
         has_moved = self._client_keeper is not None and self._server_address != address
         self._server_address = address
         if has_moved:
@@ -122,7 +122,7 @@ class ServedBackend(LocalBackend):
             self.start_clients()
 
     def print_address(self) -> None:
-        """Print once where clients find the project."""
+        """Print the project's URL and how to attach a client, once only."""
         if self._settings.quiet or self._has_printed_address:
             return
         self._has_printed_address = True
@@ -142,7 +142,7 @@ class ServedBackend(LocalBackend):
             )
 
     def start_clients(self) -> None:
-        """Start the clients that the user wants, if they do not run yet."""
+        """Start the requested BOINC clients, unless they are already running."""
         if not self._settings.boinc_clients or self._client_keeper is not None:
             return
         keeper_settings = {
@@ -158,12 +158,12 @@ class ServedBackend(LocalBackend):
             stdout=subprocess.DEVNULL,
         )
         assert self._client_keeper.stdin is not None
-        with suppress(BrokenPipeError):  # if the keeper has died at once, it has said why
+        with suppress(BrokenPipeError):  # a keeper that died at once has printed the reason
             self._client_keeper.stdin.write(json.dumps(keeper_settings).encode() + b"\n")
             self._client_keeper.stdin.flush()
 
     def stop_clients(self) -> None:
-        """Stop the clients by closing the pipe to their keeper, and wait until they have ended."""
+        """Stop the clients by closing the pipe to their keeper, and wait for it to exit."""
         keeper, self._client_keeper = self._client_keeper, None
         if keeper is not None and keeper.stdin is not None:
             with suppress(OSError):
@@ -171,7 +171,7 @@ class ServedBackend(LocalBackend):
             keeper.wait()
 
     def close(self) -> None:
-        """Stop the clients and the project; the batch can be continued later."""
+        """Stop the clients and the server; the batch can be resumed later."""
         self.stop_clients()
         had_own_server = self._server is not None and not self._server.is_shared
         super().close()
@@ -179,18 +179,18 @@ class ServedBackend(LocalBackend):
             self.print_snapshot_path()
 
     def print_snapshot_path(self) -> None:
-        """Print where the server has saved its page, if the page's address was printed."""
+        """Print the path of the saved web page, if the live page's URL was printed earlier."""
         path = self._directory.state / SNAPSHOT
         if self._has_printed_address and path.exists():
             say(f"pyboinc: the last state of the project's page is in {path}")
 
 
 _FOLDERS_HIDDEN_FROM_SERVICES = {Path("/home"), Path("/root"), Path("/run/user")}
-"""By systemd's ``ProtectHome``."""
+"""Directories that systemd's ``ProtectHome`` hides from services."""
 
 
 def check_installed() -> None:
-    """Raise :class:`ConfigurationError` if a package is missing that a served project needs."""
+    """Raise :class:`ConfigurationError` if a package needed for serving is missing."""
     missing = [name for name in _NEEDED_PACKAGES if find_spec(name) is None]
     if missing:
         raise ConfigurationError(
@@ -212,10 +212,10 @@ def _find_client_program() -> str:
 def _other_users_can_start(program: str) -> bool:
     """Whether a client that runs as another user can start *program*.
 
-    Other users often can't enter a home directory, and a client that is a service sees none at all.
+    Home directories are often closed to other users, and invisible to a systemd service.
     """
-    paths = Path(program).absolute(), Path(program).resolve()  # it may be a link to elsewhere
-    places = {place for path in paths for place in (path, *path.parents)}
-    if not places.isdisjoint(_FOLDERS_HIDDEN_FROM_SERVICES):
+    paths = Path(program).absolute(), Path(program).resolve()  # the program may be a symlink
+    components = {component for path in paths for component in (path, *path.parents)}
+    if not components.isdisjoint(_FOLDERS_HIDDEN_FROM_SERVICES):
         return False
-    return all(place.stat().st_mode & 0o001 for place in places)
+    return all(component.stat().st_mode & S_IXOTH for component in components)

@@ -1,14 +1,13 @@
-"""Checks who may use a route of the served project; each route has its audience.
+"""Access control for the routes of the project's web server.
 
-If only this computer can reach the project, all of its users may use it.  But web pages that they
-read must not use it, and a browser sends the requests of a page to any address.  Three headers show
-whether another page has sent a request:
+A *private* project is reachable only from this computer, and open to all local users.  It must
+still reject requests made by foreign web pages open in a local browser.  Three headers reveal them:
 
-* ``Host``: the page can let its own name lead to 127.0.0.1 (DNS rebinding).  Then this header has
-  that name, and not an address.
-* ``Origin`` and ``Sec-Fetch-Site``: in these, browsers say which page has sent the request.
+* ``Host`` holds the foreign page's domain instead of a loopback address if that page resolves its
+  own name to 127.0.0.1 (DNS rebinding).
+* ``Origin`` and ``Sec-Fetch-Site`` are set by browsers to identify the requesting page.
 
-If other computers can reach the project, people and clients need the key of an account.  Clients
+If other computers can reach the project, people and BOINC clients need an account key.  Clients
 also need a certificate for each upload, and the secret URL of each input.
 """
 
@@ -26,6 +25,7 @@ from pyboinc.backends.served.connections import Handler
 from pyboinc.backends.served.served_project import ServedProject
 
 COOKIE = "pyboinc_key"
+_MAX_AGE = 10**7  # seconds, almost four months
 
 
 class Audience(Enum):
@@ -38,7 +38,7 @@ class Audience(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A path of the web server, with its methods, its handler, and those who may use it."""
+    """A URL path with its space-separated HTTP *methods*, its handler and its audience."""
 
     methods: str
     path: str
@@ -47,14 +47,14 @@ class Route:
 
 
 def add_routes(app: web.Application, project: ServedProject, routes: Iterable[Route]) -> None:
-    """Add *routes* to *app*, and let each answer only its audience."""
+    """Add *routes* to *app*, each restricted to its audience."""
     for route in routes:
         for method in route.methods.split():
             app.router.add_route(method, route.path, _guard_handler(project, route))
 
 
 def key_of(request: web.Request, cookie: str) -> str:
-    """Return the key that *request* has in this *cookie*, or as a bearer token."""
+    """Return the key that *request* carries in *cookie* or as a bearer token."""
     key = request.cookies.get(cookie) or request.headers.get("Authorization", "")
     return key.removeprefix("Bearer ")
 
@@ -62,29 +62,29 @@ def key_of(request: web.Request, cookie: str) -> str:
 def set_key_cookie(
     request: web.Request, response: web.Response, cookie: str, key: str, path: str = "/"
 ) -> None:
-    """Let the browser that has sent *request* keep *key*, out of the reach of scripts."""
+    """Store *key* in a browser cookie that scripts can't read."""
     is_https = request.headers.get("Origin", "").startswith("https:")
     response.set_cookie(
-        cookie, key, path=path, httponly=True, samesite="Strict", secure=is_https, max_age=10**7
+        cookie, key, path=path, httponly=True, samesite="Strict", secure=is_https, max_age=_MAX_AGE
     )
 
 
 def _guard_handler(project: ServedProject, route: Route) -> Handler:
     needs_key = route.audience is Audience.READERS
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def guarded_handler(request: web.Request) -> web.StreamResponse:
         if project.is_private:
             _refuse_web_pages(request, route.audience, project.url)
         elif needs_key and not project.registry.is_key(key_of(request, COOKIE)):
             raise web.HTTPUnauthorized(text="the key of an account is wanted\n")
         return await route.handler(request)
 
-    return answer
+    return guarded_handler
 
 
 def _refuse_web_pages(request: web.Request, audience: Audience, url: str) -> None:
-    """Raise if another page than the project's own, which is at *url*, has sent *request*."""
-    public = url.removesuffix(urlsplit(url).path)  # a proxy may have replaced the header Host
+    """Raise 403 if *request* comes from a web page other than the project's own at *url*."""
+    public_origin = url.removesuffix(urlsplit(url).path)  # a proxy may have rewritten Host
     host = request.headers.get("Host", "")
     if not is_loopback(host):
         raise web.HTTPForbidden(text="ask for this server by its address\n")
@@ -95,7 +95,7 @@ def _refuse_web_pages(request: web.Request, audience: Audience, url: str) -> Non
         and request.method != "POST"
         and request.headers.get("Sec-Fetch-Mode") == "navigate"
     )
-    own_origins = (f"{request.scheme}://{host}".lower(), public)
+    own_origins = (f"{request.scheme}://{host}".lower(), public_origin)
     has_other_origin = origin is not None and origin.lower() not in own_origins
     is_cross_site = site not in ("none", "same-origin") and not follows_link
     if has_other_origin or is_cross_site:

@@ -1,14 +1,13 @@
-"""The accounts and the hosts of the served project.
+"""The registry of volunteer accounts and of the hosts (computers) that run BOINC clients.
 
-They are held in memory, and in tables of the emulated project's database.  The next commit writes a
-change, and only then the client gets its answer.
+Both are kept in memory and in the project's database.  A change is written by the next commit,
+before the client gets its reply.
 
-Each client that PyBOINC starts itself has an account of its own.  So no other client can report its
-results, and the project notices when the client begins again without its files.
+Each client that PyBOINC starts itself has its own account, so that no other client can report its
+results, and the project notices when it restarts with an empty directory.
 
-If there are too many accounts, the project forgets the oldest one of a person that no host uses.
-If there are too many hosts, it forgets the one without work that has been silent the longest.  A
-host or person that comes back after that is a new one.
+When a table is full, the registry evicts the oldest personal account without hosts, or the idle
+host that has been silent longest.  An evicted host or person that returns is treated as new.
 """
 
 from __future__ import annotations
@@ -25,15 +24,15 @@ from pyboinc.backends.served.scheduler_request import Request
 MAX_ACCOUNTS = MAX_HOSTS = 10_000
 
 HOST_PREFIX = "boinc-"
-"""The beginning of a real host's name; an emulated one is called ``host-N``."""
+"""The prefix of a real host's name; emulated hosts are called ``host-N``."""
 
 
 @dataclass(slots=True)
 class Account:
     """A volunteer's account; BOINC calls its *key* the authenticator.
 
-    If the account is for a client that PyBOINC starts, *client* is the number of that client, and
-    otherwise 0.  *password* is the MD5 that clients make of the password and the e-mail address.
+    *client* is the number of the PyBOINC-started client that owns the account, or 0.  *password* is
+    the MD5 that clients compute from the password and the e-mail address.
     """
 
     id: int
@@ -47,7 +46,11 @@ class Account:
 
 @dataclass(slots=True)
 class Host:
-    """A client's computer, as it describes itself; times in seconds since the epoch."""
+    """A client's computer, as it describes itself.
+
+    *cpid* is BOINC's cross-project ID, *rpc_seqno* the client's request counter, and *last_rpc* the
+    time of its latest request (seconds since the epoch).
+    """
 
     id: int
     account: int
@@ -61,12 +64,12 @@ class Host:
 
     @property
     def name(self) -> str:
-        """What the host is called in results and reports."""
+        """The host's name in results and reports."""
         return f"{HOST_PREFIX}{self.id}"
 
     @property
     def description(self) -> str:
-        """The system and the platform of the host, as people read them."""
+        """The operating system and platform, for display."""
         return " ".join(filter(None, [self.system, self.platform]))
 
 
@@ -101,10 +104,10 @@ class Registry:
         self.hosts = {row[0]: Host(*row) for row in hosts}
         self._accounts_by_key = {account.key: account for account in self.accounts.values()}
 
-    # Values of the project itself.
+    # A key-value store for the project's own state.
 
     def load_or_store(self, name: str, default: str) -> str:
-        """Return the value that is stored as *name*; if there is none yet, store *default*."""
+        """Return the value stored under *name*, first storing *default* if there is none."""
         if name not in self._values:
             self.store_value(name, default)
         return str(self._values[name])
@@ -119,26 +122,25 @@ class Registry:
         return self._accounts_by_key.get(key)
 
     def is_key(self, text: str) -> bool:
-        """Whether *text* is the key of an account; the time that this takes reveals no key."""
+        """Whether *text* is an account key; compares in constant time."""
         return any(same_secret(text, key) for key in list(self._accounts_by_key))
 
     def account_with_email(self, email: str) -> Account | None:
-        """Return the account with this e-mail address."""
         for account in self.accounts.values():
             if account.email and account.email == email.lower():
                 return account
         return None
 
     def find_or_add_client_account(self, client: int) -> Account:
-        """Return the account for client number *client*; people's own clients share number 0."""
+        """Return the account for client number *client*; volunteers' clients share number 0."""
         for account in self.accounts.values():
             if account.client == client and not account.email:
                 return account
         return self._add_account(f"client {client}" if client else "volunteer", client=client)
 
     def add_account_of_person(self, name: str, email: str, password: str) -> Account | None:
-        """Make an account for a person; return None if there are too many, and all are in use."""
-        if len(self.accounts) >= MAX_ACCOUNTS and not self._forget_account():
+        """Create a personal account; return None if the table is full and all are in use."""
+        if len(self.accounts) >= MAX_ACCOUNTS and not self._evict_account():
             return None
         return self._add_account(name, email=email.lower(), password=password)
 
@@ -158,8 +160,8 @@ class Registry:
         self._emulator.add_to_commit(("account", account.id), _UPSERT_ACCOUNT, astuple(account))
         return account
 
-    def _forget_account(self) -> bool:
-        """Forget the first account of a person that no host uses; False if there is none."""
+    def _evict_account(self) -> bool:
+        """Evict the oldest personal account without hosts; return False if there is none."""
         in_use = {host.account for host in self.hosts.values()}
         for account in self.accounts.values():
             if account.email and account.id not in in_use:
@@ -178,9 +180,9 @@ class Registry:
     def find_or_add_host(
         self, account: Account, request: Request, has_work: Callable[[Host], bool]
     ) -> Host | None:
-        """Return the host that has sent *request*, with its description from there.
+        """Return the host that sent *request*, after updating its description.
 
-        Return None if the host is new, but there are too many hosts, and each of them *has_work*.
+        Return None if the host is new, the table is full, and no idle host can be evicted.
         """
         host = self._find_known_host(account, request) or self._add_host(account, has_work)
         if host is not None:
@@ -188,12 +190,12 @@ class Registry:
         return host
 
     def _find_known_host(self, account: Account, request: Request) -> Host | None:
-        """Return the host that has sent *request*; None if it is new.
+        """Return the host that sent *request*, or None if it is new.
 
-        A client counts its requests.  If the number is lower than before, its files were copied to
-        another computer, which is a new host; or the client was killed before it could write them.
-        A killed client still has the same CPID, and keeps its results; BOINC's own server would
-        take it for a new host.
+        A request counter that went backwards has two possible causes.  Either the client's files
+        were copied to another computer, which is a new host, or the client was killed before saving
+        them.  A killed client keeps its CPID, so it is recognised and keeps its results (unlike on
+        BOINC's own server).
         """
         host = self.hosts.get(request.hostid)
         if host is None or host.account != account.id:
@@ -203,15 +205,15 @@ class Registry:
         return host if is_same else None
 
     def _add_host(self, account: Account, has_work: Callable[[Host], bool]) -> Host | None:
-        if len(self.hosts) >= MAX_HOSTS and not self._forget_host(has_work):
+        if len(self.hosts) >= MAX_HOSTS and not self._evict_host(has_work):
             return None
         host = Host(max(self.hosts, default=0) + 1, account.id)
         self.hosts[host.id] = host
         return host
 
-    def _forget_host(self, has_work: Callable[[Host], bool]) -> bool:
-        """Forget the host without work that has been silent the longest; False if there is none."""
-        newest_id = max(self.hosts)  # this host stays, so that no other one gets its ID
+    def _evict_host(self, has_work: Callable[[Host], bool]) -> bool:
+        """Evict the idle host that has been silent longest; return False if there is none."""
+        newest_id = max(self.hosts)  # never evicted, so that its ID is not reused
         idle = [host for host in self.hosts.values() if host.id != newest_id and not has_work(host)]
         if not idle:
             return False
@@ -225,7 +227,6 @@ class Registry:
         return [host for host in self.hosts.values() if host.account == account.id]
 
     def _store_description(self, host: Host, request: Request) -> None:
-        """Store how *host* describes itself in *request*."""
         host.cpid, host.rpc_seqno = request.cpid, request.rpc_seqno
         host.last_rpc = self._emulator.now()
         host.cpus, host.system = request.cpus, request.system

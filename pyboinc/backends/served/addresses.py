@@ -1,7 +1,7 @@
-"""Chooses the address at which the project is served, the same each time if possible.
+"""Chooses and binds the address on which the project serves BOINC clients.
 
-Clients know a project by its address, and always come back to the one to which they were attached.
-So the port is kept in a file, and used again.
+Clients identify a project by its URL and always return to the one they attached to, so the port is
+saved in a file and reused whenever possible.
 """
 
 from __future__ import annotations
@@ -21,18 +21,12 @@ from pyboinc.log import say
 _BACKLOG = 1024
 
 _HOST_HEADER = re.compile(r"([a-z0-9.-]+|\[[0-9a-f:.]+\])(?::[0-9]*)?", re.IGNORECASE | re.ASCII)
-"""A name or an address, and perhaps a port.
-
-It may be any port, because a tunnel may lead from another port to this server.
-"""
+"""A host name or address with an optional port; any port is accepted, to allow for tunnels."""
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where the project is served: the server listens at *host* and *port*.
-
-    If there is a proxy, clients elsewhere use its URL, *public_url*.
-    """
+    """The *host* and *port* the server listens on, and the *public_url* of its proxy, if any."""
 
     host: str
     port: int
@@ -41,13 +35,13 @@ class Address:
 
     @property
     def url(self) -> str:
-        """The URL for clients elsewhere."""
+        """The URL for remote clients."""
         scheme = "https" if self.has_certificate else "http"
         return self.public_url or f"{scheme}://{_host_in_url(self.host)}:{self.port}/"
 
     @property
     def local_url(self) -> str:
-        """The URL for the clients that are started here: without the proxy, and without TLS."""
+        """The URL for clients that PyBOINC starts itself, which bypass the proxy and TLS."""
         return f"http://{_host_in_url(self.host)}:{self.port}/"
 
     @property
@@ -65,7 +59,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether *host*, as in the header of a request, is localhost or a loopback address."""
+    """Whether *host*, the value of a Host header, names localhost or a loopback address."""
     match = _HOST_HEADER.fullmatch(host)
     name = match[1].strip("[]") if match else ""
     try:
@@ -75,10 +69,10 @@ def is_loopback(host: str) -> bool:
 
 
 def listen_for_clients(path: Path, host: str, port: int) -> socket.socket:
-    """Return a socket that listens at *host* and *port*, and keep the port in the file *path*.
+    """Return a socket listening on *host* and *port*, and save the port in the file *path*.
 
-    Port 0 stands for the port in that file.  If that is taken, this time the socket gets any free
-    port, and the file does not change.
+    Port 0 means the saved port.  If that port is taken, any free port is used for this run and the
+    file is left unchanged.
     """
     wanted_port = port or _read_port(path, host)
     try:
@@ -110,13 +104,13 @@ def _read_port(path: Path, host: str) -> int:
 
 
 def _host_in_url(host: str) -> str:
-    """Return the address of *host* in a URL for clients; they accept only one with a dot."""
+    """Format *host* for a URL; a wildcard address becomes this computer's outward address."""
     address = ipaddress.ip_address(host)
     if not address.is_unspecified:
         return f"[{host}]" if address.version == 6 else host
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
-            # This sends nothing, but lets the system choose the address that leads outside.
+            # Connecting a UDP socket sends nothing, but makes the OS pick the outgoing address.
             probe.connect(("192.0.2.1", 9))
             return str(probe.getsockname()[0])
         except OSError:
@@ -124,7 +118,7 @@ def _host_in_url(host: str) -> str:
 
 
 def listen_at(host: str, port: int) -> socket.socket:
-    """Return a socket that listens at this address; :class:`BackendError` if it is taken."""
+    """Return a socket listening on this address; raises :class:`BackendError` on failure."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:

@@ -1,9 +1,11 @@
-"""The app versions that clients get: those that ``pyboinc build`` has made, or a script.
+"""Provides app versions: the per-platform programs that BOINC clients download to run jobs.
+
+A version is either a generated shell script or a directory made by ``pyboinc build``::
 
     apps/pyboinc/1.0/x86_64-pc-linux-gnu/version.xml    describes the files beside it
 
-They are read in the same way as by BOINC's ``bin/update_versions``: version 1.10 has the number
-110.  Either ``version.xml`` or the beginning of the main program says which key the version trusts.
+As in BOINC's ``bin/update_versions``, version 1.10 gets the number 110.  A version runs only user
+code signed by one *trusted key*, named in ``version.xml`` or at the start of the main program.
 """
 
 from __future__ import annotations
@@ -21,18 +23,17 @@ from pyboinc.errors import ConfigurationError
 
 _PLATFORM = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 FILE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.+-]{0,199}", re.ASCII)
-"""The names that files of an app version may have."""
+"""The file names allowed in an app version."""
 
 _MAX_KEY_OFFSET = 4096
-"""A file names the key that it trusts within so many bytes from its beginning."""
+"""How many bytes at the start of a file are searched for the trusted key."""
 
 
 def make_script(public_key: str, python: str) -> bytes:
-    """Return a program that runs slaves which the holder of *public_key* has signed.
+    """Return a program that runs only code archives whose signature matches *public_key*.
 
-    It is a shell script with a zip file behind it.  The script runs the zip file with *python*, or
-    with ``python3`` if that is not possible: Debian's client, for example, runs as a user who can't
-    enter home directories.
+    The program is a shell script with a zip file appended.  It runs the zip file with *python*, and
+    falls back to ``python3``: Debian's client, for example, can't enter home directories.
     """
     arguments = '-I "$0" "$@"\n'
     quoted = shlex.quote(python)
@@ -42,9 +43,9 @@ def make_script(public_key: str, python: str) -> bytes:
 
 
 def built_versions(directory: Path, app: str) -> dict[Path, AppVersion]:
-    """Return the newest version of *app* for each platform, by the folder with its files.
+    """Return the newest version of *app* for each platform, keyed by its directory.
 
-    The files are not signed yet.  Raises ``ConfigurationError`` if any version is bad.
+    The files are not signed yet.  Raises ``ConfigurationError`` if any version is invalid.
     """
     newest_versions: dict[str, tuple[Path, AppVersion]] = {}
     for version in sorted(versions_in(directory / "apps" / app), key=lambda built: built.number):
@@ -62,10 +63,10 @@ def _read_version(app: str, version: Version, folder: Path) -> AppVersion:
     root = _read_version_xml(folder)
     file_elements = root.findall("file")
     files = [_read_file_element(folder, element) for element in file_elements]
-    are_main = [element.find("main_program") is not None for element in file_elements]
-    if are_main.count(True) != 1:
+    main_flags = [element.find("main_program") is not None for element in file_elements]
+    if main_flags.count(True) != 1:
         raise ConfigurationError(f"{folder}/version.xml must name one main_program: build it anew")
-    program = files.pop(are_main.index(True))
+    program = files.pop(main_flags.index(True))
     return AppVersion(
         app,
         version.number,
@@ -101,7 +102,7 @@ def _read_file_element(folder: Path, element: ElementTree.Element) -> DownloadFi
 
 
 def _find_trusted_key(folder: Path, program: str) -> str:
-    """Return the ID of the key that a version trusts; raises if neither of its files says so."""
+    """Return the ID of the trusted key named in ``version.xml`` or *program*; raise if absent."""
     for name in ("version.xml", program):
         with open(folder / name, "rb") as file:
             if key := key_in(file.read(_MAX_KEY_OFFSET)):

@@ -1,9 +1,9 @@
-"""Signs the archives of slaves with the key that the app version trusts.
+"""Signs code archives with the key that the app version on the client trusts.
 
-The program that a served project makes itself trusts the project's own key.  An app version from
-``pyboinc build`` trusts the key with which it was built.  That may also be the project's own key,
-or the one that the setting ``signing_key`` names.  If it is another one, ``pyboinc sign`` must have
-signed the archive with it.
+An archive, or *bundle*, is a zip file of a *slave* (the user's worker program), named by its
+digest.  The project's generated script trusts the project's own key.  An app version from
+``pyboinc build`` trusts the key it was built with: the project's key, the key in the
+``signing_key`` setting, or another key, in which case ``pyboinc sign`` must sign the archive first.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from pyboinc.slave.archive import FORMAT, key_id, signed_part
 class ArchiveSigner:
     """Signs the archives in the directory *bundles*.
 
-    The project's own key is in the directory *keys*, with its public half.  It is made if there is
-    none yet.  *signing_key* is the file with the user's key, if the user has given one.
+    The project's key pair is in the directory *keys*, and is generated on first use.  *signing_key*
+    is the path of the user's private key, if any.
     """
 
     def __init__(self, bundles: Path, keys: Path, signing_key: Path | None) -> None:
@@ -45,8 +45,8 @@ class ArchiveSigner:
     def signed_archive(self, bundle: str, slave: str, trusted_key: str) -> bytes:
         """Return the archive *bundle* of *slave*, signed by the key with the ID *trusted_key*.
 
-        Raises :class:`~pyboinc.errors.RejectedArchive` if that key is not here, and
-        ``pyboinc sign`` has not signed the archive with it.
+        Raises :class:`~pyboinc.errors.RejectedArchive` if the private key is unavailable and
+        ``pyboinc sign`` has not already signed the archive with it.
         """
         path = self._archives_folder / f"{bundle}.zip"
         check_archive(path, bundle)

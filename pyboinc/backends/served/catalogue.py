@@ -1,8 +1,8 @@
-"""The programs that clients run, and the archives of slaves, as clients download them.
+"""The files that BOINC clients download: app versions, and signed archives of the user's code.
 
-If a client has a file, it never downloads another one with the same name.  So the name of a program
-or archive contains its digest.  The URL of the project contains a random word, so that a later
-project in the same directory is another one for clients.
+A client never downloads a file name twice, so generated programs and archives have their digest in
+their name.  The project's URL contains a random word, so that clients don't confuse it with an
+earlier project in the same directory.
 """
 
 from __future__ import annotations
@@ -22,32 +22,29 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id
 
 OWN_APP = "pyboinc_script"
-"""The name of the application whose program this module makes.
+"""The application name used for the generated script.
 
-The application that ``pyboinc build`` makes has another name.  Otherwise a client that has a
-version of one of them would not take the same version of the other.
+It differs from the name used by ``pyboinc build``; otherwise a client holding version N of one
+would never download version N of the other.
 """
 
 _FIRST_VERSION = 100
 _BUILT_FOLDER = "built"
-"""The directory with copies of what ``pyboinc build`` has made.
-
-Clients may have these files, so the copies never change.
-"""
+"""Holds immutable copies of the files from ``pyboinc build``, which clients may have cached."""
 
 _PLATFORMS_WITHOUT_SHELL = re.compile("windows|android")
-"""The script starts python3 from a shell, which clients of these platforms can't do."""
+"""Platforms whose clients can't run the generated shell script."""
 
 _OWN_FILE_NAME = re.compile(
     "(pyb_slave_[0-9a-f]{32}[.]zip|pyboinc_[0-9a-f]{32}([.][a-z0-9_-]{1,64})?)"
 )
-"""The names of slaves' archives, and of programs that this module makes, or has made earlier."""
+"""Matches the names of code archives and of generated programs, including older ones."""
 
 
 class Catalogue:
     """The names, URLs, sizes and signatures of the files in ``local/apps``.
 
-    Their URLs are relative to that of the project.
+    URLs are relative to the project's URL.
     """
 
     def __init__(self, state_folder: Path, signing_key: Path | None) -> None:
@@ -56,20 +53,20 @@ class Catalogue:
         self._apps_folder = state_folder / "local" / "apps"
         self._signer = ArchiveSigner(state_folder / "bundles", keys, signing_key)
         self._app_versions: dict[str, AppVersion] = {}
+        """The versions by platform; the key "" holds the script, which suits any platform."""
         self._archive_files: dict[tuple[str, str, str], DownloadFile] = {}
 
-    # How files get into the catalogue.
+    # Adding files.
 
     @property
     def platforms(self) -> tuple[str, ...]:
-        """The platforms that have an app version of their own; none if one version is for all."""
+        """The platforms with a built app version; empty if the script serves all platforms."""
         return tuple(filter(None, sorted(self._app_versions)))
 
     def add_script(self, python: str, registry: Registry) -> None:
         """Offer a shell script, which starts *python*, to clients of all platforms.
 
-        If the script has changed, it gets a new version number, because clients that have the old
-        version would keep it otherwise.
+        A changed script gets a new version number, or clients would keep using the old one.
         """
         data = make_script(self._signer.public_key, python)
         digest, last_digest = sha256(data).hexdigest(), registry.load_or_store("program", "")
@@ -91,25 +88,25 @@ class Catalogue:
         self._app_versions[version.platform] = replace(version, files=files)
 
     def _copy_and_sign(self, path: Path, file: DownloadFile) -> DownloadFile:
-        """Copy the built *file* from *path*, so that it never changes, and add its signature.
+        """Make an immutable copy of the built file at *path*; return *file* with its signature.
 
-        The signature is kept in a file beside the copy.  To read and sign a whole Python for each
-        platform takes seconds, and each start of a master would have to wait for that.
+        The signature is cached beside the copy, because reading and signing a whole Python
+        distribution per platform would add seconds to every start.
         """
         copy = self._apps_folder / _BUILT_FOLDER / file.name
         signature_path = copy.with_name(f"{file.name}.signature")
         signer = _digest(self.code_sign.public.encode())
-        first_line = f"{file.size} {path.stat().st_mtime_ns} {signer}\n"
-        text = ""
+        cache_key = f"{file.size} {path.stat().st_mtime_ns} {signer}\n"
+        cached = ""
         if signature_path.is_file() and copy.is_file():
-            text = signature_path.read_text("ascii", "replace")
-        if not text.startswith(first_line):  # the file or the key has changed
-            text = first_line + self.code_sign.sign(_copy_once(path, copy))
-            disk.publish(signature_path, text.encode())
-        return replace(file, signature=text.removeprefix(first_line))
+            cached = signature_path.read_text("ascii", "replace")
+        if not cached.startswith(cache_key):  # the file or the signing key has changed
+            cached = cache_key + self.code_sign.sign(_copy_once(path, copy))
+            disk.publish(signature_path, cached.encode())
+        return replace(file, signature=cached.removeprefix(cache_key))
 
     def archive_file(self, bundle: str, slave: str, key: str) -> DownloadFile:
-        """Return the archive *bundle* of *slave*, signed by *key*.
+        """Return the archive with digest *bundle* of the program *slave*, signed by *key*.
 
         Raises :class:`~pyboinc.errors.RejectedArchive` if it can't be signed.
         """
@@ -128,13 +125,13 @@ class Catalogue:
         digest = md5(data, usedforsecurity=False).hexdigest()
         return DownloadFile(name, f"download/{name}", len(data), digest)
 
-    # What a client gets.
+    # Lookups for clients.
 
     def version_for(self, platforms: tuple[str, ...]) -> AppVersion | None:
         """Return the app version for the first of *platforms* that has one; None if none has.
 
-        BOINC's ``sched/sched_version.cpp`` does the same with ``prefer_primary_platform``.  Without
-        that, it takes the fastest version, but here all have the same estimated speed.
+        This matches BOINC's ``prefer_primary_platform`` (``sched/sched_version.cpp``).  BOINC's
+        default picks the fastest version, but all our versions have the same estimated speed.
         """
         for platform in platforms:
             version = self._app_versions.get(platform)
@@ -147,7 +144,7 @@ class Catalogue:
     def find_file(self, name: str) -> Path | None:
         """Return the path of the program or archive with this name; None if there is none.
 
-        Files of earlier runs are still there, because a client may be downloading one.
+        Files from earlier runs remain available, because a client may still be downloading them.
         """
         built = self._apps_folder / _BUILT_FOLDER / name
         if FILE_NAME.fullmatch(name) and built.is_file():
@@ -157,7 +154,7 @@ class Catalogue:
 
 
 def _copy_once(source: Path, copy: Path) -> bytes:
-    """Copy *source* to *copy* and return its bytes; raises if an existing copy has other bytes."""
+    """Copy *source* to *copy* and return its bytes; raise if an existing copy differs."""
     data = source.read_bytes()
     if not copy.exists():
         disk.make_directory(copy.parent)

@@ -1,4 +1,4 @@
-"""The certificate with which a served project uses HTTPS, if no proxy does that."""
+"""Loads and reloads the TLS certificate of a project that serves HTTPS without a proxy."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pyboinc.log import log
 
 
 def certificate_files(certificate: Path | None, key: Path | None) -> tuple[Path, ...]:
-    """Return the two files for HTTPS, which may be the same; nothing without a *certificate*."""
+    """Return (certificate, key), which may be the same file, or () if HTTPS is not configured."""
     if certificate is not None:
         return certificate, key or certificate
     if key is not None:
@@ -22,14 +22,14 @@ def certificate_files(certificate: Path | None, key: Path | None) -> tuple[Path,
 
 
 class Certificate:
-    """A certificate and its private *key*, both in files, which may be renewed at any time."""
+    """A certificate file and its private *key* file, reloaded whenever they change."""
 
     def __init__(self, path: Path, key: Path) -> None:
         self._paths = path, key
         self._contents: list[bytes] = []
         try:
             self._load_if_changed()
-        except OSError as error:  # the errors of ssl are OSErrors, too
+        except OSError as error:  # includes ssl.SSLError
             raise ConfigurationError(
                 f"{path} and {key} are no certificate and private key for HTTPS "
                 f"({error.strerror or error}); both are PEM files, and the key has no passphrase"
@@ -39,7 +39,7 @@ class Certificate:
         """Return the context for a new connection, with the latest certificate that is usable."""
         try:
             self._load_if_changed()
-        except ssl.SSLError as error:  # perhaps only one of the files is new so far
+        except ssl.SSLError as error:  # a renewal may have replaced only one file so far
             log.warning("the renewed certificate can not be used yet: %s", error)
         except OSError:
             pass  # a file is being replaced
@@ -50,6 +50,6 @@ class Certificate:
         if contents != self._contents:
             self._contents = contents
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-            # Without a password, it would ask for one at the terminal.
+            # An empty password keeps OpenSSL from prompting on the terminal.
             context.load_cert_chain(*self._paths, password="")
             self._context = context

@@ -1,18 +1,15 @@
-"""The keeper of real BOINC clients: a process that starts them and ends them.
+"""The keeper: a process that starts, supervises and stops local BOINC clients.
 
-Each client has a directory of its own, options that make it quick and quiet, and an environment
-without the user's variables.  If a client dies, the keeper starts it again.  The keeper is a
-process beside the master, with a pipe between them.  When the master closes the pipe, or dies, the
-keeper asks the clients to end, waits, and kills those that are left.
+The master (the user's program) starts the keeper and holds a pipe to it.  Each client gets its own
+directory, options that make it quick and quiet, and an environment without the user's variables.
 
-The keeper gets its orders through that pipe, as a line of JSON.  They contain account keys, so they
-must not be on the command line, which other users of the computer can read.  For the same reason
-only the owner can read the clients' files.  Each client has a password of its own, because whoever
-knows it can make the client work for any project.
+The keeper reads its settings from the pipe as one line of JSON.  They include account keys, so they
+must stay off the command line, which other users can read.  For the same reason, the clients' files
+are private.  Each client has its own RPC password, since that password grants full control.
 
-    the master dies       the keeper sees the pipe close, and stops the clients
-    the keeper dies       the clients are sent SIGTERM, by their parent-death signal
-    a client dies         its slaves see that it is gone; the keeper starts it again
+    the master ends       the pipe closes; the keeper terminates the clients, then kills stragglers
+    the keeper dies       the clients get SIGTERM as their parent-death signal
+    a client dies         its tasks notice; the keeper restarts the client
 """
 
 from __future__ import annotations
@@ -37,10 +34,10 @@ from pyboinc.config.table import count_cores
 from pyboinc.worker.processes import become_subreaper, die_with, kill_children
 
 _SHUTDOWN_SECONDS = 15.0
-"""How long the clients may take to end; with running tasks they need seven seconds."""
+"""How long the clients may take to exit; with running tasks they need seven seconds."""
 
 _POLL_SECONDS = 0.5
-"""How long the keeper waits between two checks whether the clients still run."""
+"""The interval between checks for dead clients."""
 
 _MAX_DEATHS = 5
 """A client that dies more often than this is not started again."""
@@ -53,10 +50,7 @@ _QUICK_OPTIONS = (
     *("--master_fetch_interval", "5", "--master_fetch_retry_cap", "1000"),
     *("--redirectio", "--allow_multiple_clients"),
 )
-"""Options that make a client wait only for seconds.
-
-Without them, it waits for minutes after each failed task, and for a day if it finds no server.
-"""
+"""Cuts a client's back-off to seconds, from minutes (failed task) or a day (no server)."""
 
 _CONFIGURATION_FILE = """\
 <cc_config>
@@ -78,10 +72,10 @@ _CONFIGURATION_FILE = """\
 </options>
 </cc_config>
 """
-"""With these options a client talks only to the project, and runs as many tasks as *cpus* says."""
+"""Makes a client talk only to the project, and run *cpus* tasks at a time."""
 
 _NO_DOCKER = "<dont_use_docker>1</dont_use_docker>\n"
-"""Without this option, clients from 8.0 on start a container.  Earlier ones warn about it."""
+"""Keeps clients from 8.0 on from starting a container; older clients warn about this option."""
 
 _PREFERENCES_FILE = """\
 <global_preferences>
@@ -97,7 +91,7 @@ _PREFERENCES_FILE = """\
 <ram_max_used_idle_pct>90</ram_max_used_idle_pct>
 </global_preferences>
 """
-"""With these preferences a client goes on while somebody uses the computer."""
+"""Keeps a client computing while the computer is in use."""
 
 _ACCOUNT_FILE = """\
 <account>
@@ -122,12 +116,12 @@ _STATE_FILE = """\
 </project>
 </client_state>
 """
-"""The state of a client that has read the project's page already, which saves some seconds."""
+"""Pretends that the client already fetched the project's page, which saves a few seconds."""
 
 
 @dataclass
 class Client:
-    """One client: its directory, its program, and its process."""
+    """A BOINC client process with its data directory."""
 
     directory: Path
     program: str
@@ -135,7 +129,7 @@ class Client:
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
     def prepare(self, url: str, key: str, cpus: int, version: Sequence[str]) -> None:
-        """Make the client's directory, or use that of an earlier run with the same project."""
+        """Create the data directory, or reuse it if it belongs to the same project and key."""
         marker = self.directory / "attached"
         if not marker.exists() or marker.read_text() != f"{url}\n{key}\n":
             self._make_directory(url, key, version)
@@ -162,7 +156,7 @@ class Client:
         (self.directory / "gui_rpc_auth.cfg").write_text(f"{secrets.token_hex(16)}\n")
         port = _free_port()
         (self.directory / "port").write_text(f"{port}\n")
-        keeper = os.getpid()
+        keeper_pid = os.getpid()
         command = [self.program, "--dir", str(self.directory), "--gui_rpc_port", str(port)]
         self.process = subprocess.Popen(
             [*command, *_QUICK_OPTIONS],
@@ -172,7 +166,7 @@ class Client:
             stderr=subprocess.DEVNULL,
             env={"PATH": _PATH, "HOME": str(self.directory), "LANG": "C.UTF-8"},
             start_new_session=True,
-            preexec_fn=lambda: die_with(keeper, signal.SIGTERM),
+            preexec_fn=lambda: die_with(keeper_pid, signal.SIGTERM),
         )
 
     def restart_if_dead(self) -> None:
@@ -191,7 +185,7 @@ class Client:
 
 
 def _url_to_file_name(url: str) -> str:
-    """Return *url* in the form that it has in the names of a client's files."""
+    """Escape *url* the way a BOINC client does for its file names."""
     return re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
 
 
@@ -240,19 +234,19 @@ def _stop_clients(running: Sequence[subprocess.Popen[bytes]]) -> None:
 
 
 def main() -> int:
-    """Run the clients that standard input describes by a line of JSON, until it is closed."""
+    """Read the settings from stdin, and run the clients until stdin is closed."""
     become_subreaper()
     for end_signal in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(end_signal, lambda *_: sys.exit(0))
     os.umask(0o077)
     line = sys.stdin.buffer.readline()
     if not line.endswith(b"\n"):
-        return 0  # the master has ended before it could write the line
+        return 0  # the master ended before writing the settings
     settings = json.loads(line)
     directory = Path(settings["directory"])
     directory.mkdir(parents=True, exist_ok=True)
     lock = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
-    fcntl.flock(lock, fcntl.LOCK_EX)  # another keeper, whose master was killed, may still be ending
+    fcntl.flock(lock, fcntl.LOCK_EX)  # wait until the keeper of a killed master has exited
     program, keys = settings["program"], settings["keys"]
     version = _version_of(program)
     cpus = max(2, count_cores() // len(keys))

@@ -1,14 +1,14 @@
-"""Answers the requests of BOINC's clients, of ``boinccmd`` and of BOINC's Manager.
+"""The HTTP endpoints used by BOINC clients, ``boinccmd`` and BOINC Manager.
 
-    POST cgi                       to the scheduler: reports, and requests for work
+    POST cgi                       the scheduler: reports and requests for work
     POST file_upload_handler       uploads an output
-    GET download/...               a program, a slave's archive or an input
+    GET download/...               a program, an archive of the user's code, or an input
 
-    GET get_project_config.php     these three come before a client attaches; BOINC has them in
-    GET lookup_account.php         ``html/user``
+    GET get_project_config.php     used before a client attaches (``html/user`` in BOINC)
+    GET lookup_account.php
     GET create_account.php
 
-An error of the last three has HTTP status 200 and one of BOINC's error numbers.
+The last three report errors with HTTP status 200 and a BOINC error number in the body.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _USUAL_PLATFORMS = (
     "x86_64-apple-darwin",
     "arm64-apple-darwin",
 )
-"""If there is one app version for all platforms, clients are told that it is for these."""
+"""The platforms advertised when a single app version serves all platforms."""
 
 _NO_ACCOUNT, _BAD_PASSWORD, _BAD_EMAIL, _NO_NEW_ACCOUNTS = -136, -206, -205, -208
 """BOINC's error numbers (``lib/error_numbers.h``)."""
@@ -48,10 +48,7 @@ _PASSWORD_HASH = re.compile("[0-9a-f]{32}", re.ASCII)
 
 
 class ClientRoutes:
-    """The routes for clients of one project.
-
-    *run_in_project* runs a function in the project's thread.
-    """
+    """The request handlers; *run_in_project* runs a function in the thread that owns the state."""
 
     def __init__(
         self,
@@ -67,7 +64,7 @@ class ClientRoutes:
         self._scheduler = Scheduler(project, self._uploads.incoming, dispatcher)
 
     def routes(self, path: str) -> list[Route]:
-        """Return the routes for clients, whose paths begin with *path*."""
+        """Return the routes, with *path* as their URL prefix."""
         clients = Audience.CLIENTS
         return [
             Route("POST", f"{path}cgi", self._answer_scheduler_request, clients),
@@ -142,7 +139,7 @@ def configuration(project: ServedProject) -> str:
 
 
 def look_up_account(registry: Registry, query: Mapping[str, str]) -> str:
-    """Return the answer to a request for the key of an account."""
+    """Return the XML reply with the key of the account that matches e-mail and password."""
     account = registry.account_with_email(clean_line(query.get("email_addr")))
     if account is None:
         return _error_xml(_NO_ACCOUNT, "no account with this e-mail address")
@@ -152,9 +149,9 @@ def look_up_account(registry: Registry, query: Mapping[str, str]) -> str:
 
 
 def create_account(project: ServedProject, query: Mapping[str, str]) -> str:
-    """Make an account and return its key; if there is one already, look it up.
+    """Create an account, or look up an existing one; return the XML reply with its key.
 
-    People can make accounts themselves only if no other computer can reach the project.
+    Self-registration is allowed only if no other computer can reach the project.
     """
     registry = project.registry
     email, password = clean_line(query.get("email_addr")), clean_line(query.get("passwd_hash"))

@@ -1,9 +1,9 @@
-"""Accepts the web server's connections, and limits their number and the time that each may take.
+"""Accepts the web server's connections, and limits their number and duration.
 
-aiohttp accepts all connections, until no descriptor is left for the project's own files.  So this
-module accepts them itself, one by one.  When there are too many, it closes the one that has been
-silent the longest, even in the middle of a request: the client will open another one if it needs
-it.  If the others are all busy, it tells clients to come again later (HTTP status 503).
+aiohttp would accept connections until no descriptor is left for the project's own files, so this
+module accepts them itself.  At the limit it closes the connection that has been *silent* (waiting
+for its client) longest, even in mid-request; that client will reconnect if it needs to.  If too
+many connections are busy instead, new requests get HTTP status 503.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ MAX_SILENCE_SECONDS = 30.0
 """How long a connection may be silent in the middle of a request, or before its first one."""
 
 MAX_REQUEST_SECONDS = 600.0
-"""How long a request may take in all, with its answer."""
+"""The time limit for a whole request, including its response."""
 
 _RETRY_SECONDS = 10
-"""How long a client should wait before it comes again, if there was no room for it."""
+"""The Retry-After value of a 503 response."""
 
 _MAX_DESCRIPTORS = 1024
 """The project's loop uses ``select``, which can't handle more file descriptors than this."""
@@ -40,26 +40,26 @@ _TLS_HANDSHAKE = b"\x16"
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 _SILENCE_CHECK_SECONDS = 5.0
-"""How long to wait between two searches for silent connections."""
+"""The interval between sweeps for silent connections."""
 
 _ACCEPT_RETRY_SECONDS = 1.0
-"""How long to wait if a connection could not be accepted."""
+"""The pause after a failed ``accept``."""
 
 _LAST_REQUESTS_SECONDS = 0.1
-"""How long clients that have just connected may send a request when the server stops."""
+"""At shutdown, the grace period for just-connected clients to send their request."""
 
 _SHUTDOWN_SECONDS = 5.0
 """How long open requests may take when the server stops."""
 
 _SILENT_LOG = logging.Logger("aiohttp", logging.CRITICAL)
-"""A log for aiohttp that keeps nothing, because each broken request would fill it."""
+"""A logger that discards aiohttp's messages; every malformed request would produce one."""
 
 
 def max_connections() -> int:
-    """Return how many connections there may be; first raise this process's limit of descriptors.
+    """Raise this process's descriptor limit if possible, and return the connection limit.
 
-    Connections may use a third of all descriptors, because each of them may need another one for a
-    file, and the project needs the rest.
+    Connections get a third of the descriptors: each may need a second one for a file, and the
+    project needs the rest.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     descriptors = (
@@ -80,32 +80,28 @@ class Connections:
         self._max_connections = max_connections()
         self._certificate = certificate
         self._active: set[RequestHandler] = set()
-        """Connections with a request that is not answered yet."""
+        """Connections with a request in progress."""
         self._handshakes: dict[asyncio.Task[None], None] = {}
-        """Tasks that wait for a connection's first byte, or for the end of its TLS handshake.
-
-        The oldest task comes first.  This is a dictionary because a set has no order.
-        """
+        """An ordered set, oldest first, of tasks awaiting a first byte or a TLS handshake."""
         self._silent: dict[RequestHandler, float] = {}
-        """Connections that wait for their clients, and since when; the longest silent comes first.
+        """Maps connections that wait for their client to the start of the wait, oldest first.
 
-        A connection with a request is here, too, while its client has to send more of the request,
-        or to read the answer.
+        This includes active connections while the client has more to send or to read.
         """
         self._logged_error_lines: set[tuple[str, int | None]] = set()
 
     @asynccontextmanager
     async def serve(self, app: web.Application, listener: socket) -> AsyncIterator[None]:
-        """Let *app* answer the clients of *listener* in this context, and then close it."""
+        """Serve *app* on *listener* for the duration of the context, then close *listener*."""
         app.middlewares.append(self._handle_request)
-        # Compressed bodies are not unpacked.  No client sends any, and a small one could be huge.
+        # No BOINC client compresses requests, and decompressing would invite zip bombs.
         runner = web.AppRunner(app, access_log=None, logger=_SILENT_LOG, auto_decompress=False)
         await runner.setup()
         assert runner.server is not None
         listener.setblocking(False)
         tasks = [
             asyncio.create_task(self._accept(listener, runner.server)),
-            asyncio.create_task(self._close_silent()),
+            asyncio.create_task(self._close_timed_out()),
         ]
         try:
             yield
@@ -113,7 +109,7 @@ class Connections:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            listener.close()  # the next server, if there is one, answers new clients
+            listener.close()  # leave new clients to the next server, if any
             await asyncio.sleep(_LAST_REQUESTS_SECONDS)
             runner._shutdown_timeout = 1.0
             with suppress(TimeoutError):
@@ -121,10 +117,10 @@ class Connections:
                     await runner.cleanup()
 
     async def _accept(self, listener: socket, server: web.Server) -> None:
-        """Let *server* answer all clients that connect to *listener*, until cancelled."""
+        """Accept connections on *listener* and hand them to *server*, until cancelled."""
         while True:
             await _wait_until_readable(listener)
-            # If this task is cancelled now, the client that was accepted still gets an answer.
+            # Shielded, so that an accepted client is still served if this task is cancelled.
             await asyncio.shield(self._accept_next(listener, server))
 
     async def _accept_next(self, listener: socket, server: web.Server) -> None:
@@ -143,7 +139,7 @@ class Connections:
                 self._handshakes[task] = None
                 task.add_done_callback(self._handshakes.pop)
         except BlockingIOError:
-            return  # the client has gone
+            return  # the client disconnected before it was accepted
         except OSError as error:
             # The connection stays in the listener's queue until there is a descriptor for it.
             log.warning("a connection could not be accepted: %s", error)
@@ -155,7 +151,7 @@ class Connections:
             self._silent.setdefault(connection, asyncio.get_running_loop().time())
 
     async def _handshake(self, sock: socket, server: web.Server, certificate: Certificate) -> None:
-        """Find out whether the client at *sock* uses HTTPS, and let *server* answer it."""
+        """Detect whether *sock* speaks TLS, and hand it to *server*; only local peers may not."""
         try:
             async with asyncio.timeout(MAX_SILENCE_SECONDS):
                 await _wait_until_readable(sock)
@@ -184,23 +180,23 @@ class Connections:
             if _close(connection):
                 return
 
-    async def _close_silent(self) -> None:
+    async def _close_timed_out(self) -> None:
         """Close connections that have sent no request for a while, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(_SILENCE_CHECK_SECONDS)
             for connection, since in list(self._silent.items()):
-                is_late = (
+                is_timed_out = (
                     since < loop.time() - MAX_SILENCE_SECONDS and connection not in self._active
                 )
-                if is_late:
+                if is_timed_out:
                     _close(connection)
-                if is_late or connection.transport is None:
+                if is_timed_out or connection.transport is None:
                     del self._silent[connection]
 
     @contextmanager
     def waits_for_client(self, request: web.Request) -> Iterator[None]:
-        """Note that *request* waits for its client, which has to send or read something."""
+        """Mark the connection of *request* as silent for the duration of the context."""
         self._silent[request.protocol] = asyncio.get_running_loop().time()
         try:
             yield
@@ -209,9 +205,9 @@ class Connections:
 
     @web.middleware
     async def _handle_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Let *handler* answer *request*, if there is room, and in time."""
+        """Run *handler* within the limits on concurrent requests and on time."""
         protocol = request.protocol
-        # A quarter of the connections is kept for clients that are told to come again.
+        # Reserve a quarter of the connections for answering with 503.
         if len(self._active - self._silent.keys()) >= self._max_connections * 3 // 4:
             raise service_unavailable()
         self._silent.pop(protocol, None)
@@ -224,7 +220,7 @@ class Connections:
                     await response.write_eof()
                 return response
         except ConnectionError:
-            return web.Response()  # the client has gone, and does not read it
+            return web.Response()  # the client has disconnected, so this is never read
         except web.HTTPException:
             raise
         except TimeoutError:
@@ -233,7 +229,7 @@ class Connections:
             timeout_response = web.Response(status=408)
             timeout_response.force_close()
             return timeout_response
-        except Exception as error:  # noqa: BLE001  # one client's request stops no others
+        except Exception as error:  # noqa: BLE001  # one failing request must not affect others
             self._log_once(error)
             if request.writer.output_size:  # part of an answer was sent already
                 protocol.force_close()
@@ -243,7 +239,7 @@ class Connections:
             self._silent[protocol] = asyncio.get_running_loop().time()
 
     def _log_once(self, error: Exception) -> None:
-        """Log a mistake of PyBOINC's own, but only once, so that strangers can't fill the log."""
+        """Log an internal error once per source line, so that clients can't flood the log."""
         place = traceback.extract_tb(error.__traceback__)[-1]
         if (place.filename, place.lineno) not in self._logged_error_lines:
             self._logged_error_lines.add((place.filename, place.lineno))
@@ -261,7 +257,7 @@ async def _wait_until_readable(sock: socket) -> None:
 
 
 def _close(connection: RequestHandler) -> bool:
-    """Close *connection*; return False if it was closed before."""
+    """Abort *connection*; return False if it was already closed."""
     if connection.transport is None:
         return False
     connection.transport.abort()
@@ -269,5 +265,5 @@ def _close(connection: RequestHandler) -> bool:
 
 
 def service_unavailable() -> web.HTTPServiceUnavailable:
-    """Return the answer to a client for which there is no room now, so that it can be raised."""
+    """Return the 503 exception that tells a client to retry later."""
     return web.HTTPServiceUnavailable(headers={"Retry-After": str(_RETRY_SECONDS)})

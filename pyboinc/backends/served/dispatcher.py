@@ -1,8 +1,10 @@
-"""Chooses the results that each client's host gets, and remembers which ones it has.
+"""Chooses which results to send to each BOINC client, and tracks the results each host holds.
 
-A client gets enough short jobs that it never has to wait for the server.  It gets a long job only
-when it can begin with it, because a job that waits at one computer can't go to another one that is
-idle, or that is attached later.
+As in BOINC, a *result* is one attempt at a job, and a *host* is a client's computer.  A *slave* is
+the user's worker program.  *Managed* clients are those that PyBOINC starts itself.
+
+A host gets enough short jobs that it never has to wait for the server.  It gets a long job only
+when it can start it, because a job queued at one host can't move to an idle or newly attached one.
 """
 
 from __future__ import annotations
@@ -20,37 +22,36 @@ from pyboinc.backends.served.served_project import ServedProject, estimated_fpop
 from pyboinc.errors import RejectedArchive
 from pyboinc.project import Outcome, Result, ServerState, may_send, quorum_hosts
 
-_MAX_PASSED_OVER = 200
-"""How many unsuitable results are passed over for one request; BOINC's feeder has a limit, too."""
+_MAX_SKIPPED = 200
+"""How many unsuitable results one request may skip; BOINC's feeder has a similar limit."""
 
 _MAX_RESULTS_PER_CPU = 8
-"""The most results that a host has at a time for each of its CPUs."""
 
 _MAX_COUNTED_CPUS = 64
-"""If a host has more CPUs than this, the others don't count when work is shared."""
+"""The cap on a host's CPU count when work is divided."""
 
 _ACTIVE_SECONDS = 600.0
 """How long a host counts as active after its last request."""
 
-_LATENESS_SECONDS = 15.0
-"""How much later the next request of a host may come than the host was told to send it."""
+_GRACE_SECONDS = 15.0
+"""The grace period after a host's next request was due."""
 
 _LAST_JOB_WEIGHT = 0.1
-"""The weight of the last job in the mean duration of its slave's jobs."""
+"""The weight of the latest job in the moving average of its slave's job durations."""
 
 
 class Dispatcher:
-    """The results that clients' hosts have, and the rules by which they get more.
+    """Tracks the results held by hosts, and decides which ones they get next.
 
-    *clients* is how many clients are started here; they share the work from the beginning.
-    *tolerates_rounding* returns whether two outputs agree that differ in their last bits.
+    *clients* is the number of managed clients, which get a share of the work from the start.
+    *tolerates_rounding* returns whether outputs can agree without being bit-identical.
     """
 
     seconds_per_cpu = 300.0
-    """How much work a client should have for each of its CPUs."""
+    """The amount of queued work, in seconds, that a host should have per CPU."""
 
     request_seconds = 0.0
-    """When a client should send its next request; 0 if that depends on its share for us."""
+    """A fixed interval between a client's requests; with 0, the scheduler chooses one."""
 
     def __init__(
         self, project: ServedProject, clients: int, tolerates_rounding: Callable[[], bool]
@@ -58,9 +59,9 @@ class Dispatcher:
         self.tolerates_rounding = tolerates_rounding
         self._project = project
         self._emulator = project.emulator
-        self._clients = clients
+        self._managed_clients = clients
         self._mean_seconds: dict[str, float] = {}
-        """How long the jobs of each slave take, at most :attr:`seconds_per_cpu`."""
+        """The mean job duration of each slave, capped at :attr:`seconds_per_cpu`."""
         self._request_expected_until: dict[str, float] = {}
         """The latest time at which each host should send its next request."""
         self._results_at: defaultdict[str, dict[str, Result]] = defaultdict(dict)
@@ -69,35 +70,32 @@ class Dispatcher:
                 self._results_at[result.host or ""][result.name] = result
 
     def results_at(self, host: Host) -> dict[str, Result]:
-        """Return the results that *host* has, by their names."""
+        """Return the results that *host* holds, keyed by name."""
         return self._results_at[host.name]
 
     @property
     def number_in_progress(self) -> int:
-        """How many results are in progress at clients' hosts.
-
-        One that has expired counts until the next :meth:`pass_deadlines`.
-        """
+        """The number of results at hosts; overdue ones count until :meth:`pass_deadlines` runs."""
         return sum(
             result.server_state == ServerState.IN_PROGRESS
             for results in self._results_at.values()
             for result in results.values()
         )
 
-    # How a result leaves its host.
+    # Results that leave a host.
 
     def remove_reported(self, result: Result) -> None:
-        """Note that the host of *result* has reported it, and does not have it any more."""
+        """Stop tracking *result*, which its host has reported."""
         self._results_at[result.host or ""].pop(result.name, None)
 
     def note_duration(self, slave: str, seconds: float) -> None:
-        """Note how many *seconds* a job of *slave* has taken."""
+        """Add a job's duration to the moving average for *slave*."""
         seconds = min(self.seconds_per_cpu, seconds)
         mean = self._mean_seconds.get(slave, seconds)
         self._mean_seconds[slave] = mean + _LAST_JOB_WEIGHT * (seconds - mean)
 
     def detach(self, host: Host) -> None:
-        """Give up the results that *host* had, because it has lost them or does not come back."""
+        """Give up all results of *host*, which has lost them or will not return."""
         for result in self._results_at.pop(host.name, {}).values():
             self._emulator.detach(result.workunit, host.name)
 
@@ -113,15 +111,12 @@ class Dispatcher:
                     self._emulator.settle(job)
                 results[name] = job.results[result.instance]
 
-    # How a host gets results.
+    # Sending results.
 
     def expect_request(self, host: Host, seconds: float, wants_work: bool) -> None:
-        """Note in how many *seconds* the next request of *host* should come.
-
-        A host that neither *wants_work* nor has any need not send one.
-        """
+        """Expect the next request of *host* in *seconds*, unless it neither has nor wants work."""
         if wants_work or self.results_at(host):
-            latest = self._emulator.now() + seconds + _LATENESS_SECONDS
+            latest = self._emulator.now() + seconds + _GRACE_SECONDS
             self._request_expected_until[host.name] = latest
         else:
             self._request_expected_until.pop(host.name, None)
@@ -131,8 +126,8 @@ class Dispatcher:
         limit = min(limit, self._results_to_add(host))
         seconds_to_add = self._seconds_to_add(host)
         sent: list[JobResult] = []
-        passed_over: list[JobResult] = []
-        while len(sent) < limit and seconds_to_add > 0 and len(passed_over) < _MAX_PASSED_OVER:
+        skipped: list[JobResult] = []
+        while len(sent) < limit and seconds_to_add > 0 and len(skipped) < _MAX_SKIPPED:
             unsent = self._emulator.take_unsent()
             if unsent is None:
                 break
@@ -140,13 +135,13 @@ class Dispatcher:
                 sent.append(self._send_result(host, unsent))
                 seconds_to_add -= self._expected_duration(unsent.job)
             else:
-                passed_over.append(unsent)
-        for job, result in passed_over:
+                skipped.append(unsent)
+        for job, result in skipped:
             self._emulator.put_back(job, result)
         return sent
 
     def _send_result(self, host: Host, unsent: JobResult) -> JobResult:
-        """Send one result to *host*, and return it as it is now."""
+        """Send one result to *host*, and return its updated state."""
         job, instance = unsent.job, unsent.result.instance
         self._emulator.send(job, instance, host.name, Execution(platform=host.description))
         result = job.results[instance]
@@ -160,18 +155,18 @@ class Dispatcher:
         """
         cpus = _counted_cpus(host)
         active_cpus = sum(map(_counted_cpus, self._active_hosts()))
-        # Some of the clients that are started here may not have sent their first request yet.
-        all_cpus = max(active_cpus, cpus * self._clients)
+        # Some managed clients may not have sent their first request yet.
+        all_cpus = max(active_cpus, cpus * self._managed_clients)
         tally = self._emulator.tally
         unfinished = tally.total - tally.done - tally.failed
         share = math.ceil(unfinished * cpus / all_cpus)
-        # Other people's hosts may have gone without a word.  So a host gets a result for each of
-        # its CPUs, even if that is more than its share.  Clients that are started here don't go.
-        minimum = 1 if self._clients else cpus
+        # Volunteers' hosts may vanish without notice, so a host gets one result per CPU even if
+        # that exceeds its share.  Managed clients don't vanish, so they need no such minimum.
+        minimum = 1 if self._managed_clients else cpus
         return min(_MAX_RESULTS_PER_CPU * cpus, max(minimum, share)) - len(self.results_at(host))
 
     def _seconds_to_add(self, host: Host) -> float:
-        """Return how many more seconds of CPU time the host's work should take."""
+        """Return how many more seconds of work the host should be given."""
         jobs = [self._emulator.job(result.workunit) for result in self.results_at(host).values()]
         wanted = _counted_cpus(host) * self.seconds_per_cpu
         return wanted - sum(map(self._expected_duration, jobs))
@@ -181,9 +176,9 @@ class Dispatcher:
         mean = self._mean_seconds.get(job.details.slave)
         if mean is not None:
             return mean
-        # No job of this slave has ended yet.  Clients that are started here get their whole share
-        # at once, and other hosts one job for each CPU.
-        return 0.0 if self._clients else self.seconds_per_cpu
+        # No job of this slave has finished yet.  Managed clients get their whole share at once;
+        # other hosts get one job per CPU.
+        return 0.0 if self._managed_clients else self.seconds_per_cpu
 
     def _active_hosts(self) -> Iterator[Host]:
         since = self._emulator.now() - _ACTIVE_SECONDS
@@ -197,7 +192,7 @@ class Dispatcher:
         return (
             self._can_meet_deadline(job, result)
             and self.is_signed(job, result, version)
-            and self._has_system_of_quorum(version.platform, job)
+            and self._matches_quorum_os(version.platform, job)
             and (
                 may_send(host.name, job.workunit, job.results, one_result_per_host=True)
                 or self._may_have_another_result(host, job)
@@ -205,7 +200,7 @@ class Dispatcher:
         )
 
     def _can_meet_deadline(self, job: StoredJob, result: Result) -> bool:
-        """Whether a job is estimated to take less time than its delay bound."""
+        """Whether a job's estimated time fits its delay bound; if not, record an error."""
         estimated = estimated_fpops(job) / FLOPS
         delay_bound = job.workunit.delay_bound
         if estimated <= delay_bound:
@@ -218,7 +213,7 @@ class Dispatcher:
         return False
 
     def is_signed(self, job: StoredJob, result: Result, version: AppVersion) -> bool:
-        """Whether the slave's archive is signed, or can be, by the key that *version* trusts."""
+        """Whether the archive can be signed with the key *version* trusts; if not, record why."""
         try:
             self._project.archive_file(job, version.trusted_key)
         except RejectedArchive as refusal:
@@ -226,30 +221,30 @@ class Dispatcher:
             return False
         return True
 
-    def _has_system_of_quorum(self, platform: str, job: StoredJob) -> bool:
-        """Whether *platform* has the operating system of the hosts in the job's quorum.
+    def _matches_quorum_os(self, platform: str, job: StoredJob) -> bool:
+        """Whether *platform* has the same operating system as the hosts in the job's quorum.
 
-        BOINC calls this homogeneous redundancy.  The outputs of the quorum are compared, and on
-        another system the last bits of numbers may differ.
+        BOINC calls this homogeneous redundancy: on another system the last bits of numbers may
+        differ.  The rule is waived if the comparison of outputs tolerates rounding.
         """
         if job.workunit.min_quorum < 2:
             return True
         system = system_of(platform)
         hosts = map(self._project.registry.host_named, quorum_hosts(job.results))
-        is_same = all(host is None or system_of(host.platform) == system for host in hosts)
-        return is_same or self.tolerates_rounding()
+        is_same_os = all(host is None or system_of(host.platform) == system for host in hosts)
+        return is_same_os or self.tolerates_rounding()
 
     def _may_have_another_result(self, host: Host, job: StoredJob) -> bool:
-        """Whether *host* may get another result of a job that it has had.
+        """Whether *host* may get a second result of the same job.
 
-        It may if no other host is about to ask for work.  But it never gets two results that count
-        towards the same quorum.
+        This is allowed if no suitable host that has not tried the job is expected to ask for work.
+        A host never gets two results that count towards the same quorum.
         """
         if job.workunit.error_mask or host.name in quorum_hosts(job.results):
             return False
         tried = self._hosts_that_tried(job)
         return host.name not in tried or not any(
-            other.name not in tried and self._has_system_of_quorum(other.platform, job)
+            other.name not in tried and self._matches_quorum_os(other.platform, job)
             for other in self._project.registry.hosts.values()
             if self._request_expected_until.get(other.name, 0.0) >= self._emulator.now()
         )
@@ -257,8 +252,8 @@ class Dispatcher:
     def _hosts_that_tried(self, job: StoredJob) -> set[str | None]:
         """Return the hosts that have computed a job, or are computing it.
 
-        Results from before the job was done again, or before its slave was changed, don't count:
-        they say nothing about how the host would do now.  Nor do results that were withdrawn.
+        Withdrawn results don't count.  Neither do results from before the job was rerun or its
+        slave was changed, because they say nothing about how the host would do now.
         """
         first_counted = self._emulator.store.disregarded_counts(job.workunit.id).results
         return {
@@ -269,5 +264,4 @@ class Dispatcher:
 
 
 def _counted_cpus(host: Host) -> int:
-    """Return how many of a host's CPUs count when work is shared."""
     return min(host.cpus, _MAX_COUNTED_CPUS)

@@ -1,18 +1,17 @@
-"""The served project's keys: one signs the files for clients, another one permits uploads.
+"""The project's keys: an RSA key that signs programs for BOINC clients, and an upload secret.
 
-Keys and signatures have BOINC's own forms (``lib/crypt.cpp``):
+Keys and signatures use BOINC's own formats (``lib/crypt.cpp``):
 
-* An RSA key has 1,024 bits, because the buffers of clients hold no more.
-* Bytes are written as lower-case hexadecimal digits, 64 on a line, and then a line ``.``.
-* What is signed are the 32 digits of an MD5, with the padding of PKCS#1 type 1, which does not say
-  that the digest is an MD5.
+* RSA keys have 1,024 bits, because clients' buffers hold no more.
+* Bytes are written as lower-case hex digits, 64 per line, followed by a line ``.``.
+* The signed message is the 32 hex digits of an MD5, with PKCS#1 type 1 padding and no DigestInfo.
 
-Each job directory has a key of its own, which signs the program that clients start.  The archives
-that this program runs have another signature (:mod:`pyboinc.slave.archive`).
+Each job directory has its own RSA key, which signs the program that clients start.  The archives of
+user code that this program runs are signed separately (:mod:`pyboinc.slave.archive`).
 
-For each upload there is a certificate, so that only the host that has got a result can upload its
-output.  A client sends the certificate back as it is, and only the project reads it.  So a secret
-(HMAC) is enough to make it, and takes a thousandth of the time of an RSA key.
+Every upload needs a certificate, so that only the host that received a result can upload its
+output.  Clients merely echo the certificate and only the project verifies it, so an HMAC suffices,
+at a thousandth of the cost of RSA.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ class Key:
 
 
 def has_signed(public: str, data: bytes, signature: str) -> bool:
-    """Whether *signature* is that of *data*, made with the key whose text form is *public*."""
+    """Verify *signature* over *data* with the *public* key; both are in BOINC's text form."""
     numbers, signature_bytes = _parse_key(public), from_hex_lines(signature)
     if numbers is None or len(signature_bytes) != _KEY_BYTES:
         return False
@@ -76,7 +75,7 @@ def _parse_key(text: str) -> tuple[int, int] | None:
 
 
 def _padded_digest(data: bytes) -> int:
-    """Return the padded MD5 of *data* as a number, to which the key is applied."""
+    """Return the PKCS#1-padded MD5 of *data* as an integer."""
     digest = md5(data, usedforsecurity=False).hexdigest().encode()
     padding = b"\xff" * (_KEY_BYTES - 3 - len(digest))
     return int.from_bytes(b"\0\1" + padding + b"\0" + digest, "big")
@@ -96,7 +95,7 @@ def from_hex_lines(text: str) -> bytes:
 
 
 class UploadCertificates:
-    """Makes certificates for uploads, and secret URLs for inputs, from one *secret*."""
+    """Derives upload certificates and secret input URLs from a single *secret*."""
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
@@ -111,7 +110,7 @@ class UploadCertificates:
         return hmac.digest(self._secret, f"<input>{name}</input>".encode(), "sha256").hex()[:32]
 
     def is_valid(self, name: str, max_size: int, certificate: str) -> bool:
-        """Whether *certificate* is the one for this file."""
+        """Whether *certificate* was issued for this file name and size limit."""
         expected = from_hex_lines(self.make(name, max_size))
         return hmac.compare_digest(from_hex_lines(certificate), expected)
 
@@ -122,7 +121,7 @@ def same_secret(text: str, secret: str) -> bool:
 
 
 def generate_key() -> Key:
-    """Make a new key."""
+    """Generate a new RSA key."""
     from cryptography.hazmat.primitives.asymmetric import rsa
 
     private_key = rsa.generate_private_key(public_exponent=_EXPONENT, key_size=KEY_BITS)
@@ -131,9 +130,9 @@ def generate_key() -> Key:
 
 
 def load_or_make_key(path: Path) -> Key:
-    """Return the key in the file *path*; if there is none, make one that only the owner can read.
+    """Load the key from *path*, or generate one and save it readable only by the owner.
 
-    The key never changes, because a client trusts only the first key that a project has shown it.
+    The key must never change, because a client trusts only the first key a project shows it.
     """
     try:
         return _read_key(path)
@@ -144,7 +143,7 @@ def load_or_make_key(path: Path) -> Key:
 
 
 def load_or_make_upload_certificates(path: Path) -> UploadCertificates:
-    """Return certificates with the secret in the file *path*; if there is none, make one."""
+    """Load the upload secret from *path*, generating and saving one if it is missing."""
     try:
         return UploadCertificates(path.read_bytes())
     except FileNotFoundError:

@@ -1,8 +1,9 @@
-"""Reads from the database and the job directory what the web pages show of a batch.
+"""Queries the database and the job directory for the data shown on the project's web pages.
 
-The values are plain dictionaries that JSON can hold.  Each query opens the database only to read
-it.  SQLite lets others read while the server writes, so clients don't wait for pages.  To read a
-large batch takes a while, so everybody who asks soon afterwards gets the same answer.
+A *job* has a *sequence* number within its batch and one or more *instances* (attempts on a host),
+which run the *slave*, the user's worker program.  Queries return JSON-serialisable dictionaries.
+They open SQLite read-only, so they never block the server.  The overview of a large batch is slow
+to compute, so it is cached briefly.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from pyboinc.backends.causes import ErrorKinds, cause_of_end
 from pyboinc.backends.local import running_progress, trickles
 from pyboinc.backends.local.attempts import attempts_of, failure_of, find_running_slot
 from pyboinc.backends.local.hosts import is_emulated
-from pyboinc.backends.local.store import Store, StoredJob
+from pyboinc.backends.local.store import IS_UNFINISHED, Store, StoredJob
 from pyboinc.backends.local.trickles import Trickle
 from pyboinc.backends.pace import time_left
 from pyboinc.backends.served.accounts_and_hosts import HOST_PREFIX
@@ -34,16 +35,16 @@ from pyboinc.project import Outcome, ServerState
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
 _RATE_SECONDS = 60.0
-"""How much of the past counts for the rate."""
+"""The window over which the rate of finished jobs is averaged."""
 
 _BAR_COUNT = 48
-"""How many bars the diagram of results has, each for an equal part of the time."""
+"""The number of bars in the histogram of results over time."""
 
 _MAX_RUNNING_JOBS = 24
-"""How many running jobs the overview lists: those that are done the most."""
+"""How many running jobs the overview lists, furthest along first."""
 
 _MAX_JOBS = 200
-"""The most jobs in one answer."""
+"""The maximum number of jobs in one response."""
 
 _MAX_LISTED_LENGTH = 100
 """How many characters of an input or output a list of jobs shows."""
@@ -58,7 +59,8 @@ _MAX_HOSTS = 200
 """How many hosts the overview lists: those with the most instances."""
 
 _REUSE_FACTOR = 20
-"""An overview is reused for 20 times as long as it took to make, but at least a second."""
+_MIN_REUSE_SECONDS = 0.9
+"""An overview is cached for _REUSE_FACTOR times its computation time, but at least this long."""
 
 _HAS_FAILED = (
     f"r.outcome in ({Outcome.CLIENT_ERROR:d}, {Outcome.NO_REPLY:d}, {Outcome.VALIDATE_ERROR:d}) "
@@ -66,13 +68,11 @@ _HAS_FAILED = (
 )
 """The SQL condition for an instance that has failed, and was not withdrawn."""
 
-_IS_UNFINISHED = "w.canonical_instance is null and w.error_mask = 0"
-
 STATES = {
     "done": "w.canonical_instance is not null",
     "failed": "w.canonical_instance is null and w.error_mask != 0",
-    "running": f"{_IS_UNFINISHED} and w.id in (%s)",
-    "queued": f"{_IS_UNFINISHED} and w.id not in (%s)",
+    "running": f"{IS_UNFINISHED} and w.id in (%s)",
+    "queued": f"{IS_UNFINISHED} and w.id not in (%s)",
 }
 """The states of a job, each with its SQL condition; ``%s`` stands for the IDs of running jobs."""
 
@@ -89,23 +89,23 @@ class BatchQueries:
         self._reuse_until = 0.0
 
     def cached_overview(self) -> dict[str, Any]:
-        """Return :meth:`overview`, or the last one if that is recent."""
+        """Return :meth:`overview`, from the cache if it is recent enough."""
         began = time.monotonic()
         if began >= self._reuse_until:
             self._last_overview = self.overview()
             ended = time.monotonic()
-            self._reuse_until = ended + max(0.9, _REUSE_FACTOR * (ended - began))
+            self._reuse_until = ended + max(_MIN_REUSE_SECONDS, _REUSE_FACTOR * (ended - began))
         return self._last_overview
 
     def overview(self) -> dict[str, Any]:
-        """Return how far the batch is, its hosts, and what went wrong, by cause."""
+        """Return the batch's progress, its hosts, and its errors grouped by cause."""
         with self._store() as store:
             return self._overview(store)
 
     def jobs(self, state: str, first: int, limit: int) -> dict[str, Any]:
-        """Return up to *limit* jobs from sequence *first* on; a *state* selects among them.
+        """Return up to *limit* jobs in *state* ("" for all), starting at sequence *first*.
 
-        ``next`` is the sequence of the following job, or None.
+        ``next`` is the sequence at which the next page starts, or None.
         """
         limit = max(1, min(limit, _MAX_JOBS))
         with self._store() as store:
@@ -116,16 +116,13 @@ class BatchQueries:
                 f"and {condition} order by w.id limit ?",
                 (self._batch, first, limit + 1),
             )
-            # One more than are shown, if there are so many.
+            # The query fetched one extra job, to find out whether there is a next page.
             jobs = store.load_jobs([identifier for (identifier,) in rows])
             following = jobs[limit].details.sequence if len(jobs) > limit else None
             return {"jobs": list(map(self._list_entry, jobs[:limit])), "next": following}
 
     def job(self, sequence: int) -> dict[str, Any] | None:
-        """Return all about one job, with the stderr and trickles of each instance.
-
-        Return None if there is no such job.
-        """
+        """Return a job's details, with each instance's stderr and messages; None if not found."""
         with self._store() as store:
             job = store.find_job(f"{self._batch}_{sequence}")
             if job is None:
@@ -184,14 +181,14 @@ class BatchQueries:
         return recent / window if window >= 1.0 and (recent or 0) >= 3 else None
 
     def _running_instances(self, store: Store) -> list[running_progress.SentInstance]:
-        """Return the instances that run, or are at real clients."""
+        """Return the running instances; those at BOINC clients always count as running."""
         sent = running_progress.sent_instances(store, self._batch, self._slots_folder)
         return list(filter(running_progress.is_running, sent))
 
     def _running_jobs(
         self, store: Store, sent: Sequence[running_progress.SentInstance]
     ) -> list[dict[str, Any]]:
-        """Return the running jobs: those first that are done the most, or were sent first."""
+        """Return the running jobs, ordered by progress and then by the time they were sent."""
         fractions: dict[int, float] = {}  # -1 if it is not known
         for instance in sorted(sent, key=lambda instance: instance.sent):
             progress = running_progress.read_progress(instance.slot)
@@ -210,26 +207,26 @@ class BatchQueries:
         ]
 
     def _histogram(self, store: Store, now: float, is_finished: bool) -> dict[str, Any]:
-        """Count good results in equal intervals until *now*, or until a finished batch ended."""
-        good = (
+        """Count accepted results in equal intervals up to *now*, or up to the batch's end."""
+        from_accepted = (
             "from result r join workunit w on w.id = r.workunit "
             "where w.batch = ? and r.instance = w.canonical_instance"
         )
         ((first, last),) = store.execute(
-            f"select min(r.received_time), max(r.received_time) {good}", (self._batch,)
+            f"select min(r.received_time), max(r.received_time) {from_accepted}", (self._batch,)
         )
         if first is None:
             return {"since": now, "until": now, "seconds": 0.0, "counts": []}
         end = last if is_finished else now
         seconds = max(1.0, (end - first) / _BAR_COUNT)
         rows = store.execute(
-            f"select cast((r.received_time - ?) / ? as integer) as part, count(*) {good} "
-            "group by part",
+            "select cast((r.received_time - ?) / ? as integer) as part, count(*) "
+            f"{from_accepted} group by part",
             (first, seconds, self._batch),
         )
         counts = [0] * min(_BAR_COUNT, int((end - first) / seconds) + 1)
-        for part, number in rows:
-            counts[min(max(part, 0), len(counts) - 1)] += number
+        for bar, count in rows:
+            counts[min(max(bar, 0), len(counts) - 1)] += count
         return {"since": first, "until": end, "seconds": seconds, "counts": counts}
 
     def _fraction_done(self, job: StoredJob) -> float:
@@ -239,10 +236,10 @@ class BatchQueries:
         return max((report.fraction for report in reports), default=0.0)
 
     def _list_entry(self, job: StoredJob) -> dict[str, Any]:
-        """Return what a list says about a job: its summary, and its shortened input and output."""
+        """Return a job's row in a list: its summary, plus its shortened input and output."""
         texts = _input_and_output(self._job_directory, job, _MAX_LISTED_BYTES)
         first_input, first_output = texts.first_call if texts.calls else (texts.input, texts.output)
-        dots = " ..." if "\n" in texts.calls else ""  # the job has more calls than the first
+        dots = " ..." if "\n" in texts.calls else ""  # the job bundles several function calls
         return {
             **self._summary(job),
             "input": _shorten(first_input) + dots,
@@ -250,17 +247,17 @@ class BatchQueries:
         }
 
     def _summary(self, job: StoredJob) -> dict[str, Any]:
-        """Return what lists and the page of a job say about it."""
-        workunit, sent = job.workunit, attempts_of(job, self._slots_folder)
-        state = _state_of(job, sent)
+        """Return the fields shared by job lists and the job's own page."""
+        workunit, attempts = job.workunit, attempts_of(job, self._slots_folder)
+        state = _state_of(job, attempts)
         return {
             "index": job.details.sequence,
             "name": workunit.name,
             "slave": program_name(job.details.slave, self._job_directory),
             "state": state,
             "reason": failure_of(job).cause if state == "failed" else "",
-            "attempts": len(sent),
-            "host": _host_of(sent),
+            "attempts": len(attempts),
+            "host": _host_of(attempts),
         }
 
     def _hosts(self, store: Store) -> list[dict[str, Any]]:
@@ -300,15 +297,16 @@ class BatchQueries:
 
 
 def _program_and_folder(directory: Path) -> dict[str, str]:
-    """Return the names of the master's program and of its folder."""
+    """Return the names of the user's main program and of its directory."""
     program, folder = "", directory.name
     try:
         record = json.loads(
             disk.read_bounded(directory / ".pyboinc" / "run.json", MAX_RECORD_BYTES)
         )
         program = Path(str(record["program"])).name
-        folder = Path(str(record["directory"])).name or folder  # another one if this is at a lab
-    except (OSError, RejectedResult, ValueError, KeyError):  # no master has come yet
+        # For a program that a lab runs, the recorded directory is not this one.
+        folder = Path(str(record["directory"])).name or folder
+    except (OSError, RejectedResult, ValueError, KeyError):  # no program has run here yet
         pass
     return {"program": printable_line(program), "folder": printable_line(folder)}
 
@@ -331,7 +329,7 @@ def _shorten(text: str) -> str:
 
 
 def _cause(outcome: int, status: int, by_signal: bool, stderr: str) -> str:
-    """Return in one line why an instance has failed: the last line of its stderr, if it has one."""
+    """Return a one-line cause for a failed instance, preferably the last line of its stderr."""
     if line := cause_of_end(stderr, status, by_signal):
         return line[:500]
     if outcome == Outcome.NO_REPLY:
@@ -342,7 +340,7 @@ def _cause(outcome: int, status: int, by_signal: bool, stderr: str) -> str:
 
 
 def _real_hosts(store: Store) -> dict[str, dict[str, Any]]:
-    """Return how the clients' computers describe themselves, by the host's name."""
+    """Return the self-descriptions of the BOINC clients' computers, keyed by host name."""
     rows = store.execute("select id, cpus, system, version from host")
     names = ("cpus", "system", "client")
     return {
@@ -351,17 +349,17 @@ def _real_hosts(store: Store) -> dict[str, dict[str, Any]]:
     }
 
 
-def _state_of(job: StoredJob, sent: Sequence[Attempt]) -> str:
+def _state_of(job: StoredJob, attempts: Sequence[Attempt]) -> str:
     """Return which of :data:`STATES` a job is in."""
     if job.workunit.succeeded:
         return "done"
     if job.workunit.error_mask:
         return "failed"
-    return "running" if any(attempt.outcome == "in progress" for attempt in sent) else "queued"
+    return "running" if any(attempt.outcome == "in progress" for attempt in attempts) else "queued"
 
 
 def _describe_instance(attempt: Attempt, trickles_of_job: list[Trickle]) -> dict[str, Any]:
-    """Return all about one instance, with its own trickles."""
+    """Return an instance's fields, with the trickles (progress messages) that it sent."""
     own = [
         {"time": trickle.time, "variety": trickle.variety, "text": trickle.text}
         for trickle in trickles_of_job
@@ -370,9 +368,9 @@ def _describe_instance(attempt: Attempt, trickles_of_job: list[Trickle]) -> dict
     return {**asdict(attempt), "trickles": own}
 
 
-def _host_of(sent: Sequence[Attempt]) -> str:
-    """Return the first host that has succeeded, or else the last one that got the job."""
-    successful = [attempt.host for attempt in sent if attempt.outcome == "success"]
+def _host_of(attempts: Sequence[Attempt]) -> str:
+    """Return the first host that succeeded, or else the last one that got the job."""
+    successful = [attempt.host for attempt in attempts if attempt.outcome == "success"]
     if successful:
         return successful[0]
-    return sent[-1].host if sent else ""
+    return attempts[-1].host if attempts else ""

@@ -1,14 +1,14 @@
-"""The pages for people: the progress of the batch, its hosts and errors, and a page for each job.
+"""The project's web pages: batch progress, hosts, errors, and a page for each job.
 
-The page itself (``static/``) contains only the project's name and address.  All its files come from
-this server, so that it works without a network.  It gets everything that it shows as JSON:
+The HTML (``static/``) contains only the project's name and URL.  All assets come from this server,
+so the page works offline.  A script loads everything else as JSON:
 
     GET api/batch                               progress, hosts, errors by cause
-    GET api/jobs?state=failed&first=0&most=50   jobs, a line each
-    GET api/jobs/17                             one job with its instances and their stderr
+    GET api/jobs?state=failed&first=0&most=50   a list of jobs
+    GET api/jobs/17                             one job with its attempts and their stderr
 
-These requests change nothing.  If other computers can reach the server, the page asks once for the
-key of an account, and keeps it in a cookie (:mod:`pyboinc.backends.served.access_control`).
+These requests are read-only.  If other computers can reach the server, the page asks once for an
+account key, and keeps it in a cookie (:mod:`pyboinc.backends.served.access_control`).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from pyboinc.backends.served.transfers import Transfers
 _JOBS_PER_PAGE = 50
 
 _MAX_FORM_SIZE = 1000
-"""The largest login form, in bytes."""
+"""The maximum size of the login form, in bytes."""
 
 _CONTENT_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -47,7 +47,7 @@ _CONTENT_TYPES = {"page.js": "text/javascript", "page.css": "text/css"}
 
 
 class Pages:
-    """The routes for people of one project."""
+    """The request handlers for browsers."""
 
     def __init__(self, project: ServedProject, transfers: Transfers) -> None:
         self.queries = BatchQueries(project.emulator.store.path, project.emulator.batch)
@@ -59,7 +59,7 @@ class Pages:
         self._template = (folder / "index.html").read_text("utf-8")
 
     def routes(self, path: str) -> list[Route]:
-        """Return the routes of the pages, whose paths begin with *path*."""
+        """Return the routes, with *path* as their URL prefix."""
         methods, anybody, readers = "GET HEAD", Audience.ANYBODY, Audience.READERS
         number = "{number:[0-9]{1,12}}"
         return [
@@ -72,7 +72,7 @@ class Pages:
             Route(methods, f"{path}api/jobs/{number}", self._send_job, readers),
         ]
 
-    # The page contains no secret.  Clients read it, too, because it names the scheduler.
+    # The HTML holds no secrets.  BOINC clients read it too, to find the scheduler's URL.
 
     async def _send_page(self, request: web.Request) -> web.Response:
         path = escape(self._project.public_path)
@@ -84,9 +84,9 @@ class Pages:
         return web.Response(text=html, content_type="text/html", headers=SECURITY_HEADERS)
 
     def render_snapshot(self) -> str:
-        """Return the page as one file that needs no server: with its style, script and data."""
+        """Return the page as a self-contained file, with style, script and data inlined."""
         lists = {state: self.queries.jobs(state, 0, _JOBS_PER_PAGE) for state in ("", *STATES)}
-        # With "<" escaped, no text that a slave has written can end the element.
+        # Escape "<", so that text from a job can't close the script element.
         data = json.dumps({"batch": self.queries.overview(), "lists": lists}).replace(
             "<", "\\u003c"
         )
@@ -123,7 +123,7 @@ class Pages:
     # The data that the page shows.
 
     async def _answer_query(self, query: Callable[[], Any]) -> web.Response:
-        async with self._query_lock:  # one at a time, so that the project can use the disk, too
+        async with self._query_lock:  # one query at a time, to leave the disk to the project
             data = await asyncio.to_thread(query)
         if data is None:
             raise web.HTTPNotFound(text="there is no such job\n")
@@ -136,19 +136,17 @@ class Pages:
         state = request.query.get("state", "")
         if state and state not in STATES:
             raise web.HTTPBadRequest(text=f"state is one of {', '.join(STATES)}\n")
-        first, most = (
-            _whole_number(request, "first", 0),
-            _whole_number(request, "most", _JOBS_PER_PAGE),
-        )
-        return await self._answer_query(lambda: self.queries.jobs(state, first, most))
+        first = _integer_parameter(request, "first", 0)
+        limit = _integer_parameter(request, "most", _JOBS_PER_PAGE)
+        return await self._answer_query(lambda: self.queries.jobs(state, first, limit))
 
     async def _send_job(self, request: web.Request) -> web.Response:
         number = int(request.match_info["number"])
         return await self._answer_query(lambda: self.queries.job(number))
 
 
-def _whole_number(request: web.Request, name: str, default: int) -> int:
-    """Return the whole number that *request* gives as *name*, or *default* if it gives none."""
+def _integer_parameter(request: web.Request, name: str, default: int) -> int:
+    """Parse the query parameter *name* as a non-negative integer; *default* if it is absent."""
     text = request.query.get(name, "")
     if not text:
         return default

@@ -1,9 +1,8 @@
-"""Calls from the web server's thread into the project's, the only one that may change the project.
+"""Lets the web server's thread run functions in the main thread, which owns the project's state.
 
-The web server hands over a function, and waits.  The project's loop runs all waiting functions,
-makes their changes durable with one commit, and only then returns the results.  So a kill can't
-undo anything that a client was told.  And a thousand clients wait for one commit together, instead
-of a thousand commits.
+The web server queues a function and waits.  The project's main loop runs all queued functions,
+makes their changes durable with one commit, and only then returns their results.  So a kill can't
+undo anything a client was told, and a thousand clients can share a single commit.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ from pyboinc.worker import processes
 _T = TypeVar("_T")
 
 _MAX_CALLS_PER_TURN = 500
-"""The most calls that are run before the project's loop does its other work."""
+"""How many queued calls are run before the main loop attends to its other work."""
 
 
 class RunInProject(Protocol):
-    """Runs a function in the project's thread, and returns its result when that is durable.
+    """Runs a function in the project's thread, and returns its result after the commit.
 
     This is the type of :meth:`ProjectThreadCalls.run`.
     """
@@ -36,13 +35,13 @@ class RunInProject(Protocol):
 
 
 class ProjectThreadCalls:
-    """Calls from the web server's event loop, run by the project's thread."""
+    """A queue of calls from the web server's event loop to the project's thread."""
 
     def __init__(self) -> None:
         self._reader, self._writer = processes.wakeup_pipe()
         self._waiting: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._completions: list[Callable[[], None]] = []
-        """Each completes the future of a call that has run, and now waits for a commit."""
+        """Callbacks that resolve the futures of finished calls after the next commit."""
 
     # These methods run in the web server's thread.
 
@@ -54,39 +53,39 @@ class ProjectThreadCalls:
         return await asyncio.wrap_future(future)
 
     def _wake(self) -> None:
-        with suppress(BlockingIOError):  # if the pipe is full, the project wakes anyway
+        with suppress(BlockingIOError):  # a full pipe wakes the project anyway
             os.write(self._writer, b"!")
 
     # These methods run in the project's thread.
 
     def fileno(self) -> int:
-        """Return the descriptor that is readable while calls wait."""
+        """Return a descriptor that is readable while calls are queued."""
         return self._reader
 
     @property
     def has_results(self) -> bool:
-        """Whether results wait for a commit."""
+        """Whether any results are waiting for a commit."""
         return bool(self._completions)
 
     def run_waiting(self) -> None:
-        """Run the waiting calls; their results are returned by the next :meth:`return_results`."""
+        """Run the queued calls, and hold their results until :meth:`return_results`."""
         with suppress(BlockingIOError):
             os.read(self._reader, 1 << 16)
         for _ in range(min(len(self._waiting), _MAX_CALLS_PER_TURN)):
             action, future = self._waiting.popleft()
             if not future.set_running_or_notify_cancel():
-                continue  # the client has gone
+                continue  # cancelled, because the client disconnected
             try:
                 self._completions.append(partial(future.set_result, action()))
             except (PyboincError, OSError):
-                raise  # the disk or the database fails, so the project can't go on
-            except Exception as error:  # noqa: BLE001  # only the request of this client fails
+                raise  # a disk or database failure is fatal for the project
+            except Exception as error:  # noqa: BLE001  # fails only this client's request
                 self._completions.append(partial(future.set_exception, error))
         if self._waiting:
             self._wake()
 
     def return_results(self) -> None:
-        """Return the results to the callers, because the changes are durable now."""
+        """Hand the held results to their callers; call this only after a commit."""
         completions, self._completions = self._completions, []
         for complete in completions:
             complete()

@@ -1,9 +1,9 @@
-"""The scheduler of the served project: it answers the requests of clients.
+"""The BOINC scheduler: answers clients that report finished work and ask for more.
 
-It follows the steps of BOINC's ``sched/handle_request.cpp``: find the account and the host, take
-the reports, compare the host's tasks with those in the database, and send work.  The rules of each
-step are in :mod:`pyboinc.project.scheduler`.  Nothing here waits for the disk: the caller commits
-the changes, and only then sends the reply.
+It follows BOINC's ``sched/handle_request.cpp``: identify the account and the host, process the
+reports, reconcile the host's tasks with the database, and send work.  A *result* is one attempt at
+a job; the client calls it a *task*.  The rules are in :mod:`pyboinc.project.scheduler`.  Nothing
+here waits for the disk: the caller commits the changes before sending the reply.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pyboinc.backends.served.accounts_and_hosts import Account, Host
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.scheduler_reply import Reply
 from pyboinc.backends.served.scheduler_request import ReportedResult, Request, Trickle
-from pyboinc.backends.served.served_project import ServedProject, may_be_reported
+from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
 from pyboinc.backends.served.upload_handler import IncomingUploads
 from pyboinc.config.limit_message import limit_message
 from pyboinc.project import (
@@ -40,17 +40,17 @@ _NO_VERSION_DELAY_SECONDS = 86400.0
 """How long a client has to wait after each of these errors."""
 
 _REQUEST_SECONDS = 5.0
-"""How long a client waits before its next request, if it has no reason for an earlier one."""
+"""The interval between routine requests of a client that works only for this project."""
 
 _REQUEST_SECONDS_OF_SHARED_HOST = 10.0
-"""The same for a client that has other projects, too; it is divided by our share of its time."""
+"""The base interval for a client with other projects; divided by our resource share."""
 
 _MAX_REQUEST_SECONDS = 600.0
-"""The longest time that any client waits before its next request."""
+"""The upper bound on the interval between requests."""
 
 
 class Scheduler:
-    """Answers requests from the state of *project*, and changes it."""
+    """Answers scheduler requests, updating the state of *project*."""
 
     def __init__(
         self, project: ServedProject, incoming: IncomingUploads, dispatcher: Dispatcher
@@ -64,8 +64,8 @@ class Scheduler:
         """Carry out one request and return the reply."""
         project = self._project
         account = project.registry.account_with_key(request.authenticator)
-        is_started_here = account is not None and account.client > 0
-        reply = Reply(project.local_url if is_started_here else project.url, project.name)
+        is_started_by_us = account is not None and account.client > 0
+        reply = Reply(project.local_url if is_started_by_us else project.url, project.name)
         if account is None:
             text = (
                 "Invalid or missing account key. Detach this project, and attach it with the "
@@ -87,10 +87,10 @@ class Scheduler:
         catalogue = self._project.catalogue
         reply.app_version = catalogue.version_for(request.platforms)
         for reported in request.results:
-            self._take_report(host, reported)
+            self._process_report(host, reported)
             reply.received_results.append(reported.name)
         if request.other_tasks is not None:
-            self._compare_tasks(host, request, request.other_tasks, reply)
+            self._reconcile_tasks(host, request, request.other_tasks, reply)
         for trickle in request.trickles:
             self._keep_trickle(host, trickle)
             reply.has_received_trickles = True
@@ -104,9 +104,9 @@ class Scheduler:
         self._dispatcher.expect_request(host, reply.max_delay, request.work_seconds > 0)
 
     def _identify_host(self, account: Account, request: Request, reply: Reply) -> Host | None:
-        """Return the host that has sent *request*, and tell it its ID if it doesn't know that.
+        """Return the host that sent *request*, or None if there are too many hosts.
 
-        Return None if there are too many hosts.
+        A client that doesn't know its host ID is told in *reply*.
         """
         registry = self._project.registry
         host = registry.find_or_add_host(account, request, self._has_work)
@@ -116,10 +116,10 @@ class Scheduler:
         if host.id != request.hostid:
             reply.host_id = host.id
             if account.client:
-                # PyBOINC has started this client in an empty directory, so its old tasks are gone.
+                # PyBOINC started this client in an empty directory, so its old tasks are gone.
                 for other in registry.hosts_of_account(account):
                     self._dispatcher.detach(other)
-            elif request.hostid == 0:
+            elif request.hostid == 0:  # a known host without an ID has lost its state and tasks
                 self._dispatcher.detach(host)
         return host
 
@@ -128,40 +128,40 @@ class Scheduler:
 
     # Reports.
 
-    def _take_report(self, host: Host, reported: ReportedResult) -> None:
-        """Give the project the report of a task that is over, if the host may report it."""
+    def _process_report(self, host: Host, reported: ReportedResult) -> None:
+        """Process the report of a finished task, if the host is entitled to report it."""
         job_result = self._project.find_result(reported.name)
         if job_result is None:
             return
         result = job_result.result
         if not self._belongs_to(host, result) or not may_be_reported(result):
             return
-        job = self._emulator.job(result.workunit)  # the job that was found is only to be read
+        job = self._emulator.job(result.workunit)  # find_result's job is for reading only
         self._dispatcher.remove_reported(result)
         report = self._make_report(host, job, result, reported)
         self._store_execution(host, job, result, reported)
         self._emulator.report(job.workunit.id, report, same_user=True)
-        self._incoming.remove(f"{result.name}_r0")
+        self._incoming.remove(f"{result.name}{OUTPUT_SUFFIX}")
 
     def _make_report(
         self, host: Host, job: StoredJob, result: Result, reported: ReportedResult
     ) -> Report:
-        """Return the client's report in the form that the project's rules take."""
+        """Convert the client's report into a :class:`Report`, collecting its output on success."""
         state, status = reported.client_state, reported.exit_status
         if state == ClientState.FILES_UPLOADED and status == 0:
             self._dispatcher.note_duration(job.details.slave, reported.elapsed)
             return Report.success(result.instance, self._take_output(result, reported), host.name)
-        is_known = 0 <= state <= 7
+        is_known = min(ClientState) <= state <= max(ClientState)
         client_state = ClientState(state) if is_known else ClientState.COMPUTE_ERROR
         return Report.error(result.instance, status, client_state, host.name)
 
     def _store_execution(
         self, host: Host, job: StoredJob, result: Result, reported: ReportedResult
     ) -> None:
-        """Store how a task ran on *host*; if it has failed, remember the cause for the display."""
+        """Store how a task ran on *host*, and record the cause of a failure for the display."""
         execution = job.executions[result.instance]
         execution.elapsed = reported.elapsed
-        execution.stderr = reported.stderr + self._line_about_limit(job, reported)
+        execution.stderr = reported.stderr + self._limit_line(job, reported)
         execution.signal = int(reported.signal)
         execution.platform = host.description
         self._emulator.note_execution(job, result.instance)
@@ -169,8 +169,8 @@ class Scheduler:
         if cause and reported.exit_status not in (0, EXIT_ABORTED_BY_PROJECT):
             self._project.first_errors.note(result.name, cause)
 
-    def _line_about_limit(self, job: StoredJob, reported: ReportedResult) -> str:
-        """Return a line about the limit that a task has exceeded; "" if it has exceeded none."""
+    def _limit_line(self, job: StoredJob, reported: ReportedResult) -> str:
+        """Return a stderr line naming the limit that the task exceeded, or "" if none."""
         name = None if reported.signal else LIMITS_BY_EXIT_STATUS.get(reported.exit_status)
         if name is None:
             return ""
@@ -183,11 +183,11 @@ class Scheduler:
         return f"{limit_message(name, limit, in_program=is_in_program)}\n"
 
     def _take_output(self, result: Result, reported: ReportedResult) -> bytes | None:
-        """Take the uploaded output and return its digest; None if it is not the reported file."""
-        name, uploads = f"{result.name}_r0", self._emulator.uploads
+        """Collect the uploaded output and return its digest; None if missing or its MD5 differs."""
+        name, uploads = f"{result.name}{OUTPUT_SUFFIX}", self._emulator.uploads
         if name not in reported.files:
             return None
-        # The file may be gone: an earlier server took it, and was killed before it could commit.
+        # An earlier server may have moved the file already, and been killed before committing.
         with self._incoming.lock, suppress(FileNotFoundError):
             uploads.take_file(self._incoming.path(name), result.name)
         if not uploads.has_upload(result.name, reported.files[name], self._incoming.max_file_size):
@@ -196,7 +196,7 @@ class Scheduler:
         return self._emulator.examine_output(result.name)
 
     def _keep_trickle(self, host: Host, trickle: Trickle) -> None:
-        """Keep the message of a running task, if the task belongs to the host."""
+        """Store a running task's message, if the task belongs to the host."""
         job_result = self._project.find_result(trickle.result)
         if job_result is not None and self._belongs_to(host, job_result.result):
             parsed = trickles.parse(job_result.result.instance, trickle.time, trickle.text)
@@ -207,12 +207,12 @@ class Scheduler:
         receiver = self._project.registry.host_named(result.host)
         return receiver is not None and receiver.account == host.account
 
-    # The other tasks of the host.
+    # Reconciling the host's unreported tasks.
 
-    def _compare_tasks(
+    def _reconcile_tasks(
         self, host: Host, request: Request, other_tasks: tuple[str, ...], reply: Reply
     ) -> None:
-        """Tell the host which of its tasks to abort, and send those again that it has lost."""
+        """Tell the host which tasks to abort, and resend the tasks it has lost."""
         for name in other_tasks:
             abort = self._abort_request(host, name)
             if abort is AbortRequest.NOW:
@@ -221,7 +221,7 @@ class Scheduler:
                 reply.results_to_abort_if_not_started.append(name)
         present = {*other_tasks, *(reported.name for reported in request.results)}
         for name in [name for name in self._dispatcher.results_at(host) if name not in present]:
-            self._send_again(host, name, reply)
+            self._resend(host, name, reply)
 
     def _abort_request(self, host: Host, name: str) -> AbortRequest:
         """Return whether the host should abort the task *name*."""
@@ -234,14 +234,13 @@ class Scheduler:
         abort = abort_request(job.workunit, result)
         is_late = (result.sent_time or 0.0) + job.workunit.delay_bound <= self._emulator.now()
         if abort is AbortRequest.IF_NOT_STARTED and is_late:
-            # After the deadline, the client drops such a task by itself.  If it were asked to do
-            # so, it could also abort a task that has just started, because it notes only once a
-            # minute which tasks have.
+            # The client drops an unstarted task by itself after the deadline.  Asking it to could
+            # abort a task that has just started, since it records starts only once a minute.
             return AbortRequest.NONE
         return abort
 
-    def _send_again(self, host: Host, name: str, reply: Reply) -> None:
-        """Send a lost result again; if it is not needed any more, let its deadline pass."""
+    def _resend(self, host: Host, name: str, reply: Reply) -> None:
+        """Resend a result that the host lost, or expire it if it is no longer needed."""
         job_result = self._project.find_result(name)
         if job_result is None or job_result.result.server_state != ServerState.IN_PROGRESS:
             del self._dispatcher.results_at(host)[name]
@@ -281,11 +280,10 @@ class Scheduler:
 
 
 def _seconds_to_next_request(share: float) -> float:
-    """Return when a client should send its next request, if it has this *share* of time for us.
+    """Return the delay until a client's next request, given this project's resource *share*.
 
-    A client waits five seconds between two requests, to whichever project they go.  Requests that a
-    project has told it to make come first.  If there were too many of them, the client could
-    neither report to other projects nor ask any for work.
+    A client waits five seconds between any two requests, across all its projects, and gives
+    priority to requests that a project scheduled.  Scheduling too many would starve the others.
     """
     if share == 1:
         return _REQUEST_SECONDS

@@ -1,6 +1,7 @@
-"""The scheduler's replies, written as clients read them: line by line.
+"""The data model and serialisation of scheduler replies to BOINC clients.
 
-Source: BOINC ``sched/sched_types.cpp``, ``client/scheduler_op.cpp``.
+A reply looks like XML, but clients parse it line by line, so the line breaks matter.  A *result*
+is one attempt at a job.  Source: BOINC ``sched/sched_types.cpp``, ``client/scheduler_op.cpp``.
 """
 
 from __future__ import annotations
@@ -12,18 +13,18 @@ from xml.sax.saxutils import escape
 from pyboinc.config.limits import Limits
 
 FLOPS = 1e9
-"""The speed of every CPU in estimates: BOINC takes the same for a CPU that was not measured."""
+"""The CPU speed assumed in estimates; also BOINC's default for a CPU without benchmarks."""
 
 _APP_TITLE = "Python on BOINC"
-"""The name of the application that clients show to people."""
+"""The application name that clients display."""
 
 
 @dataclass(frozen=True, slots=True)
 class DownloadFile:
-    """A file of *size* bytes that a client downloads; *url* is relative to that of the project.
+    """A file of *size* bytes that a client downloads; *url* is relative to the project's URL.
 
-    *signature* is in the text form of :mod:`.keys`.  A *sticky* file stays at the client when no
-    task needs it any more.  If the file has an *open_name*, programs find it by that.
+    *signature* is in the text form of :mod:`.keys`.  A *sticky* file stays on the client when no
+    task needs it any more.  *open_name*, if set, is the name under which the task opens the file.
     """
 
     name: str
@@ -38,9 +39,9 @@ class DownloadFile:
 
 @dataclass(frozen=True, slots=True)
 class OutputFile:
-    """A file that a task writes, and the client then uploads, if it has at most *max_size* bytes.
+    """A file of at most *max_size* bytes that a task writes and the client uploads.
 
-    *certificate* is what permits the upload (:class:`.keys.UploadCertificates`).
+    *certificate* authorises the upload (:class:`.keys.UploadCertificates`).
     """
 
     name: str
@@ -54,7 +55,7 @@ class OutputFile:
 class AppVersion:
     """One version of the application, for one platform; the first of its *files* is the program.
 
-    It runs only those archives of slaves that the key with the ID *trusted_key* has signed.
+    It runs only archives of user code signed by the key with the ID *trusted_key*.
     """
 
     app: str
@@ -67,11 +68,10 @@ class AppVersion:
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """A result for a host: its limits and its files.
+    """A result sent to a host, with its limits and files.
 
-    Clients are told that each result has a workunit of its own, with the name of the result.
-    Otherwise a client that has had a result of a workunit would use the same slave and limits for
-    the next one, even if they have changed.
+    Each result is presented as its own workunit, named after the result.  Otherwise a client would
+    reuse the code and limits it cached for the workunit, even if they have changed since.
     """
 
     result_name: str
@@ -85,9 +85,8 @@ class Assignment:
 class Reply:
     """A reply of the scheduler, which :func:`write_reply` turns into text.
 
-    The client learns its *host_id* only if it did not know that, and the *code_sign_key* only if it
-    has none.  It sends its next request after *min_delay* seconds at the earliest, and, if
-    *max_delay* is not 0, after so many seconds at the latest.
+    *host_id* and *code_sign_key* are set only if the client lacks them.  The client sends its next
+    request after at least *min_delay* seconds and, unless *max_delay* is 0, at most *max_delay*.
     """
 
     project_url: str
@@ -98,11 +97,11 @@ class Reply:
     app_version: AppVersion | None = None
     assignments: list[Assignment] = field(default_factory=list)
     received_results: list[str] = field(default_factory=list)
-    """The names of the reported results, which the client forgets now."""
+    """Acknowledges reported results by name, so that the client can forget them."""
     results_to_abort: list[str] = field(default_factory=list)
     results_to_abort_if_not_started: list[str] = field(default_factory=list)
     messages: list[tuple[str, str]] = field(default_factory=list)
-    """What the client shows to people: the priority ("low" or "notice") and the text of each."""
+    """Messages for the client to display, as (priority, text); priority is "low" or "notice"."""
     has_received_trickles: bool = False
     code_sign_key: str = ""
     min_delay: float = 0.0
@@ -110,7 +109,7 @@ class Reply:
 
 
 def write_reply(reply: Reply) -> bytes:
-    """Return the text of *reply*: clients read it by line, and want files before references."""
+    """Serialise *reply*; clients require each file's description before any reference to it."""
     lines = ["<scheduler_reply>", "<scheduler_version>721</scheduler_version>"]
     lines += [
         f"<master_url>{escape(reply.project_url)}</master_url>",
@@ -232,13 +231,13 @@ def _result(assignment: Assignment, version: AppVersion) -> Iterator[str]:
     yield f"    <platform>{version.platform}</platform>"
     yield f"    <version_num>{version.number}</version_num>\n    <plan_class></plan_class>"
     yield f"    <report_deadline>{assignment.deadline:.0f}</report_deadline>"
-    # Slaves that fail have no output: see Task.report_exit in pyboinc.slave.boinc_api.
+    # Optional, since a failed task has no output: see Task.report_exit in pyboinc.slave.boinc_api.
     yield from _file_reference(assignment.output, "        <optional/>\n")
     yield "    <report_immediately/>\n</result>"
 
 
-def _file_reference(file: DownloadFile | OutputFile, more: str = "") -> Iterator[str]:
+def _file_reference(file: DownloadFile | OutputFile, extra_lines: str = "") -> Iterator[str]:
     yield f"    <file_ref>\n        <file_name>{file.name}</file_name>"
     if file.open_name:
         yield f"        <open_name>{escape(file.open_name)}</open_name>"
-    yield f"{more}    </file_ref>"
+    yield f"{extra_lines}    </file_ref>"

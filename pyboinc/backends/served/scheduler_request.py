@@ -1,10 +1,9 @@
-"""Reads the requests that clients send to the scheduler, without trusting a byte of them.
+"""Parses the untrusted requests that BOINC clients send to the scheduler.
 
-A request looks like XML, but is not, because the client pastes the stderr of tasks, preferences and
-trickles into it without escaping them.  So this module does not use an XML parser.  It scans the
-request for the few elements that matter, skips all others, and never looks into texts that tasks
-have written.  The time that it takes grows only linearly with the length of the request.  The
-outcome is either a :class:`Request` with every field in bounds, or a
+A request looks like XML but is not, because the client embeds task stderr, preferences and trickles
+(messages from running tasks) without escaping them.  So instead of using an XML parser, this module
+scans in linear time for the few elements that matter, and never looks inside text written by tasks.
+It returns a :class:`Request` with every field in bounds, or raises
 :class:`~pyboinc.errors.RejectedRequest`.
 
 Source: BOINC ``sched/sched_types.cpp``, ``client/cs_scheduler.cpp``.
@@ -22,15 +21,17 @@ from pyboinc.errors import RejectedRequest
 from pyboinc.project import ClientState
 
 MAX_REQUEST_SIZE = 10_000_000
-"""The largest request, in bytes."""
+"""The maximum size of a request, in bytes."""
 
 MAX_ELEMENTS = 10_000
-"""The most results, other tasks, or trickles in one request."""
+"""The maximum number of results, other tasks, or trickles in one request."""
 
 _MAX_TEXT_LENGTH = 65_536
-"""How many characters are kept of a text that a task has written."""
+"""How many characters of a task's stderr or trickle are kept."""
 
 _MAX_NAME_LENGTH = 256
+_MAX_ALTERNATIVE_PLATFORMS = 8
+_MAX_FILES_PER_RESULT = 100
 _STDERR_START, _STDERR_END = "<![CDATA[", re.compile(r"\]\]>\s{0,4}</stderr_out>")
 
 _REQUEST_ELEMENTS = (
@@ -51,9 +52,9 @@ _HOST_ELEMENTS = "host_cpid|p_ncpus|os_name"
 
 @dataclass(frozen=True, slots=True)
 class ReportedResult:
-    """A client's report of one task that is over; times in seconds.
+    """A client's report of one finished task; *elapsed* is in seconds.
 
-    *files* has the MD5 of each file that the client has uploaded.
+    *files* maps the name of each uploaded file to its MD5.
     """
 
     name: str
@@ -78,10 +79,10 @@ class Trickle:
 class Request:
     """One scheduler request, every field in bounds.
 
-    ``other_tasks`` are the tasks that the host has and does not report; None if it does not say
-    which.  ``work_seconds`` is how much work it wants.  ``share`` is the part of its time that the
-    host has for this project: 1 if it has no other project.  ``knows_key`` says that the client has
-    the project's public key for signatures of programs.
+    ``other_tasks`` names the tasks that the host holds but is not reporting; None if the client
+    omits the list.  ``work_seconds`` is how much work it wants.  ``share`` is the fraction of the
+    host's time given to this project.  ``knows_key`` is whether the client already has the
+    project's public code-signing key.
     """
 
     authenticator: str = ""
@@ -101,7 +102,7 @@ class Request:
 
 
 def parse_request(body: bytes) -> Request:
-    """Read a request; raises :class:`~pyboinc.errors.RejectedRequest` if *body* is none."""
+    """Parse a request; raises :class:`~pyboinc.errors.RejectedRequest` if it is malformed."""
     if len(body) > MAX_REQUEST_SIZE:
         raise RejectedRequest(
             f"a request of {len(body):,} bytes; {MAX_REQUEST_SIZE:,} are the most"
@@ -125,14 +126,14 @@ def parse_request(body: bytes) -> Request:
 def _make_request(
     fields: dict[str, str], lists: dict[str, list[str]], stderr_texts: list[str]
 ) -> Request:
-    """Make a request of its single elements, and of the *lists* of those that it may repeat."""
+    """Build a request from its single elements (*fields*) and repeatable ones (*lists*)."""
     host = first_contents(fields.get("host_info", ""), _HOST_ELEMENTS)
     version = [fields.get(f"core_client_{part}") for part in _VERSION_PARTS]
     wanted_seconds = max(0.0, to_number(fields.get("work_req_seconds"), 0.0))
     takes_no_work = to_integer(fields.get("dont_send_work")) != 0
     other_tasks = fields.get("other_results", fields.get("in_progress_results"))
     alternatives = [first_contents(text, "name").get("name") for text in lists["alt_platform"]]
-    platforms = [fields.get("platform_name"), *alternatives[:8]]
+    platforms = [fields.get("platform_name"), *alternatives[:_MAX_ALTERNATIVE_PLATFORMS]]
     return Request(
         authenticator=clean_line(fields.get("authenticator"), 64),
         hostid=to_integer(fields.get("hostid")),
@@ -140,7 +141,7 @@ def _make_request(
         version=".".join(str(to_integer(part)) for part in version),
         platforms=tuple(clean_line(name) for name in platforms if name),
         work_seconds=0.0 if takes_no_work else wanted_seconds,
-        knows_key="1024" in fields.get("code_sign_key", ""),
+        knows_key="1024" in fields.get("code_sign_key", ""),  # a key starts with its bit length
         cpid=clean_line(host.get("host_cpid"), 64),
         cpus=min(max(1, to_integer(host.get("p_ncpus"), 1)), 100_000),
         share=min(max(0.0, to_number(fields.get("resource_share_fraction"), 1.0)), 1.0),
@@ -152,14 +153,14 @@ def _make_request(
 
 
 def _extract_stderr(text: str) -> tuple[str, list[str]]:
-    """Replace each task's stderr in *text* with a number; return that text, and all stderrs.
+    """Replace each task's stderr with a numbered placeholder; return the text and the stderrs.
 
     A task may write ``]]>`` itself, so its stderr ends only where the client closes the element.
     """
     parts: list[str] = []
     stderr_texts: list[str] = []
     position = 0
-    is_closed = True  # if one text is not closed, none after it is: see elements()
+    is_closed = True  # after one failed search, later ones would fail too, in quadratic time
     while (start := text.find(_STDERR_START, position)) >= 0:
         parts += [text[position:start], f"\0{len(stderr_texts)}\0"]
         end = _STDERR_END.search(text, start) if is_closed else None
@@ -177,9 +178,8 @@ def _extract_stderr(text: str) -> tuple[str, list[str]]:
 def elements(text: str, names: str, start: int = 0) -> Iterator[tuple[str, str]]:
     """Yield the name and the content of each element that has one of the *names* ("a|b").
 
-    Elements inside others are skipped.  So are elements that are not closed: after the first one,
-    the end of this element is not searched any more.  Otherwise a request full of them would take a
-    time that grows with the square of its length.
+    Nested and unclosed elements are skipped.  Once a name is found unclosed, its closing tag is not
+    searched for again; otherwise a request full of such tags would take quadratic time.
     """
     tags = re.compile(f"<({names})>")
     unclosed: set[str] = set()
@@ -215,7 +215,7 @@ def _parse_result(text: str, stderr_texts: list[str]) -> ReportedResult:
     fields: dict[str, str] = {}
     files: dict[str, str] = {}
     for name, content in elements(text, _RESULT_ELEMENTS):
-        if name == "file_info" and len(files) < 100:
+        if name == "file_info" and len(files) < _MAX_FILES_PER_RESULT:
             file = first_contents(content, "name|md5_cksum")
             files.setdefault(clean_line(file.get("name")), clean_line(file.get("md5_cksum")))
         fields.setdefault(name, content)
@@ -223,11 +223,11 @@ def _parse_result(text: str, stderr_texts: list[str]) -> ReportedResult:
     status = _clamp_to_int32(to_integer(fields.get("exit_status"), 0))
     state = _clamp_to_int32(to_integer(fields.get("state")))
     if state == ClientState.FILES_UPLOADED and not files:
-        # The slave has failed, and its client does not know: see Task.report_exit in pyboinc.slave.
+        # No output means a failure that the client missed: see Task.report_exit in pyboinc.slave.
         status, state = 1, ClientState.COMPUTE_ERROR
     return ReportedResult(
         name=clean_line(fields.get("name")),
-        # The client adds 128 to the number of a signal if the slave has left a core dump.
+        # Prefer the parsed signal: after a core dump, the client adds 128 to its number.
         exit_status=report.signal or report.status or status,
         client_state=state,
         elapsed=max(0.0, to_number(fields.get("final_elapsed_time"), 0.0)),
@@ -238,7 +238,7 @@ def _parse_result(text: str, stderr_texts: list[str]) -> ReportedResult:
 
 
 def _find_stderr(fields: Mapping[str, str], stderr_texts: list[str]) -> str:
-    """Return the stderr that :func:`_extract_stderr` has replaced with a number."""
+    """Return the stderr that the placeholder from :func:`_extract_stderr` refers to."""
     number = re.search("\0([0-9]{1,6})\0", fields.get("stderr_out", ""))
     if number is None or int(number[1]) >= len(stderr_texts):
         return ""
@@ -250,12 +250,12 @@ def _readable_stderr(report: client_stderr.TaskReport) -> str:
     text = report.stderr.strip("\n")
     message = " ".join(re.sub("</?[a-z_]+>", " ", report.message).split())
     if text and message.startswith("process exited with code"):
-        message = ""  # the slave's own last line says more
+        message = ""  # the task's own last line is more informative
     return "".join(f"{part}\n" for part in (text[-_MAX_TEXT_LENGTH:], message[:4096]) if part)
 
 
 def _clamp_to_int32(value: int) -> int:
-    """Return the value that is nearest to *value* and fits into a column of BOINC's database."""
+    """Clamp *value* to the range of an integer column in BOINC's database."""
     return min(max(value, -(2**31)), 2**31 - 1)
 
 
@@ -273,7 +273,7 @@ def clean_line(text: str | None, max_length: int = _MAX_NAME_LENGTH) -> str:
 
 
 def to_number(text: str | None, default: float) -> float:
-    """Return *text* as a finite number, or *default* if it is none."""
+    """Parse *text* as a finite number; return *default* if that fails."""
     try:
         value = float(text if text and len(text) <= 64 else "")
     except ValueError:
@@ -282,6 +282,6 @@ def to_number(text: str | None, default: float) -> float:
 
 
 def to_integer(text: str | None, default: int = 0) -> int:
-    """Return *text* as a whole number that a database can hold, or *default* if it is none."""
+    """Parse *text* as an integer that a database can hold; return *default* if that fails."""
     value = to_number(text, default)
     return int(value) if abs(value) < 2**53 else default

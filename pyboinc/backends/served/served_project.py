@@ -1,7 +1,7 @@
-"""The served project as a whole: its address, accounts, programs and results.
+"""The state shared by the scheduler, file transfers and web pages of a project with BOINC clients.
 
-The names of inputs are numbers, which anybody can guess.  So the URL of each input contains a
-secret, which only the hosts learn that get the job.
+A *result* is one attempt at a job, named ``<batch>_<sequence>_<instance>``.  Input files have
+equally guessable names, so each input's URL contains a secret that only the job's hosts learn.
 """
 
 from __future__ import annotations
@@ -27,11 +27,14 @@ from pyboinc.disk import AppendLog
 from pyboinc.jobdir.spool_and_journal import read_input
 from pyboinc.project import Outcome, Result, ServerState
 
+OUTPUT_SUFFIX = "_r0"
+"""Appended to a result's name to form the name of its output file."""
+
 _RESULT_NAME = re.compile("([0-9]{1,9})_([0-9]{1,12})_([0-9]{1,9})", re.ASCII)
 
 
 class ServedProject:
-    """What the scheduler, uploads, downloads and pages share."""
+    """The project's URLs, accounts, downloadable files, and lookups of results and inputs."""
 
     def __init__(
         self,
@@ -48,10 +51,12 @@ class ServedProject:
         self.first_errors = first_errors
         self.registry = Registry(emulator)
         self.is_private = address.is_private
-        self.path = f"/{self.registry.load_or_store('word', f'pyboinc_{secrets.token_hex(4)}')}/"
-        self.url = urljoin(address.url, self.path.lstrip("/"))
-        self.local_url = urljoin(address.local_url, self.path.lstrip("/"))
-        self.name = f"PyBOINC {self.path.strip('/').removeprefix('pyboinc_')}"
+        # The random name is stored, so that the URL stays the same across restarts.
+        url_name = self.registry.load_or_store("word", f"pyboinc_{secrets.token_hex(4)}")
+        self.path = f"/{url_name}/"
+        self.url = urljoin(address.url, f"{url_name}/")
+        self.local_url = urljoin(address.local_url, f"{url_name}/")
+        self.name = f"PyBOINC {url_name.removeprefix('pyboinc_')}"
         self.state_folder = state_folder
         self.max_output = max_output
         self.certificates = keys.load_or_make_upload_certificates(
@@ -69,11 +74,11 @@ class ServedProject:
 
     @property
     def public_path(self) -> str:
-        """The path of the page for browsers; a proxy may have put something before our path."""
+        """The project's URL path as browsers see it, including any prefix added by a proxy."""
         return urlsplit(self.url).path
 
     def find_result(self, name: str) -> JobResult | None:
-        """Return the result *name* with its job, only to be read; None if there is none."""
+        """Return the result *name* with its job, or None; the caller must not modify them."""
         match = _RESULT_NAME.fullmatch(name)
         if match is None:
             return None
@@ -81,13 +86,13 @@ class ServedProject:
         if batch != self.emulator.batch or sequence >= self.emulator.tally.total:
             return None
         job = self.emulator.job(workunit_id(batch, sequence))
-        self.emulator.forget_job(job.workunit.id)  # so that strangers can't fill the memory
+        self.emulator.forget_job(job.workunit.id)  # so that lookups can't fill the job cache
         return JobResult(job, job.results[instance]) if instance < len(job.results) else None
 
     def make_assignment(self, job: StoredJob, result: Result, key: str) -> Assignment:
-        """Return what a client is told about *result*, if its app version trusts *key*.
+        """Describe *result* for a client whose app version trusts the signing key *key*.
 
-        Raises :class:`~pyboinc.errors.RejectedArchive` if the slave's archive can't be signed.
+        Raises :class:`~pyboinc.errors.RejectedArchive` if the code archive can't be signed.
         """
         return Assignment(
             result_name=result.name,
@@ -114,7 +119,7 @@ class ServedProject:
         )
 
     def _output_file(self, result: Result) -> OutputFile:
-        name = f"{result.name}_r0"
+        name = f"{result.name}{OUTPUT_SUFFIX}"
         return OutputFile(
             name,
             "file_upload_handler",
@@ -123,25 +128,22 @@ class ServedProject:
         )
 
     def archive_file(self, job: StoredJob, key: str) -> DownloadFile:
-        """Return the archive of a job's slave, signed by *key*.
-
-        Raises :class:`~pyboinc.errors.RejectedArchive` if it can't be signed.
-        """
+        """Return a job's code archive signed by *key*; raises ``RejectedArchive`` if impossible."""
         return self.catalogue.archive_file(
             self.emulator.archive_digest(job), job.details.slave, key
         )
 
     def _read_input(self, job: StoredJob) -> bytes:
-        """Return the input of a workunit; raises if it has changed on the disk."""
+        """Return a job's input; raises if it was altered on disk."""
         details = job.details
         return read_input(
             self._spool, details.sequence, details.offset, details.size, details.crc32
         )
 
     def find_input(self, name: str, secret: str) -> FilePart | None:
-        """Return where the input *name* is; None if there is none, or if *secret* is wrong."""
-        workunit, _, ending = name.partition(".")
-        first_result = self.find_result(f"{workunit}_0") if ending == "in" else None
+        """Locate the input file *name*; return None if it doesn't exist or *secret* is wrong."""
+        workunit, _, extension = name.partition(".")
+        first_result = self.find_result(f"{workunit}_0") if extension == "in" else None
         if first_result is None:
             return None
         job = first_result.job
@@ -151,11 +153,11 @@ class ServedProject:
             is_allowed = self._may_have_url_without_secret(job)
         if not is_allowed:
             return None
-        self._read_input(job)  # this raises if the input has changed
+        self._read_input(job)  # verifies the checksum
         return FilePart(self._spool.path, job.details.offset, job.details.size)
 
     def _may_have_url_without_secret(self, job: StoredJob) -> bool:
-        """Whether a client may have got the job from an earlier version, which had no secrets."""
+        """Whether the job was sent by an older PyBOINC, whose input URLs had no secret."""
         return any(
             result.sent_time is not None and result.sent_time < self._secret_urls_since
             for result in job.results
@@ -163,15 +165,15 @@ class ServedProject:
 
 
 def may_be_reported(result: Result) -> bool:
-    """Whether a host may report *result*: it is in progress, or was only late."""
+    """Whether a host may report *result*: it is in progress, or overdue but unreported."""
     is_late = result.outcome == Outcome.NO_REPLY and result.received_time is None
     return result.server_state == ServerState.IN_PROGRESS or is_late
 
 
 def estimated_fpops(job: StoredJob) -> float:
-    """Return the estimated work of a job.
+    """Return a job's estimated number of floating-point operations.
 
-    If the user has given no estimate, the job should be done in half of its delay bound.
+    Without an estimate from the user, the default is capped to fit in half of the delay bound.
     """
     fpops = job.details.fpops
     is_default = fpops == Limits().fpops

@@ -1,16 +1,16 @@
-"""The served project's process: that of the emulated project, with a web server in a thread.
+"""The emulated project's server process, extended with a web server thread for BOINC clients.
 
-Real clients and emulated hosts get results from the same queue, and one loop makes and commits all
-changes of the project.  There is one more kind of news for the master:
+Real clients and emulated hosts take work from the same queue, and one loop makes and commits all
+changes.  The master (the user's program) receives one additional message:
 
     {"serving": {"url": "https://boinc.example.org/pyboinc_1a2b3c4d/", "keys": ["...", ...],
                  "near": "http://127.0.0.1:8080/pyboinc_1a2b3c4d/"}}
 
-``keys`` are account keys.  The first one is for people's own clients, and the others are for the
-clients that are started here.  Those use the address ``near``.
+The first account key in ``keys`` is for volunteers' clients.  The rest are for the clients that
+PyBOINC starts itself, which use the local URL ``near``.
 
-A server with a *lifeline* outlives its masters (:mod:`pyboinc.backends.served.shared_server`).  It
-ends when the other end of the lifeline is closed.
+Under ``pyboinc serve`` (:mod:`pyboinc.backends.served.shared_server`) the server outlives its
+master.  It then holds a *lifeline*, a connection whose closing tells it to exit.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from pyboinc.project import Result
 from pyboinc.worker.channel import Channel
 
 _STOP_POLL_SECONDS = 0.05
-"""How long to wait between two checks whether the web server has stopped."""
+"""The polling interval while the web server shuts down."""
 
 
 class ServedServer(Server):
@@ -47,17 +47,17 @@ class ServedServer(Server):
     def __init__(self, options: ServerOptions, master: Channel) -> None:
         super().__init__(options, master)
         assert isinstance(options, ServedOptions)
-        self._served = options
+        self._served_options = options
         self._calls = ProjectThreadCalls()
-        self._must_end = False
-        self._reported_quorums: set[int] = set()
-        """The quorums that need more hosts, if people were told so already."""
+        self._is_lifeline_closed = False
+        self._warned_quorums: set[int] = set()
+        """The quorums for which the user was already told that more hosts are needed."""
 
     def _start_services(self) -> None:
-        options = self._served
+        options = self._served_options
         local = self._directory / ".pyboinc" / "local"
         for directory in ("", "apps", "apps/built", "keys"):
-            disk.remove_temporaries(local / directory)  # servers that were killed left them
+            disk.remove_temporaries(local / directory)  # left behind by killed servers
         if options.listener >= 0:
             sock = socket.socket(fileno=options.listener)
         else:
@@ -67,7 +67,7 @@ class ServedServer(Server):
         self._dispatcher = Dispatcher(project, options.clients, self._validator.tolerates_rounding)
         for host in project.registry.hosts.values():
             if project.registry.accounts[host.account].client > options.clients:
-                self._dispatcher.detach(host)  # an earlier run has started its client, not this one
+                self._dispatcher.detach(host)  # this run starts fewer clients, and not this one
         keys = [
             project.registry.find_or_add_client_account(client).key
             for client in range(options.clients + 1)
@@ -82,7 +82,7 @@ class ServedServer(Server):
             self._master.send({"serving": serving})
 
     def _open_project(self, port: int) -> ServedProject:
-        options = self._served
+        options = self._served_options
         return ServedProject(
             self._emulator,
             self._runner.first_errors,
@@ -95,27 +95,27 @@ class ServedServer(Server):
         )
 
     def _resume_at_client(self, result: Result) -> None:
-        """Do nothing, because a real client goes on by itself, and reports its results here."""
+        """Do nothing: the client keeps running the task, and can report it to this server."""
 
     def _pass_deadlines(self) -> None:
-        """Handle the results of clients whose deadlines have passed, now and once a second."""
+        """Expire overdue results at clients, now and then once a second."""
         self._dispatcher.pass_deadlines()
         self._runner.call_later(1.0, self._pass_deadlines)
 
     def _stop_services(self) -> None:
         self._stop_web_server()
-        self._save_page()
+        self._save_snapshot()
 
-    def _save_page(self) -> None:
-        """Save the last state of the page; a failure must not keep the server from ending."""
+    def _save_snapshot(self) -> None:
+        """Save a snapshot of the web page; a failure must not prevent the shutdown."""
         try:
             html = self._web.pages.render_snapshot()
             disk.publish(self._directory / ".pyboinc" / SNAPSHOT, html.encode())
-        except Exception as error:  # noqa: BLE001  # it shows values that strangers have sent
+        except Exception as error:  # noqa: BLE001  # the page renders untrusted values
             log.warning("the page was not saved: %s", error)
 
     def _stop_web_server(self) -> None:
-        """Stop the web server when it has answered the requests that have come so far."""
+        """Stop the web server, and keep running its queued calls until it has exited."""
         self._web.stop()
         while not self._web.has_ended:
             if select.select([self._calls], [], [], _STOP_POLL_SECONDS)[0]:
@@ -126,22 +126,22 @@ class ServedServer(Server):
     def _other_sources(self) -> Mapping[int, Callable[[], None]]:
         sources: dict[int, Callable[[], None]] = {self._calls.fileno(): self._calls.run_waiting}
         if self._outlives_masters:
-            sources[self._served.lifeline] = self._handle_closed_lifeline
+            sources[self._served_options.lifeline] = self._handle_closed_lifeline
         return sources
 
     @property
     def _outlives_masters(self) -> bool:
-        return self._served.lifeline >= 0
+        return self._served_options.lifeline >= 0
 
     def _handle_closed_lifeline(self) -> None:
-        self._must_end = True
+        self._is_lifeline_closed = True
 
     def _handle_next(self) -> bool:
         has_master = super()._handle_next()
         if not has_master and self._outlives_masters:
             self._master = None
-            self._let_hosts_work()  # they do the jobs that the master has made, also without it
-        return (has_master or self._outlives_masters) and not self._must_end
+            self._let_hosts_work()  # finish the submitted jobs without the master
+        return (has_master or self._outlives_masters) and not self._is_lifeline_closed
 
     def _is_needed(self) -> bool:
         if self._outlives_masters:
@@ -160,15 +160,15 @@ class ServedServer(Server):
     def _check_quorum(self, quorum: int) -> None:
         """Refuse a quorum that needs more hosts than there will ever be.
 
-        If more clients may attach, only say how many hosts are missing.  The known hosts are the
-        emulated ones, if they work, and the clients that PyBOINC starts itself.
+        If more clients can still attach, only print how many are missing.  The known hosts are the
+        emulated ones, if they have workers, and the clients that PyBOINC starts itself.
         """
-        served = self._served
+        served = self._served_options
         hosts = served.clients + (served.hosts if served.workers else 0)
-        if not hosts or quorum <= hosts or quorum in self._reported_quorums:
+        if not hosts or quorum <= hosts or quorum in self._warned_quorums:
             return
         if served.is_open or self._outlives_masters:
-            self._reported_quorums.add(quorum)
+            self._warned_quorums.add(quorum)
             say(
                 f"pyboinc: a quorum of {quorum} needs as many hosts, and there are {hosts}; "
                 f"its jobs wait for {quorum - hosts} more to attach"

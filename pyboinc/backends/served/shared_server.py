@@ -1,16 +1,15 @@
-"""The shared server, ``pyboinc serve DIR``: serves a project with or without a master.
+"""Implements ``pyboinc serve DIR``: a server that keeps running between masters (user programs).
 
-It has only the lock, the address, and the socket for masters.  The project's process
-(:mod:`pyboinc.backends.served.server`) does everything else.  For each master that connects, the
-shared server starts a new such process, so that no program, class or batch of an earlier master is
-left in it.  When the master ends, the process goes on.
+This supervisor owns only the lock, the HTTP socket and the socket for masters.  A child, the
+*project process* (:mod:`pyboinc.backends.served.server`), does everything else.  Each master that
+connects gets a fresh project process, so that no code or batch of an earlier master lingers in it.
 
-    a master dies                 the project's process goes on without a master
-    the project's process dies    the shared server starts another, and the master connects again
-    the shared server dies        the project's process sees that its lifeline is closed, and ends;
-                                  masters wait until somebody serves again
+    a master ends                 the project process continues without a master
+    the project process dies      the supervisor starts another, and the master reconnects
+    the supervisor dies           the project process sees its *lifeline* socket close, and exits;
+                                  masters wait for the next ``pyboinc serve``
 
-While no such process runs, the requests of clients wait in the socket's queue.
+Between two project processes, client requests wait in the HTTP socket's backlog.
 """
 
 from __future__ import annotations
@@ -49,17 +48,17 @@ _FIRST_MESSAGE_SECONDS = 1.0
 """How long a master may take to send its first message after it has connected."""
 
 _RECONNECT_SECONDS = 0.5
-"""How long a master may take to connect again if the project's process has died."""
+"""How long to wait for a master to reconnect after the project process dies."""
 
 _SHUTDOWN_SECONDS = 30.0
-"""How long the project's process may take to end.  Nothing is lost if it is killed then."""
+"""How long the project process may take to exit before it is killed, which loses nothing."""
 
 _MASTER_OPTIONS = ("batch", "seed", "preload", "modules", "archives")
-"""Each master chooses these options; the others are settings of the server."""
+"""The options that each master chooses; all others belong to the server."""
 
 
 class SharedServer:
-    """The process of one ``pyboinc serve DIR``."""
+    """The supervisor process of ``pyboinc serve DIR``."""
 
     def __init__(self, path: Path, settings: Settings) -> None:
         self._path = path
@@ -70,23 +69,22 @@ class SharedServer:
         self._stopped = False
         self._process: subprocess.Popen[bytes] | None = None
         self._lifeline: socket.socket | None = None
-        self._own_channel: Channel | None = None
-        """Leads to the project's process, if that was started without a master."""
+        self._project_channel: Channel | None = None
+        """The channel to the project process, if that process was started without a master."""
         self._restart_time = 0.0
-        """No process without a master is started before this time."""
+        """The earliest time at which to start a project process without a master."""
         self._last_master_pid = 0
-        """The process number of the master that has connected last."""
         self._deaths = 0
-        """How often the project's process has died since then."""
+        """How often the project process has died since the latest master connected."""
 
     def serve(self) -> None:
         """Serve until SIGINT, SIGTERM or SIGHUP."""
-        self._options_without_master()  # this raises errors before anything is written
+        self._options_without_master()  # validates the directory before anything is written
         ownership.check_outcome_folders(self._path)
         disk.make_private_directory(self._local_folder)
         ownership.make_outcome_folders(self._path)
         self._lock = finding_shared_server.lock_for_shared_server(self._local_folder)
-        # The project's process of an earlier server may still be ending.
+        # Wait until the project process of an earlier server has exited.
         os.close(wait_for_lock(self._local_folder / "lock"))
         options, address = self._options, self._local_folder / "address"
         self._listener = listen_for_clients(address, options.host, options.port)
@@ -99,7 +97,7 @@ class SharedServer:
                 self._close()
 
     def _options_without_master(self) -> ServedOptions:
-        """Return the options with which the batch on the disk goes on, if there is one."""
+        """Return the options for continuing the batch on disk, if there is one."""
         directory = JobDirectory(self._path, read_only=True)
         directory.load()
         record = directory.record
@@ -113,7 +111,7 @@ class SharedServer:
         if not self._settings.accept_copy:
             here = shell_quote("pyboinc", "serve", "--accept-copy", self._path)
             program = os.path.normpath(self._path / record.program)
-            is_file = os.path.isfile(program)  # a notebook is no such file
+            is_file = os.path.isfile(program)  # false for a notebook
             start_anew = shell_quote("python", program) if is_file else "the master's command, with"
             copies.refuse_copy(directory, here, f"{start_anew} --fresh")
         return replace(
@@ -127,10 +125,7 @@ class SharedServer:
 
     @contextmanager
     def _signal_wakeup(self) -> Iterator[int]:
-        """Provide a descriptor that is readable after a signal.
-
-        The signals tell this process to stop, or that a child process has ended.
-        """
+        """Handle stop signals and SIGCHLD, and yield a descriptor that they make readable."""
         reader, writer = processes.wakeup_pipe()
         earlier_handlers = {
             number: signal.signal(number, self._handle_signal)
@@ -154,18 +149,18 @@ class SharedServer:
     # The loop.
 
     def _handle_next(self, wakeup: int) -> None:
-        """Wait for a signal, a master, or news, and handle what has come."""
+        """Wait for a signal, a new master or a message from the project process, and handle it."""
         sources: list[Any] = [wakeup, self._master_listener]
-        if self._own_channel is not None:
-            sources.append(self._own_channel)
+        if self._project_channel is not None:
+            sources.append(self._project_channel)
         timeout = None
         if self._process is None:
             timeout = max(0.0, self._restart_time - time.monotonic())
         ready, _, _ = select.select(sources, [], [], timeout)
         if wakeup in ready:
             os.read(wakeup, 1000)
-        if self._own_channel in ready:
-            self._read_news()
+        if self._project_channel in ready:
+            self._read_messages()
         if self._master_listener in ready:
             self._accept_master()
         if not self._stopped:
@@ -174,14 +169,14 @@ class SharedServer:
     def _accept_master(self) -> None:
         """Accept the connection of a master, read its first message, and serve it.
 
-        What follows the first message is left for the project's process.
+        Later messages stay unread in the socket for the project process.
         """
         master, _ = self._master_listener.accept()
         receiver = Receiver()
         messages: list[Any] = []
         with master:
             master.settimeout(_FIRST_MESSAGE_SECONDS)
-            with suppress(OSError):  # the master has gone, or was stopped before it could send
+            with suppress(OSError):  # the master exited, or was suspended before it could send
                 while not messages and (data := master.recv(min(receiver.missing, 1 << 16))):
                     messages = receiver.unpack(data)
             master.settimeout(None)
@@ -189,11 +184,11 @@ class SharedServer:
                 self._serve_master(master, messages[0])
 
     def _serve_master(self, master: socket.socket, first_message: Mapping[str, Any]) -> None:
-        """Start a project's process for the master that has sent *first_message*, or refuse it."""
+        """Start a project process for the master that sent *first_message*, or refuse it."""
         refusal = self._find_refusal(first_message)
         if refusal is not None:
-            news = {"refused": str(refusal), "kind": type(refusal).__name__}
-            master.sendall(pack(news))
+            message = {"refused": str(refusal), "kind": type(refusal).__name__}
+            master.sendall(pack(message))
             return
         if first_message["master"] != self._last_master_pid:
             self._last_master_pid, self._deaths = first_message["master"], 0
@@ -203,7 +198,7 @@ class SharedServer:
         self._start_process(replace(self._options, **options_of_master), master)
 
     def _find_refusal(self, first_message: Mapping[str, Any]) -> errors.PyboincError | None:
-        """Return why a master with this *first_message* can't use the server; None if it can."""
+        """Return the error that bars this master from the server, or None if it may connect."""
         if first_message["place"] != copies.identity_of(self._local_folder.parent):
             return errors.DirectoryBusy(
                 f"the socket leads to the server of {self._path}, which is another directory; "
@@ -226,10 +221,10 @@ class SharedServer:
             return str(self._options.workers)
         return format_value(getattr(self._settings, name))
 
-    # The project's process.
+    # The project process.
 
     def _start_process(self, options: ServedOptions, channel_end: socket.socket) -> None:
-        """Start the project's process, which reads from *channel_end*; a master has the other."""
+        """Start the project process, which reads its commands from *channel_end*."""
         if not locks.is_at(self._lock, self._local_folder / "standing"):
             raise locks.directory_moved_error(self._path)
         self._lifeline, lifeline_end = socket.socketpair()
@@ -243,34 +238,33 @@ class SharedServer:
             )
 
     def _start_process_without_master(self) -> None:
-        """Start the project's process without a master, for the jobs that there are already."""
-        self._own_channel, channel_end = open_channel()
+        """Start a project process that works on the existing jobs without a master."""
+        self._project_channel, channel_end = open_channel()
         with channel_end:
             self._start_process(self._options_without_master(), channel_end)
-        self._own_channel.send({"start": True})
+        self._project_channel.send({"start": True})
 
-    def _read_news(self) -> None:
-        """Read the messages of the project's process, if no master does that."""
-        assert self._own_channel is not None
-        for news in self._own_channel.receive() or ():
-            if "serving" in news:
-                self._backend.set_address(news["serving"])
+    def _read_messages(self) -> None:
+        """Read the messages of a project process that has no master."""
+        assert self._project_channel is not None
+        for message in self._project_channel.receive() or ():
+            if "serving" in message:
+                self._backend.set_address(message["serving"])
                 self._backend.print_address()
                 self._backend.start_clients()
-            if "refused" in news:
-                raise getattr(errors, news["kind"])(news["refused"])
+            if "refused" in message:
+                raise getattr(errors, message["kind"])(message["refused"])
 
     def _replace_dead_process(self) -> None:
-        """Start another process in place of one that has died.
+        """Restart the project process if it has died.
 
-        If the dead process had a master, wait a moment, because the master will connect again, and
-        then needs a new process anyway.
+        If it had a master, wait briefly first: the master will reconnect and get a new one anyway.
         """
         if self._process is None:
             if time.monotonic() >= self._restart_time:
                 self._start_process_without_master()
         elif self._process.poll() is not None:
-            had_master = self._own_channel is None
+            had_master = self._project_channel is None
             status = self._stop_process()
             self._deaths += 1
             log_death_or_raise(self._deaths, status)
@@ -279,7 +273,7 @@ class SharedServer:
                 self._restart_time += _RECONNECT_SECONDS
 
     def _stop_process(self) -> int | None:
-        """Let the project's process end, and read its last messages; return its exit status."""
+        """Stop the project process, read its last messages, and return its exit status."""
         process, self._process = self._process, None
         if self._lifeline is not None:
             self._lifeline.close()
@@ -290,10 +284,10 @@ class SharedServer:
         except subprocess.TimeoutExpired:
             process.kill()
             status = process.wait()
-        if self._own_channel is not None:
-            with closing(self._own_channel):
-                self._read_news()
-            self._own_channel = None
+        if self._project_channel is not None:
+            with closing(self._project_channel):
+                self._read_messages()
+            self._project_channel = None
         return status
 
     def _close(self) -> None:
@@ -310,7 +304,7 @@ class SharedServer:
 
 
 def serve(path: Path, settings: Settings) -> None:
-    """Serve the project of the job directory *path* until a signal says stop."""
+    """Serve the project in the job directory *path* until a stop signal arrives."""
     if settings.backend != "local":
         raise ConfigurationError(
             f"what is served is the emulated project, and the backend is {settings.backend!r}; "

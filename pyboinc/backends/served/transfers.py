@@ -1,4 +1,4 @@
-"""Transfers uploads and downloads in pieces, so that they take little memory."""
+"""Streams the web server's uploads and downloads in pieces, to bound memory use."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from pyboinc.backends.served import connections
 from pyboinc.backends.served.connections import Connections, service_unavailable
 
 MAX_HELD_BYTES = 100_000_000
-"""The most bytes that all requests in memory may have together."""
+"""The limit on the total size of all request bodies held in memory."""
 
 ALWAYS_ACCEPTED_BYTES = 100_000
-"""There is always room for a request of this size; most requests are smaller."""
+"""Requests up to this size, which most are, are exempt from :data:`MAX_HELD_BYTES`."""
 
 _PIECE_SIZE = 1 << 18
 
 
 @dataclass(frozen=True, slots=True)
 class FilePart:
-    """A part of a file: *size* bytes from *start* on."""
+    """The *size* bytes of a file that begin at offset *start*."""
 
     path: Path
     start: int
@@ -33,7 +33,7 @@ class FilePart:
 
 
 class Transfers:
-    """The transfers between clients and the web server, with the memory that they share."""
+    """Reads request bodies and sends files, within a shared memory budget."""
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
@@ -51,9 +51,9 @@ class Transfers:
 
     @asynccontextmanager
     async def read_body(self, request: web.Request, max_size: int) -> AsyncIterator[bytes]:
-        """Provide the whole body.
+        """Yield the whole body, and count it against the memory budget during the context.
 
-        Refuse a body of more than *max_size* bytes, and a large one if there is no memory for it.
+        Responds with 413 above *max_size* bytes, and with 503 if a large body exceeds the budget.
         """
         pieces: list[bytes] = []
         size = 0
@@ -71,7 +71,7 @@ class Transfers:
             self._bytes_in_memory -= size
 
     async def send(self, request: web.Request, part: FilePart) -> web.StreamResponse:
-        """Send *part*, or the range of it that *request* wants."""
+        """Send *part*, honouring the request's Range header."""
         try:
             byte_range = request.http_range
         except ValueError:
@@ -95,5 +95,5 @@ class Transfers:
                     await response.write(piece)
                 first += len(piece)
         if first < stop:
-            response.force_close()  # the file has become shorter
+            response.force_close()  # the file was truncated, so Content-Length can't be met
         return response

@@ -1,12 +1,12 @@
-"""The upload handler: reads the requests of clients that upload outputs, and writes the files.
+"""Receives the output files that BOINC clients upload.
 
-Source: BOINC ``sched/file_upload_handler.cpp``.  A request has a few lines and, for an upload, the
-bytes of the file from some offset on.  An upload needs the project's certificate for the name of
-the file, which only the host of the result gets.  The file must not have more bytes than the
-certificate allows, and its MD5 must be the one in the request.
+The protocol is that of BOINC's ``sched/file_upload_handler.cpp``: a short header, followed by the
+file's bytes from some offset.  An upload needs the certificate that the project issued for this
+file name to the host running the result (one attempt at a job).  The file must fit the
+certificate's size limit and match the MD5 in the header.
 
-The file stays in ``incoming/``, whole or in part, until the result is reported.  The report has the
-MD5 of each file, and the project takes only a file with this MD5.
+A complete or partial file stays in ``incoming/`` until its result is reported to the scheduler.
+The project accepts it only if it also matches the MD5 in that report.
 """
 
 from __future__ import annotations
@@ -23,30 +23,30 @@ from pyboinc import disk
 from pyboinc.backends.local.uploads import has_md5
 from pyboinc.backends.served.project_thread import RunInProject
 from pyboinc.backends.served.scheduler_request import clean_line, first_contents, to_integer
-from pyboinc.backends.served.served_project import ServedProject, may_be_reported
+from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
 from pyboinc.project import ServerState
 
 MAX_HEADER_SIZE = 16_384
-"""The most bytes that the lines before the file may have."""
+"""The maximum size of the header that precedes the file's bytes."""
 
-_OUTPUT_NAME = re.compile("[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}_r0", re.ASCII)
+_OUTPUT_NAME = re.compile("[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}" + OUTPUT_SUFFIX, re.ASCII)
 _DATA_TAG = b"<data>\n"
 _UPLOAD_ELEMENTS = "name|xml_signature|max_nbytes|nbytes|md5_cksum|offset"
 
-TRANSIENT_ERROR, PERMANENT_ERROR = 1, -1
-"""The statuses of errors: the client tries again later, or gives up."""
+SUCCESS, TRANSIENT_ERROR, PERMANENT_ERROR = 0, 1, -1
+"""Reply statuses; a client retries after a transient error, and gives up after a permanent one."""
 
 
 @dataclass(frozen=True, slots=True)
 class SizeQuery:
-    """A question of a client: how many bytes of the file *name* has the server already?"""
+    """Asks how many bytes of the file *name* the server has, so that an upload can resume."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """A file that a client uploads: it has *size* bytes, and the client sends those from *offset*.
+    """The header of an upload: the file has *size* bytes, sent starting at *offset*.
 
     *max_size* and *signature* are from the certificate.
     """
@@ -60,7 +60,7 @@ class Upload:
 
 
 def parse_header(text: str) -> SizeQuery | Upload | None:
-    """Return what a client wants; None if *text* is no request."""
+    """Parse a request's header; return None if it is neither a size query nor an upload."""
     fields = first_contents(text, "get_file_size")
     if "get_file_size" in fields:
         return SizeQuery(clean_line(fields["get_file_size"]))
@@ -78,7 +78,7 @@ def parse_header(text: str) -> SizeQuery | Upload | None:
 
 
 def make_reply(status: int, message: str = "", size: int | None = None) -> bytes:
-    """Return the answer to a client."""
+    """Return the XML reply to a client."""
     lines = [f"    <status>{status}</status>"]
     if message:
         lines.append(f"    <message>{message}</message>")
@@ -88,9 +88,9 @@ def make_reply(status: int, message: str = "", size: int | None = None) -> bytes
 
 
 class IncomingUploads:
-    """The directory of uploads that are not reported yet, none larger than *max_file_size* bytes.
+    """The directory of unreported uploads, each of at most *max_file_size* bytes.
 
-    The caller has checked the names: none leads to another directory.
+    Callers must validate file names first; this class does not guard against path traversal.
     """
 
     def __init__(self, directory: Path, max_file_size: int) -> None:
@@ -98,9 +98,9 @@ class IncomingUploads:
         self._path = os.fspath(directory)
         self.max_file_size = max_file_size
         self.lock = Lock()
-        """Held while a piece is written, and while a file is taken or removed."""
+        """Held while writing a piece, and while moving or removing a file."""
         self._reserved_sizes = {name: self.size(name) for name in disk.listing(directory)}
-        """How many bytes each file has, or will have when its present upload is complete."""
+        """The size that each file will have once its upload is complete."""
 
     def reserve(self, name: str, size: int) -> bool:
         """Reserve room for *name*, which will have *size* bytes; return False if there is none."""
@@ -111,11 +111,10 @@ class IncomingUploads:
         return True
 
     def path(self, name: str) -> str:
-        """Return the path of the file *name*."""
         return f"{self._path}/{name}"
 
     def size(self, name: str) -> int:
-        """Return how many bytes of *name* are here."""
+        """Return how many bytes of *name* have been received."""
         try:
             status = os.lstat(self.path(name))
         except FileNotFoundError:
@@ -125,8 +124,8 @@ class IncomingUploads:
     def write(self, name: str, offset: int, data: bytes) -> bool:
         """Write *data* into *name* at *offset*; return False if bytes before that are missing.
 
-        Bytes after *data* are cut off, because the client sends them again.  The file is opened for
-        each piece, so that nothing is written into a file that the project has taken or removed.
+        The file is truncated after *data*, because the client resends the rest.  It is reopened for
+        each piece, so that nothing is written into a file that the project has moved or removed.
         """
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         with self.lock:
@@ -142,13 +141,13 @@ class IncomingUploads:
         return True
 
     def remove(self, name: str) -> None:
-        """Remove the file *name*, if it is here, and do not expect it any more."""
+        """Remove the file *name*, if it exists, and release its reservation."""
         with self.lock:
             disk.remove_tree(Path(self.path(name)))
             self._reserved_sizes.pop(name, None)
 
     def names(self) -> list[str]:
-        """Return the names of the files that are here or are expected."""
+        """Return the names of all received and reserved files."""
         return list(self._reserved_sizes)
 
 
@@ -162,7 +161,7 @@ def has_room(directory: str, size: int) -> bool:
 
 
 class UploadHandler:
-    """Takes outputs from clients; *run_in_project* runs a function in the project's thread."""
+    """Handles upload requests; *run_in_project* runs a function in the project's thread."""
 
     def __init__(self, project: ServedProject, run_in_project: RunInProject) -> None:
         self.incoming = IncomingUploads(
@@ -181,7 +180,7 @@ class UploadHandler:
         With *finished_too*, also remove those of finished workunits, which need no more outputs.
         """
         for name in self.incoming.names():
-            job_result = self._project.find_result(name.removesuffix("_r0"))
+            job_result = self._project.find_result(name.removesuffix(OUTPUT_SUFFIX))
             if (
                 job_result is None
                 or not may_be_reported(job_result.result)
@@ -190,16 +189,16 @@ class UploadHandler:
                 self.incoming.remove(name)
 
     def _answer_without_data(self, name: str, size: int) -> bytes | None:
-        """Return the answer to a client that uploads a file, if its data need not be read.
+        """Return a final reply if the upload's data is unwanted or does not fit on the disk.
 
-        Return None if the data should be read; then there is room for the *size* bytes of *name*.
+        Otherwise reserve *size* bytes for *name*, and return None.
         """
-        job_result = self._project.find_result(name.removesuffix("_r0"))
+        job_result = self._project.find_result(name.removesuffix(OUTPUT_SUFFIX))
         if job_result is None or job_result.result.server_state == ServerState.UNSENT:
             return make_reply(PERMANENT_ERROR, "nobody waits for this file")
         if not may_be_reported(job_result.result):
-            # The result was reported.  After a broken connection, a client sends its file again.
-            return make_reply(0)
+            # Already reported: the client is repeating an upload after a broken connection.
+            return make_reply(SUCCESS)
         if not self.incoming.reserve(name, size):
             self._remove_unneeded(finished_too=True)
             if not self.incoming.reserve(name, size):
@@ -211,7 +210,7 @@ class UploadHandler:
     # These methods run in the web server's thread.
 
     async def receive(self, chunks: AsyncIterator[bytes]) -> bytes:
-        """Read one request from its *chunks*, and return the answer."""
+        """Read one request from its *chunks*, and return the reply."""
         head = b""
         async for chunk in chunks:
             head += chunk
@@ -223,13 +222,13 @@ class UploadHandler:
         request = parse_header(header.decode("utf-8", "replace"))
         if isinstance(request, SizeQuery):
             is_output = _OUTPUT_NAME.fullmatch(request.name)
-            return make_reply(0, size=self.incoming.size(request.name) if is_output else 0)
+            return make_reply(SUCCESS, size=self.incoming.size(request.name) if is_output else 0)
         if request is None or not data_tag:
             return make_reply(PERMANENT_ERROR, "no request to upload a file")
         return await self._upload(request, data, chunks)
 
     async def _upload(self, upload: Upload, data: bytes, chunks: AsyncIterator[bytes]) -> bytes:
-        """Take an upload that begins with *data*, if it is allowed, and return the answer."""
+        """Check and store an upload whose body begins with *data*; return the reply."""
         problem = self._validate(upload)
         if problem:
             return make_reply(PERMANENT_ERROR, problem)
@@ -244,14 +243,14 @@ class UploadHandler:
         try:
             return await self._write(upload, data, chunks)
         except TimeoutError:
-            raise  # it is an OSError, too, but says that the client has fallen silent
+            raise  # a subclass of OSError, but caused by a silent client rather than by the disk
         except OSError as error:
             return make_reply(TRANSIENT_ERROR, f"can not be written: {error.strerror}")
         finally:
             self._in_progress.discard(upload.name)
 
     def _validate(self, upload: Upload) -> str | None:
-        """Return what is wrong with the request itself; None if nothing is."""
+        """Return the reason why the header is invalid, or None if it is valid."""
         if not _OUTPUT_NAME.fullmatch(upload.name):
             return "no name of an output"
         if not self._project.certificates.is_valid(upload.name, upload.max_size, upload.signature):
@@ -265,7 +264,7 @@ class UploadHandler:
         return None
 
     async def _write(self, upload: Upload, chunk: bytes, chunks: AsyncIterator[bytes]) -> bytes:
-        """Write the file from *chunk* and the *chunks* after it, and return the answer."""
+        """Write the file from *chunk* and the remaining *chunks*, and return the reply."""
         position = upload.offset
         while True:
             piece = chunk[: upload.size - position]
@@ -283,4 +282,4 @@ class UploadHandler:
         if upload.md5 and not has_md5(self.incoming.path(upload.name), upload.md5, upload.size):
             self.incoming.remove(upload.name)
             return make_reply(TRANSIENT_ERROR, "other bytes than were said (MD5)")
-        return make_reply(0)
+        return make_reply(SUCCESS)

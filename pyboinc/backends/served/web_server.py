@@ -1,16 +1,16 @@
-"""The web server of the served project.
+"""The HTTP server through which BOINC clients and browsers reach the emulated project.
 
-``aiohttp`` speaks HTTP, in a thread with an event loop of its own.  A request passes through
+It runs ``aiohttp`` in a separate thread with its own event loop.  A request passes through
 
-    connections.py        Is there room for it, and does its client go on sending?
-    access_control.py     May its sender use this path?
+    connections.py        limits on connections and time
+    access_control.py     permission to use the path
 
 and is then answered by one of
 
     client_routes.py      requests of BOINC clients: for work, files and accounts
     pages.py              requests of browsers
 
-Functions that use the project run in the project's thread
+Handlers pass anything that touches the project's state to the main thread
 (:mod:`~pyboinc.backends.served.project_thread`).
 """
 
@@ -34,7 +34,7 @@ from pyboinc.backends.served.transfers import Transfers
 
 
 class WebServer:
-    """The web server, which runs in a thread of its own."""
+    """Owns the aiohttp application and the thread that serves it."""
 
     def __init__(
         self,
@@ -54,12 +54,12 @@ class WebServer:
         self._loop = asyncio.new_event_loop()
 
     def start(self, listener: socket) -> None:
-        """Answer the clients of *listener* from now on."""
+        """Start serving on the socket *listener* in a background thread."""
         self._thread = threading.Thread(target=self._run, args=(listener,), daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        """Accept no more connections, and end when all requests are answered or late."""
+        """Begin shutting down; open requests may finish or time out (see :attr:`has_ended`)."""
         self._loop.call_soon_threadsafe(self._stopping.set)
 
     @property
@@ -77,12 +77,12 @@ class WebServer:
 
     def _routes(self) -> list[Route]:
         routes = [Route("GET", "/", self._redirect_to_project, Audience.ANYBODY)]
-        # A proxy may pass on the whole path, or remove its own part of it.
+        # A proxy may forward the full path, or strip its own prefix.
         for path in sorted({self._project.path, self._project.public_path}):
             routes += self._client_routes.routes(path) + self.pages.routes(path)
         return routes
 
     async def _redirect_to_project(self, request: web.Request) -> web.StreamResponse:
         if not self._project.is_private:
-            raise web.HTTPNotFound  # strangers should not learn the project's path
+            raise web.HTTPNotFound  # don't reveal the project's path to remote visitors
         raise web.HTTPFound(self._project.public_path)

@@ -1,19 +1,19 @@
-// The page for people. It asks for JSON and puts texts on the page as texts, never as HTML: what
-// is shown was written by strangers.
+// Renders the project's status page from the JSON API (see pages.py). All values are inserted as
+// text, never as HTML, because they come from untrusted volunteers' computers.
 
 const path = document.body.dataset.path;
 const main = document.getElementById("main");
 const summary = document.getElementById("summary");
 const login = document.getElementById("login");
-// The saved page has its data in it, and no server to ask.
+// A saved page embeds its data, since it has no server to poll.
 const snapshot = JSON.parse(document.getElementById("snapshot")?.textContent ?? "null");
 const STATES = ["done", "running", "queued", "failed"];
-const PERIOD = 1000; // milliseconds between two refreshes
-let shown = ""; // what the page shows, as JSON: nothing is drawn twice
+const REFRESH_MILLISECONDS = 1000;
+let shown = ""; // the JSON last rendered, so that unchanged data is not redrawn
 let state = new URLSearchParams(location.search).get("state") || "";
-let first = 0;
+let first = 0; // the index of the first job in the list
 
-// Characters that nobody sees, or that show the letters around them in another order.
+// Control characters and bidirectional overrides, which could disguise text.
 const HIDDEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
 
 function printable(text) {
@@ -29,7 +29,7 @@ function element(name, attributes, ...children) {
   return node;
 }
 
-// On a phone each cell stands on a line of its own, behind the name of its column.
+// Each head is [title, CSS class]. On a phone, a cell gets its own line, labelled by data-head.
 function table(heads, rows, kind) {
   const line = (name, cells) => element("tr", {}, ...cells.map((cell, n) =>
     element(name, { class: [heads[n][1] || "", cell === "" ? "none" : ""].join(" ").trim() || null,
@@ -39,7 +39,7 @@ function table(heads, rows, kind) {
     element("tbody", {}, ...rows.map((cells) => line("td", cells)))));
 }
 
-function span(seconds) {
+function formatDuration(seconds) {
   if (seconds === null) return "-";
   if (seconds < 10) return `${seconds.toFixed(1)} s`;
   const whole = Math.round(seconds), pad = (n) => String(n).padStart(2, "0");
@@ -49,23 +49,23 @@ function span(seconds) {
   return hours ? `${hours}:${pad(minutes)}:${pad(whole % 60)}` : `${minutes}:${pad(whole % 60)}`;
 }
 
-function rate(perSecond) {
+function formatRate(perSecond) {
   if (perSecond === null) return "- jobs/s";
   for (const [unit, seconds] of [["s", 1], ["min", 60], ["h", 3600]]) {
     if (perSecond * seconds >= 1 || unit === "h") return `${(perSecond * seconds).toFixed(1)} jobs/${unit}`;
   }
 }
 
-function moment(seconds) {
+function formatTime(seconds) {
   return seconds ? new Date(seconds * 1000).toLocaleString() : "-";
 }
 
-function percent(part) {
-  return `${Math.floor(100 * part + 1e-9)} %`;
+function percent(fraction) {
+  return `${Math.floor(100 * fraction + 1e-9)} %`;
 }
 
-function part(name, fraction, title) {
-  const node = element("span", { class: name, title: title || null });
+function barSegment(className, fraction, title) {
+  const node = element("span", { class: className, title: title || null });
   node.style.width = `${100 * fraction}%`;
   return node;
 }
@@ -78,21 +78,21 @@ function jobLink(number) {
   return element("a", { href: jobUrl(number) }, String(number));
 }
 
-async function fetchJson(what) {
-  const answer = await fetch(path + what, { credentials: "same-origin" });
-  if (answer.status === 401) {
+async function fetchJson(endpoint) {
+  const response = await fetch(path + endpoint, { credentials: "same-origin" });
+  if (response.status === 401) {
     login.hidden = false;
     main.replaceChildren();
     summary.textContent = "The key of an account of this project is wanted.";
     return null;
   }
-  if (answer.status === 404) throw new Error("There is no such job.");
-  if (!answer.ok) throw new Error(`The project answers with status ${answer.status}.`);
+  if (response.status === 404) throw new Error("There is no such job.");
+  if (!response.ok) throw new Error(`The project answers with status ${response.status}.`);
   login.hidden = true;
-  return answer.json();
+  return response.json();
 }
 
-// ------------------------------------------------------------ how the batch is
+// ------------------------------------------------------------ batch overview
 
 // The page is named after the program and its folder.
 function drawTitle(names) {
@@ -103,44 +103,46 @@ function drawTitle(names) {
 
 function drawBatch(batch, list) {
   const jobs = batch.jobs, finished = jobs.done + jobs.failed, total = jobs.total || 1;
-  const all = jobs.total > 0 && finished === jobs.total;
-  const far = percent(batch.fraction_done);
+  const isComplete = jobs.total > 0 && finished === jobs.total;
+  const progress = percent(batch.fraction_done);
   drawTitle(batch);
   summary.textContent = jobs.total === 0 ? "No jobs yet." :
     `${finished} of ${jobs.total} jobs finished` +
-    (all ? ", all is done" : `, ${rate(batch.rate)}, ${span(batch.time_left)} left`);
-  document.title = `${far} - ${document.getElementById("title").textContent.trim()}`;
-  const running = batch.fraction_done - finished / total; // the parts of running jobs that are done
-  const bar = element("div", { class: "bar", role: "img", "aria-label": `${far} done` },
-    part("done", jobs.done / total, `${jobs.done} done`),
-    part("failed", jobs.failed / total, `${jobs.failed} failed`),
-    part("running", jobs.total ? running : 0, "done of running jobs"));
+    (isComplete ? ", all is done"
+      : `, ${formatRate(batch.rate)}, ${formatDuration(batch.time_left)} left`);
+  document.title = `${progress} - ${document.getElementById("title").textContent.trim()}`;
+  const running = batch.fraction_done - finished / total; // completed share of running jobs
+  const bar = element("div", { class: "bar", role: "img", "aria-label": `${progress} done` },
+    barSegment("done", jobs.done / total, `${jobs.done} done`),
+    barSegment("failed", jobs.failed / total, `${jobs.failed} failed`),
+    barSegment("running", jobs.total ? running : 0, "done of running jobs"));
   const tiles = element("ul", { class: "tiles" }, ...STATES.map((item) =>
     element("li", { id: `jobs-${item}` }, element("b", {}, jobs[item]),
       element("i", { class: item }), item)),
     element("li", { id: "retries" }, element("b", {}, batch.retries), "tried again"));
-  const head = element("div", { class: "far" }, element("strong", { id: "far" }, far), bar);
+  const head = element("div", { class: "far" }, element("strong", { id: "far" }, progress), bar);
   main.replaceChildren(head, tiles, ...drawRunningJobs(batch), ...drawErrors(batch.errors),
     ...drawResults(batch.results), ...drawJobs(list), ...drawHosts(batch.hosts));
 }
 
 function drawRunningJobs(batch) {
   if (!batch.at_work.length) return [];
-  const left = batch.jobs.running - batch.at_work.length;
+  const unlisted = batch.jobs.running - batch.at_work.length;
   return [element("h2", {}, "Running now"),
     element("ol", { class: "at-work" }, ...batch.at_work.map((item) => {
       const known = item.fraction > 0;
       return element("li", {},
         element("a", { href: jobUrl(item.index) }, element("b", {}, `Job ${item.index}`),
           element("code", {}, item.input)),
-        element("span", { class: "where" }, `${item.host}, for ${span(Math.max(0, batch.time - item.sent))}`),
+        element("span", { class: "where" },
+          `${item.host}, for ${formatDuration(Math.max(0, batch.time - item.sent))}`),
         element("span", { class: "much" }, known ? percent(item.fraction) : ""),
-        ...(known ? [element("span", { class: "bar" }, part("running", item.fraction))] : []));
+        ...(known ? [element("span", { class: "bar" }, barSegment("running", item.fraction))] : []));
     })),
-    ...(left > 0 ? [element("p", { class: "soft" }, `and ${left} more`)] : [])];
+    ...(unlisted > 0 ? [element("p", { class: "soft" }, `and ${unlisted} more`)] : [])];
 }
 
-// Good results over time, a bar for each part of it.
+// A histogram of accepted results over time.
 function drawResults(results) {
   const counts = results.counts, most = Math.max(...counts, 1);
   if (counts.length < 4) return [];
@@ -150,15 +152,15 @@ function drawResults(results) {
     node.append(...children);
     return node;
   };
-  const peak = rate(most / results.seconds);
+  const peak = formatRate(most / results.seconds);
   const chart = svg("svg", { viewBox: `0 0 ${counts.length * 10} 100`, preserveAspectRatio: "none",
     role: "img", "aria-label": `Results over time, at most ${peak}` },
     ...counts.map((count, n) => svg("rect", { x: n * 10 + 1, width: 8,
       y: 100 - 100 * count / most, height: 100 * count / most }, svg("title", {}, String(count)))));
   return [element("h2", {}, "Results over time"),
     element("figure", {}, element("figcaption", { class: "most" }, `at most ${peak}`), chart,
-      element("figcaption", {}, element("span", {}, moment(results.since)),
-        element("span", {}, moment(results.until))))];
+      element("figcaption", {}, element("span", {}, formatTime(results.since)),
+        element("span", {}, formatTime(results.until))))];
 }
 
 function drawErrors(errors) {
@@ -181,10 +183,10 @@ function drawJobs(list) {
     return link;
   });
   const more = [];
-  if (first > 0) more.push(step("from the first", 0));
+  if (first > 0) more.push(pageButton("from the first", 0));
   if (list.next !== null) {
     more.push(snapshot ? `Jobs from ${list.next} on were not saved.`
-      : step(`from job ${list.next} on`, list.next));
+      : pageButton(`from job ${list.next} on`, list.next));
   }
   return [element("h2", {}, "Jobs"), element("nav", { "aria-label": "Jobs by state" }, ...links),
     table([["Job"], ["State"], ["Input", "value"], ["Result", "value"], ["Host"]],
@@ -194,7 +196,7 @@ function drawJobs(list) {
     element("nav", { "aria-label": "More jobs" }, ...more)];
 }
 
-function step(text, number) {
+function pageButton(text, number) {
   const button = element("button", { type: "button" }, text);
   button.addEventListener("click", () => { first = number; refresh(); });
   return button;
@@ -207,7 +209,7 @@ function drawHosts(hosts) {
       ["Last report"]],
     hosts.map((item) => [item.name,
       item.kind === "client" ? `BOINC ${item.client}, ${item.cpus} CPUs, ${item.system}` : item.kind,
-      item.successes, item.errors, item.running, moment(item.last_report)]))];
+      item.successes, item.errors, item.running, formatTime(item.last_report)]))];
 }
 
 // ------------------------------------------------------------ one job
@@ -222,32 +224,33 @@ function drawJob(job) {
     [element("h2", {}, name), element("pre", { class: "value" }, text)]);
   const instances = job.instances.flatMap((item) => [
     element("h2", {}, `On ${item.host}: ${item.outcome}`),
-    element("p", { class: "soft" }, item.outcome === "in progress" ? `since ${moment(item.sent)}` :
-      `${moment(item.sent)} to ${moment(item.received)}, ${span(item.elapsed)} of computing, ` +
+    element("p", { class: "soft" }, item.outcome === "in progress" ? `since ${formatTime(item.sent)}` :
+      `${formatTime(item.sent)} to ${formatTime(item.received)}, ` +
+      `${formatDuration(item.elapsed)} of computing, ` +
       (item.signal ? `ended by signal ${item.exit_status}` : `exit status ${item.exit_status}`)),
-    ...item.trickles.map((said) =>
-      element("p", { class: "said" }, `${moment(said.time)}: ${said.text}`)),
+    ...item.trickles.map((trickle) =>
+      element("p", { class: "said" }, `${formatTime(trickle.time)}: ${trickle.text}`)),
     element("pre", { class: "printed" }, item.stderr || (item.outcome === "in progress" ?
       "It printed nothing so far. BOINC's clients send it when the job has ended." :
       "It printed nothing.")),
   ]);
   main.replaceChildren(element("p", {}, element("a", { href: path }, "All jobs")),
     element("p", { class: "soft" }, `${job.slave}, quorum ${job.quorum}, at most ` +
-      `${span(job.delay_bound)} for each attempt, ${job.input_bytes} bytes of input`),
+      `${formatDuration(job.delay_bound)} for each attempt, ${job.input_bytes} bytes of input`),
     ...values, ...instances);
 }
 
 // ------------------------------------------------------------ polling
 
-const number = location.pathname.match(/jobs\/([0-9]+)$/);
+const jobMatch = location.pathname.match(/jobs\/([0-9]+)$/);
 
 async function refresh() {
   try {
     if (snapshot) {
       drawBatch(snapshot.batch, snapshot.lists[state]);
-      summary.append(`. Saved when the server ended, ${moment(snapshot.batch.time)}.`);
-    } else if (number) {
-      const job = await fetchJson(`api/jobs/${number[1]}`);
+      summary.append(`. Saved when the server ended, ${formatTime(snapshot.batch.time)}.`);
+    } else if (jobMatch) {
+      const job = await fetchJson(`api/jobs/${jobMatch[1]}`);
       if (job && JSON.stringify(job) !== shown) {
         shown = JSON.stringify(job);
         drawJob(job);
@@ -255,9 +258,9 @@ async function refresh() {
     } else {
       const batch = await fetchJson("api/batch");
       const list = batch && await fetchJson(`api/jobs?state=${encodeURIComponent(state)}&first=${first}`);
-      const now = batch && JSON.stringify([{ ...batch, time: 0 }, list, state, first]);
-      if (list && now !== shown) {
-        shown = now;
+      const json = batch && JSON.stringify([{ ...batch, time: 0 }, list, state, first]);
+      if (list && json !== shown) {
+        shown = json;
         drawBatch(batch, list);
       }
     }
@@ -272,9 +275,9 @@ async function refresh() {
 
 login.addEventListener("submit", async (event) => {
   event.preventDefault();
-  const answer = await fetch(`${path}login`, { method: "POST", body: new URLSearchParams(new FormData(login)) });
-  document.getElementById("refused").textContent = answer.ok ? "" : "This is no account key of the project.";
-  if (answer.ok) { login.reset(); refresh(); }
+  const response = await fetch(`${path}login`, { method: "POST", body: new URLSearchParams(new FormData(login)) });
+  document.getElementById("refused").textContent = response.ok ? "" : "This is no account key of the project.";
+  if (response.ok) { login.reset(); refresh(); }
 });
 
 if (snapshot) {
@@ -284,6 +287,6 @@ if (snapshot) {
 } else {
   for (;;) {
     if (!document.hidden) await refresh();
-    await new Promise((resolve) => setTimeout(resolve, PERIOD));
+    await new Promise((resolve) => setTimeout(resolve, REFRESH_MILLISECONDS));
   }
 }
