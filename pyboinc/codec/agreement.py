@@ -1,11 +1,11 @@
-"""When two outputs agree, ready to name in ``app_types.py``: ``bitwise`` and ``close_to``.
+"""Ready-made ``compare`` functions for ``app_types.py``: ``bitwise`` and ``close_to``.
 
     from pyboinc import close_to
 
     compare = close_to(relative=1e-6)
 
-The same program gives slightly other numbers on another computer: other processors, other
-libraries, another order of the sum.  `close_to` lets that noise through and nothing else.
+The validator uses ``compare`` to decide whether two outputs of a job agree.  Floating-point results
+vary slightly with the processor, libraries and order of summation; `close_to` tolerates that noise.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     Pairs = List[Tuple[Any, Any]]
 
 _INFINITE = float("inf")
-_INTEGERS, _FLOATS_AND_COMPLEX = "iu", "fc"  # numpy's kinds of integers, and of other numbers
+_INTEGERS, _FLOATS_AND_COMPLEX = "iu", "fc"  # values of numpy's dtype.kind
 
 
 def bitwise(a: Any, b: Any) -> bool:
-    """Return whether the files of two outputs are the same, byte for byte.
+    """Return whether two outputs are identical, byte for byte.
 
-    If it is an app's ``compare``, the files are compared as they were sent.  If it is called with
-    two values, it compares what would be sent of them.
+    As an app's ``compare``, it makes the validator compare the uploaded files.  Called directly, it
+    compares the encodings of the two values.
     """
     from pyboinc.codec import encode
 
@@ -38,13 +38,12 @@ def bitwise(a: Any, b: Any) -> bool:
 
 
 def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
-    """Return a ``compare`` by which outputs agree if their numbers differ within a tolerance.
+    """Return a ``compare`` function that accepts numbers that differ within a tolerance.
 
-    Two numbers agree if they differ by no more than *relative* times the larger one, or by no
-    more than *absolute*; so does nan with nan, and an infinity with itself.  Two integers
-    must be equal.  That goes for numbers in lists, tuples, dictionaries, instances and numpy
-    arrays, however deep; all else must be the same, and so must the keys of dictionaries and
-    what is in sets.
+    Two numbers agree if they differ by at most *relative* times the larger magnitude, or by at most
+    *absolute*.  nan agrees with nan, and an infinity with itself.  Two integers must be equal.  The
+    tolerance applies at any depth in lists, tuples, dictionary values, instances and numpy arrays.
+    Everything else, including dictionary keys and set items, must match exactly.
     """
     for name, value in (("relative", relative), ("absolute", absolute)):
         is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
@@ -57,7 +56,7 @@ def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
 
 
 class CloseTo:
-    """Whether two values agree within a tolerance.  `close_to` makes it; it is immutable."""
+    """An immutable function that compares two values within a tolerance; see `close_to`."""
 
     __slots__ = ("absolute", "relative")
 
@@ -69,10 +68,10 @@ class CloseTo:
         return f"close_to(relative={self.relative!r}, absolute={self.absolute!r})"
 
     def __call__(self, a: Any, b: Any) -> bool:
-        """Return whether *a* and *b* agree; it neither recurses nor is lost in a cycle."""
+        """Return whether *a* and *b* agree.  The walk is iterative and handles cycles."""
         unvisited: Pairs = [(a, b)]
         seen = set()
-        kept_alive = []  # an id is only good while its object lives
+        kept_alive = []  # the id of a freed object could be reused
         while unvisited:
             first, second = map(_to_python_number, unvisited.pop())
             if (id(first), id(second)) in seen:
@@ -97,14 +96,14 @@ class CloseTo:
             return True
         if complex in (type(a), type(b)):
             a, b = complex(a), complex(b)
-            if not (abs(a) < _INFINITE and abs(b) < _INFINITE):  # nan is not either
+            if not (abs(a) < _INFINITE and abs(b) < _INFINITE):  # infinite or nan
                 return self._numbers_agree(a.real, b.real) and self._numbers_agree(a.imag, b.imag)
-        if a != a or b != b:
+        if a != a or b != b:  # nan
             return bool(a != a and b != b)
         try:
             difference = abs(a - b)
             bound = max(self.relative * max(abs(a), abs(b)), self.absolute)
-        except OverflowError:  # an integer that no float comes near
+        except OverflowError:  # an integer too large for a float
             return False
         return bool(difference <= bound and difference < _INFINITE)
 
@@ -144,7 +143,7 @@ class CloseTo:
 
 
 def _to_python_number(item: Any) -> Any:
-    """Return a number of numpy's as one of Python's; anything else as it is."""
+    """Convert a numpy scalar to a Python number; return anything else unchanged."""
     np: Any = sys.modules.get("numpy")
     if (
         np is not None
@@ -160,13 +159,13 @@ def _is_number(item: Any) -> bool:
 
 
 def _is_array(item: Any) -> bool:
-    """Return whether *item* is an array of numbers, texts or times; others are taken apart."""
+    """Return whether *item* is a numpy array without objects or named fields."""
     np: Any = sys.modules.get("numpy")
     return np is not None and type(item) is np.ndarray and item.dtype.kind not in "OV"
 
 
 def _node_of(item: Any) -> Node:
-    """Return the `Node` of *item*.  No registry is at hand, so its class gives the shape."""
+    """Return the `Node` of *item*, deriving the `Shape` from its class for lack of a registry."""
     from pyboinc.codec import OWN
     from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
     from pyboinc.codec.equality import comparison_key_of, node_of

@@ -1,11 +1,11 @@
-"""numpy arrays and scalars, rebuilt from their bytes and from nothing else.
+"""Validating constructors that rebuild numpy arrays and scalars for the pickle loader.
 
-A pickle of an array names functions of numpy and gives them a description of the memory.  If that
-is wrong, numpy itself reads outside of the array, or takes numbers for addresses.  So here the
-description is read as data: a plain type or one with named fields of plain types, a shape whose
-size is exactly that of the bytes, and an order.  Everything else in it is ignored.
+A pickled array calls numpy functions with a description of its memory.  Given a forged description,
+numpy reads out of bounds or treats numbers as pointers.  These constructors therefore accept only a
+simple dtype or a structure of simple dtypes, a shape that matches the number of bytes, and a memory
+order.  They ignore the rest of the description, and raise `Refusal` for invalid data.
 
-Arrays of objects have no bytes: their pickle has a list of what they hold, as any list.
+An object array is pickled as an ordinary list of its items instead of raw bytes.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
 
     from pyboinc.codec.inspection import Node
 
-_ITEM_SIZES = {
+_ITEM_SIZES = {  # the valid sizes in bytes, by dtype.kind
     "b": (1,),
     "i": (1, 2, 4, 8),
     "u": (1, 2, 4, 8),
@@ -35,14 +35,15 @@ _ITEM_SIZES = {
 }
 _UNITS = ("Y", "M", "W", "D", "h", "m", "s", "ms", "us", "ns", "ps", "fs", "as", "generic")
 _MAX_DIMENSIONS = 32
-_MAX_FIELDS = 10_000  # of one type, with the fields of its fields
+_MAX_FIELDS = 10_000  # per dtype, including nested fields
 _MAX_FIELD_DEPTH = 16
-_ALIGNED_FLAG = 0x80  # numpy's flag for a type with the gaps that C would leave
+_ALIGNED_FLAG = 0x80  # marks a dtype that is padded like a C struct
+_SURROGATE_BLOCK = 0xD800 >> 11  # the high bits common to the code points U+D800 to U+DFFF
 _numpy: Any = None
 
 
 def import_numpy() -> Any:
-    """Return the numpy module; `Refusal` if it is not installed."""
+    """Import numpy and register its types as value types; raise `NotInstalled` if it is missing."""
     global _numpy
     if _numpy is None:
         try:
@@ -64,7 +65,7 @@ class _PendingDtype(PendingValue):
         self.is_record = is_record
 
     def build(self, state: Any, context: LoadContext) -> Any:
-        """Return the dtype: kind and size from the name, byte order and unit from *state*."""
+        """Build the dtype: kind and size come from `spec`, byte order and unit from *state*."""
         if type(state) is not tuple or len(state) not in (8, 9) or type(state[1]) is not str:
             raise Refusal("the state of a numpy type is not what numpy writes")
         if self.spec[0] == "V":
@@ -79,7 +80,7 @@ class _PendingDtype(PendingValue):
 
 
 def _read_time_unit(metadata: Any) -> str:
-    """Return ``"[25s]"``, from the description of a datetime64's unit."""
+    """Return the unit suffix of a time dtype, such as ``"[25s]"``, from its pickled *metadata*."""
     refusal = Refusal("the unit of a numpy time is not what numpy writes")
     if type(metadata) is not tuple or len(metadata) != 2 or type(metadata[1]) is not tuple:
         raise refusal
@@ -114,11 +115,12 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
             raise Refusal("numpy fields with titles can not travel: give each one name")
         if type(field) is not tuple or len(field) != 2 or type(field[1]) is not int:
             raise refusal
-        if not issubclass(type(field[0]), np.dtype) or field[1] < end:
+        field_dtype, offset = field
+        if not issubclass(type(field_dtype), np.dtype) or offset < end:
             raise Refusal("a numpy type whose fields overlap, or are not in order")
-        formats.append(field[0])
-        offsets.append(field[1])
-        end = field[1] + field[0].itemsize
+        formats.append(field_dtype)
+        offsets.append(offset)
+        end = offset + field_dtype.itemsize
     _check_field_count(formats, context)
     parts = {"names": names, "formats": formats, "offsets": offsets, "itemsize": size}
     dtype = np.dtype(parts, align=flags & _ALIGNED_FLAG != 0)
@@ -126,7 +128,7 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
 
 
 def _check_field_count(formats: list[Any], context: LoadContext) -> None:
-    """Refuse types with too many fields, or too many inside one another, where C code recurses."""
+    """Reject dtypes with too many or too deeply nested fields: numpy's C code recurses on them."""
     unvisited, count = [(dtype, 1) for dtype in formats], 0
     while unvisited:
         dtype, depth = unvisited.pop()
@@ -134,11 +136,11 @@ def _check_field_count(formats: list[Any], context: LoadContext) -> None:
         if depth > _MAX_FIELD_DEPTH or count + len(unvisited) > _MAX_FIELDS:
             raise Refusal("a numpy type with too many fields, or too many in one another")
         unvisited += [(part, depth + 1) for part in _inner_dtypes(dtype)]
-    context.charge(64 * count)
+    context.charge_items(count)
 
 
 def _inner_dtypes(dtype: Any) -> list[Any]:
-    """Return the types that *dtype* is made of."""
+    """Return the dtypes of the fields or the sub-array of *dtype*."""
     if dtype.subdtype is not None:
         return [dtype.subdtype[0]]
     return [dtype.fields[name][0] for name in dtype.names or ()]
@@ -154,7 +156,7 @@ def _make_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if int(size) not in _ITEM_SIZES.get(kind, ()) and kind not in ("S", "U", "V"):
         advice = {"f": ": send float64", "c": ": send complex128"}.get(kind, "")
         raise Refusal(f"numpy type {safe_repr(spec)} can not travel{advice}")
-    # The size of an object is that of an address, and depends on the computer.
+    # The size of an object item is the pointer size, which varies between computers.
     return _PendingDtype(context, kind if kind == "O" else f"{kind}{int(size)}")
 
 
@@ -209,7 +211,7 @@ def _frombuffer(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
-    """Return a view of *data* as an array, after everything that describes it was checked."""
+    """Validate *dtype* and *shape* against *data*, and return an array view of the data."""
     np = import_numpy()
     if not issubclass(type(dtype), np.dtype):
         raise Refusal("a numpy array without a type")
@@ -226,9 +228,9 @@ def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadC
 
 
 def _copy_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
-    """Return an array as `_view_as_array` makes it, but with a copy of *data*."""
+    """Like `_view_as_array`, but the array has its own copy of *data*."""
     if issubclass(type(dtype), import_numpy().dtype) and dtype.kind == "V":
-        # Not by numpy's copy(), which copies only the fields, and leaves old memory between them.
+        # numpy's copy() would copy only the fields, and leave the padding uninitialised.
         return _view_as_array(bytearray(data), dtype, shape, order, context)
     return _view_as_array(data, dtype, shape, order, context).copy(order)
 
@@ -239,9 +241,9 @@ def _is_shape(shape: Any) -> bool:
 
 def _count_items(shape: tuple[int, ...], context: LoadContext) -> int:
     """Return the number of items in an array of this *shape*; `Refusal` for an absurd shape."""
-    if len(shape) > _MAX_DIMENSIONS:  # first, because the product of many lengths takes long
+    if len(shape) > _MAX_DIMENSIONS:  # checked first, because a long product is slow
         raise Refusal(f"a numpy array of more than {_MAX_DIMENSIONS} dimensions")
-    # Without the zeros: an empty array may have an axis so long that nothing can walk along it.
+    # Zeros are skipped: an empty array can still have an axis that is too long to iterate over.
     if prod(filter(None, shape)) > context.budget.bytes:
         raise Refusal("a numpy array of absurd shape")
     return prod(shape)
@@ -250,7 +252,7 @@ def _count_items(shape: tuple[int, ...], context: LoadContext) -> int:
 def _make_object_array(
     items: list[Any], dtype: Any, shape: Any, order: str, context: LoadContext
 ) -> Any:
-    """Return the array with objects, also in its fields, that holds *items* in C's order."""
+    """Build an array whose dtype contains objects from *items*, which are in C order."""
     np = import_numpy()
     if not issubclass(type(dtype), np.dtype) or not dtype.hasobject or not _is_shape(shape):
         raise Refusal("a numpy array of objects that is not what numpy writes")
@@ -263,7 +265,7 @@ def _make_object_array(
 
 
 def _fill_with_objects(np: Any, target: Any, items: list[Any]) -> None:
-    """Put each of *items* into its place in *target*; numpy must not look into the objects."""
+    """Assign *items* to *target* one by one, so that numpy does not inspect the objects."""
     dtype = target.dtype
     if target.ndim > 1:  # a sub-array in each item
         for place, item in zip(target, items):
@@ -275,7 +277,7 @@ def _fill_with_objects(np: Any, target: Any, items: list[Any]) -> None:
             raise Refusal("another number of fields than the numpy array has")
         for number, name in enumerate(dtype.names):
             _fill_with_objects(np, target[name], [item[number] for item in items])
-    elif dtype.kind == "O" or _ITEM_TYPES.issuperset(map(type, items)):
+    elif dtype.kind == "O" or _FIELD_VALUE_TYPES.issuperset(map(type, items)):
         for number, item in enumerate(items):
             target[number] = item
     else:
@@ -283,7 +285,7 @@ def _fill_with_objects(np: Any, target: Any, items: list[Any]) -> None:
 
 
 def _check_contents(np: Any, data: Any, dtype: Any) -> None:
-    """Refuse truth values and characters that do not exist, because numpy does not check them."""
+    """Reject invalid booleans and Unicode code points, which numpy does not check."""
     if dtype.kind == "V":
         _check_fields(np, np.frombuffer(data, dtype))
     elif dtype.kind == "b":
@@ -291,12 +293,12 @@ def _check_contents(np: Any, data: Any, dtype: Any) -> None:
             raise Refusal("a numpy truth value that is neither true nor false")
     elif dtype.kind == "U":
         codes = np.frombuffer(data, np.dtype("u4").newbyteorder(dtype.byteorder))
-        if codes.max() > 0x10FFFF or bool(((codes >> 11) == 0x1B).any()):
+        if codes.max() > 0x10FFFF or bool(((codes >> 11) == _SURROGATE_BLOCK).any()):
             raise Refusal("numpy text with characters that do not exist")
 
 
 def _check_fields(np: Any, array: Any) -> None:
-    """As `_check_contents`, for each field of *array*."""
+    """Apply `_check_contents` to every field of *array*."""
     for name in array.dtype.names or ():
         _check_fields(np, array[name])
     if array.dtype.kind in "bU" and array.size and array.dtype.itemsize:
@@ -317,7 +319,7 @@ def _make_scalar(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def masked(data: Any, mask: Any, fill: Any) -> Any:
-    """Return the masked array of these arrays; *fill* is what is shown for hidden items."""
+    """Build a masked array; *fill* holds its fill value.  Stored pickles use this name."""
     array = import_numpy().ma.MaskedArray(data, mask)
     if fill is not None:
         array.fill_value = fill[()]
@@ -325,12 +327,11 @@ def masked(data: Any, mask: Any, fill: Any) -> Any:
 
 
 def is_masked(kind: type) -> bool:
-    """Return whether *kind* is numpy's class of masked arrays."""
     return kind.__name__ == "MaskedArray" and kind.__module__.startswith("numpy.ma")
 
 
 def parts_of_masked(item: Any) -> tuple[Any, Any, Any]:
-    """Return the arguments with which `masked` makes *item* again."""
+    """Return the arguments for `masked` that rebuild *item*."""
     np = import_numpy()
     fill = None if item.dtype.hasobject else np.array(item.fill_value, item.dtype)
     return np.asarray(item), np.ma.getmaskarray(item), fill
@@ -355,7 +356,7 @@ def _make_masked(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def node_of_array(item: Any) -> Node:
-    """Return an array, scalar or type as `equality` sees it."""
+    """Return the `Node` by which an array, scalar or dtype is compared."""
     if is_masked(type(item)):
         return (type(item),), list(parts_of_masked(item)), []
     kind, dtype = type(item), item.dtype if hasattr(item, "dtype") else None
@@ -367,7 +368,7 @@ def node_of_array(item: Any) -> Node:
 
 
 def comparison_key(item: Any) -> Any:
-    """Return a hashable key that is equal for arrays, scalars or dtypes that are the same."""
+    """Return a hashable key that is equal for identical arrays, scalars or dtypes."""
     np = import_numpy()
     if issubclass(type(item), np.dtype):
         if item.subdtype is not None:
@@ -379,7 +380,7 @@ def comparison_key(item: Any) -> Any:
             dtype, offset = item.fields[name][:2]
             fields.append((name, comparison_key(dtype), offset))
         return (item.type, item.itemsize, *fields)
-    array = np.array(item)  # a copy: what follows writes into it
+    array = np.array(item)  # a copy, because nans are normalised in place below
     if array.dtype.kind in "fc":
         array = array.astype(array.dtype.newbyteorder("=")).reshape(-1)
         array = array.view(array.real.dtype)
@@ -387,7 +388,7 @@ def comparison_key(item: Any) -> Any:
     return item.dtype.str, item.shape, array.tobytes()
 
 
-_ITEM_TYPES = frozenset(
+_FIELD_VALUE_TYPES = frozenset(
     [bool, int, float, complex, str, bytes, type(None), date, datetime, timedelta]
 )
 _RECORD_CLASS = Constructor("numpy.record", refuse_call)

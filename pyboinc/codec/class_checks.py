@@ -1,8 +1,8 @@
-"""What can be told of a class without running it: may its instances be rebuilt by value?
+"""Decides whether instances of a class can be rebuilt without running the class's code.
 
-Everything here looks at the class alone, through ``__mro__`` and ``__dict__``.  No method,
-property or descriptor of the class is called.  `enum`, `dataclasses` and `typing` are looked up in
-`sys.modules` and never imported, because a class that uses them has loaded them.
+The pickle loader uses these checks.  They read only ``__mro__`` and ``__dict__``, and never call a
+method, property or descriptor of the class.  `enum`, `dataclasses` and `typing` are looked up in
+`sys.modules` rather than imported: a class that uses them has already imported them.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ VALUE_TYPES: set[type] = {
     range,
     slice,
 }
-"""The types of values that hold no others.  A library's are added when its first value is made."""
+"""Leaf types, whose values contain no others.  Library types are added when first constructed."""
 
 _SAFE_HASHES: set[Any] = {object.__hash__, tuple.__hash__} | {base.__hash__ for base in SCALARS}
 _SAFE_EQUALS: set[Any] = {object.__eq__, tuple.__eq__} | {base.__eq__ for base in SCALARS}
 
 
 def loaded(module: str, name: str) -> Any:
-    """Return what *module* calls *name*, such as ``Outer.Inner``; None if it is not loaded."""
+    """Return the (possibly dotted) attribute *name* of an already imported *module*, or None."""
     value: Any = sys.modules.get(module)
     for part in name.split("."):
         value = getattr(value, part, None)
@@ -54,7 +54,7 @@ def loaded(module: str, name: str) -> Any:
 
 
 def class_attribute(cls: type, name: str) -> Any:
-    """Return the attribute *name* as the classes of *cls* define it, without calling anything."""
+    """Look up *name* along the MRO of *cls* without invoking descriptors; None if it is absent."""
     for base in cls.__mro__:
         if name in base.__dict__:
             return base.__dict__[name]
@@ -62,7 +62,7 @@ def class_attribute(cls: type, name: str) -> Any:
 
 
 def full_name(cls: type) -> str:
-    """Return the public name of *cls*: `pathlib.Path`, wherever in pathlib it is defined."""
+    """Return the public name of *cls*: `pathlib.Path` rather than `pathlib._local.Path`."""
     module = cls.__module__.partition("._")[0]
     if getattr(sys.modules.get(module), "__dict__", {}).get(cls.__qualname__) is not cls:
         module = cls.__module__
@@ -70,19 +70,19 @@ def full_name(cls: type) -> str:
 
 
 def safe_repr(value: Any) -> str:
-    """Return *value* as it may stand in a log: ASCII, short, and never by code of the user's."""
+    """Return a short ASCII description of *value* for a log, without calling user code."""
     if type(value) in SCALARS or value is None:
         return ascii(value)[:80]
     return "a " + type(value).__name__
 
 
 def ascii_text(text: str) -> str:
-    """Return *text* as it may stand in a log, without quotes."""
+    """Escape and truncate *text* for a log, without adding quotes."""
     return ascii(text)[1:-1][:100]
 
 
 def find_objection(cls: type, trusted: bool = False) -> str | None:
-    """Return why instances of *cls* can not be rebuilt by value, or None."""
+    """Return why *cls* can not be rebuilt, or None.  *trusted* allows __setstate__ and __del__."""
     if issubclass(cls, BaseException):
         return f"{full_name(cls)} is an exception: send str(error) instead"
     metaclass: Any = type(cls)
@@ -111,30 +111,27 @@ def is_enum(cls: type) -> bool:
 
 
 def _has_built_in_new(cls: type) -> bool:
-    """Return whether instances are made by the ``__new__`` of a built-in class."""
-    makers = (base for base in cls.__mro__ if "__new__" in base.__dict__)
-    # The __new__ of these classes only checks: of Generic in Python 3.8, and of scipy's operators.
-    only_check = (
-        loaded("typing", "Generic"),
-        loaded("scipy.sparse.linalg", "LinearOperator"),
-    )
-    maker = next(base for base in makers if not any(base is checker for checker in only_check))
-    if maker in (object, tuple, list, dict, *SCALARS):
+    """Return whether instances are created by the ``__new__`` of a built-in class."""
+    owners = (base for base in cls.__mro__ if "__new__" in base.__dict__)
+    # These classes define a __new__ (Generic only in Python 3.8) that merely performs checks.
+    ignored = (loaded("typing", "Generic"), loaded("scipy.sparse.linalg", "LinearOperator"))
+    owner = next(base for base in owners if not any(base is other for other in ignored))
+    if owner in (object, tuple, list, dict, *SCALARS):
         return True
-    # A named tuple is recognised by this: its class has both __new__ and _make.
-    return issubclass(maker, tuple) and ("_make" in maker.__dict__ or has_extra_fields(maker))
+    # A named tuple class defines both __new__ and _make.
+    return issubclass(owner, tuple) and ("_make" in owner.__dict__ or has_extra_fields(owner))
 
 
 def has_extra_fields(cls: type) -> bool:
-    """Return whether *cls* is a named tuple of scipy's, with attributes beside its fields."""
+    """Return whether *cls* is a scipy named tuple that has attributes besides its tuple fields."""
     return issubclass(cls, tuple) and class_attribute(cls, "_extra_fields") is not None
 
 
 def slots_of(cls: type) -> dict[str, Any]:
-    """Return the slots that *cls* and its bases declare, by name, unless something hides them."""
+    """Return the slot descriptors of *cls* and its bases by name, except overridden ones."""
     if not any("__slots__" in base.__dict__ for base in cls.__mro__):
         return {}
-    visible_names: dict[str, Any] = {}  # what each name means: the first definition counts
+    visible_names: dict[str, Any] = {}  # the first definition along the MRO wins
     for base in cls.__mro__:
         for name, value in base.__dict__.items():
             visible_names.setdefault(name, (value, base))
@@ -146,12 +143,12 @@ def slots_of(cls: type) -> dict[str, Any]:
 
 
 def has_builtin_hash(cls: Any) -> bool:
-    """Return whether instances are hashed and compared by code of Python's own, not the class's."""
+    """Return whether *cls* inherits both ``__hash__`` and ``__eq__`` from built-in types."""
     return cls.__hash__ in _SAFE_HASHES and cls.__eq__ in _SAFE_EQUALS
 
 
 def has_dataclass_state(cls: type) -> bool:
-    """Return whether the state of *cls* is the list of fields that `dataclasses` itself writes."""
+    """Return whether *cls* uses the ``__setstate__`` of `dataclasses`, which takes a field list."""
     setstate = class_attribute(cls, "__setstate__")
     return setstate is not None and setstate is loaded("dataclasses", "_dataclass_setstate")
 
@@ -162,13 +159,13 @@ def dataclass_fields(cls: type) -> dict[str, Any]:
 
 
 def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of a dataclass that get their default if the bytes lack them.
+    """Return the dataclass fields whose default is used when a pickle lacks them.
 
-    They lack a field if they were written before the class had it.  Not every default is given:
+    A pickle lacks a field if it predates that field.  Only safe defaults qualify:
 
-    * a factory only if it is a built-in container, because others are the user's code;
-    * a value that is no number or text only if the field has a slot, because otherwise it may be
-      a property or another descriptor.
+    * a factory must be a built-in container, because any other factory is user code;
+    * a default other than a scalar or None requires a slot, because without one it may be a
+      property or another descriptor.
     """
     if class_attribute(cls, "__dataclass_fields__") is None:
         return {}
@@ -183,12 +180,12 @@ def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]
 
 
 def _is_generated(method: Any) -> bool:
-    """Return whether `dataclasses` has written this method."""
+    """Return whether `dataclasses` generated *method*."""
     return type(method) is FUNCTION and method.__code__.co_filename == "<string>"
 
 
 def hashed_fields(cls: type) -> frozenset[str] | None:
-    """Return the fields that the hash of a dataclass looks at, if `dataclasses` wrote that hash."""
+    """Return the fields read by a generated dataclass hash; None if the hash may run user code."""
     owner: Any = next(base for base in cls.__mro__ if "__hash__" in base.__dict__)
     if "__dataclass_params__" not in owner.__dict__ or owner is not cls:
         return None

@@ -1,13 +1,13 @@
-"""Whether two values are the same, type for type, whatever their order and sharing.
+"""Compares two decoded values exactly, ignoring object identity and the order of sets and dicts.
 
-A master that is run again makes its calls again, and the bytes of an equal input may differ: the
-order of sets depends on the hash seed, and equal strings are sometimes one object.
+When the user's program is run again, it submits its inputs again, and equal inputs may pickle
+differently: set order depends on the hash seed, and equal strings are only sometimes one object.
 
-Every object in the two values gets a colour, and at first all have the same.  In each round, two
-objects keep the same colour only if they have the same label, and what they hold has the same
-colours.  When a round makes no new colours, objects of one colour are equal.  This is how automata
-are minimised.  It needs no recursion, works with cycles, and finds which items of two sets belong
-together without trying all pairs.
+The algorithm is partition refinement, as used to minimise automata.  Every object in the two values
+starts with the same colour.  In each round, two objects keep sharing a colour only if their labels
+are equal and their contents have the same colours.  Once a round adds no colours, objects of the
+same colour are equal.  This needs no recursion, handles cycles, and matches up the items of two
+sets without trying all pairs.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 
 
 def are_equal(first: Any, second: Any, registry: Registry) -> bool:
-    """Return whether *first* and *second*, both made by the loader, are the same value."""
+    """Return whether two decoded values are the same."""
     nodes: dict[int, Node] = {}
-    kept_alive: list[Any] = []  # an id is only good while its object lives
+    kept_alive: list[Any] = []  # the id of a freed object could be reused
     unvisited = [first, second]
     while unvisited:
         item = unvisited.pop()
@@ -47,7 +47,7 @@ def are_equal(first: Any, second: Any, registry: Registry) -> bool:
             for pair in pairs:
                 unvisited += pair
     colours = dict.fromkeys(nodes, 0)
-    count = 0
+    colour_count = 0
     while True:
         new_colours: dict[Hashable, int] = {}
         colours = {
@@ -58,13 +58,13 @@ def are_equal(first: Any, second: Any, registry: Registry) -> bool:
         }
         if colours[id(first)] != colours[id(second)]:
             return False
-        if len(new_colours) == count:
+        if len(new_colours) == colour_count:
             return True
-        count = len(new_colours)
+        colour_count = len(new_colours)
 
 
 def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, ...]:
-    """Return what two objects of one colour must have in common to keep it in the next round."""
+    """Return the key that two objects must share to keep the same colour in the next round."""
     label, ordered, pairs = node
     return (
         label,
@@ -74,10 +74,10 @@ def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, 
 
 
 def node_of(item: Any, shape: Any) -> Node:
-    """Return the `Node` of *item*; *shape* is what the registry has for its class, or None."""
+    """Return (label, ordered parts, unordered pairs) for *item*, whose *shape* may be None."""
     kind = type(item)
     if kind is METHOD and (shape is None or id(item) not in shape.names):
-        shape = METHOD_SHAPE  # a method without a name; class methods may have one, as functions do
+        shape = METHOD_SHAPE  # a bound method; a class method may be registered like a function
     if shape is not None:
         return _node_of_object(item, shape)
     package = kind.__module__.partition(".")[0]
@@ -108,7 +108,7 @@ def node_of(item: Any, shape: Any) -> Node:
 
 def _node_of_object(item: Any, shape: Shape) -> Node:
     if type(shape) is Enumeration:
-        # A number counts by its value, because a combination of flags may be made more than once.
+        # Integer members are compared by value: a flag combination may be created more than once.
         value = item._value_
         return (shape.cls, type(value), value if type(value) is int else id(item)), [], []
     if type(shape) is Functions:
@@ -119,7 +119,7 @@ def _node_of_object(item: Any, shape: Shape) -> Node:
 
 
 def _state_of(item: Any) -> Any:
-    """Return the state that *item* is pickled with; its attributes may be modules or locks."""
+    """Return the pickled state of *item*, whose raw attributes may include modules or locks."""
     try:
         return item.__reduce_ex__(4)[2:3]
     except Exception as error:  # noqa: BLE001 - whatever the user's own classes raise
@@ -127,7 +127,7 @@ def _state_of(item: Any) -> Any:
 
 
 def comparison_key_of(item: Any) -> Any:
-    """Return a key that is equal for two plain values only if they are the same, bit for bit."""
+    """Return a key that is equal for two leaf values only if they are identical, bit for bit."""
     kind = type(item)
     if kind is float:
         return "nan" if item != item else pack(">d", item)

@@ -1,7 +1,7 @@
-"""Why a value can not travel, and where in it: the message of an `EncodeError`.
+"""Builds the message of an `EncodeError`: which part of a value can not be sent, and why.
 
-It runs only when `encode` has failed.  It looks at one object after the other, breadth first, and
-so finds the shortest path to a fault.
+This runs only after `encode` has failed.  It searches the value breadth first, so it reports the
+shortest path to an unsupported object.  Messages say that such an object "can not travel".
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from pyboinc.errors import RejectedResult
 if TYPE_CHECKING:
     from pyboinc.codec.registry import Registry
 
-_MAX_OBJECTS = 100_000  # a fault beyond these is reported without its path
+_MAX_OBJECTS = 100_000  # after this many objects, the error is reported without a path
 _MAX_PATH_LENGTH = 120  # characters
 
 _FUNCTION_TYPES = FunctionType, BuiltinFunctionType, MethodType
@@ -36,15 +36,15 @@ _MODULES_OF_CALLABLES = "builtins", "functools", "numpy"  # whose callables coun
 
 
 class _CanNotTravel(Exception):
-    """Says what is wrong with one object."""
+    """One object can not be sent; the message gives the reason."""
 
 
 def explain(
     value: Any, what: str, classes: Registry, budget: Budget, error: Exception
 ) -> tuple[str, str]:
-    """Return where in *value*, called *what*, the fault is that led to *error*, and why."""
+    """Return (path, reason) for the part of *value* that caused *error*; *what* names the root."""
     seen_ids = set()
-    kept_alive: list[Any] = []  # an id is only good while its object lives
+    kept_alive: list[Any] = []  # the id of a freed object could be reused
     root = what + ", its " if " " in what else what
     unvisited = deque([(root, value, 1)])
     while unvisited and len(kept_alive) < _MAX_OBJECTS:
@@ -59,7 +59,7 @@ def explain(
             parts = list(_parts_of(item, classes, budget))
         except _CanNotTravel as fault:
             return _shorten_path(path), str(fault)
-        except Exception as unexpected_error:  # noqa: BLE001 - a class of the user's that resists
+        except Exception as unexpected_error:  # noqa: BLE001 - user classes may raise anything
             return _shorten_path(path), _describe_error(unexpected_error)
         kept_alive.append(parts)
         unvisited.extend((path + step, part, depth + 1) for step, part in parts)
@@ -81,7 +81,7 @@ def _describe_error(error: Exception) -> str:
 
 
 def _shorten_path(path: str) -> str:
-    """Return *path* as in "the input of call 3, its model.lock"; a long one is cut."""
+    """Tidy *path* to read like "the input of call 3, its model.lock", and truncate it if long."""
     path = path.replace(", its .", ", its ")
     if path.endswith(", its "):
         return path[: -len(", its ")]
@@ -91,7 +91,7 @@ def _shorten_path(path: str) -> str:
 
 
 def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
-    """Yield (step, part) for all that *item* holds; raise if it can not travel itself."""
+    """Yield (path suffix, part) for the contents of *item*; raise if *item* is unsupported."""
     kind = type(item)
     if _is_registered_function(item, classes):
         return
@@ -108,7 +108,7 @@ def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[st
         name = getattr(item.default_factory, "__qualname__", "")
         if "<" in name:  # a lambda, or a function inside another one
             raise _CanNotTravel(f"a function can not travel ({name}); send dict(value)")
-        _check_alone(defaultdict(item.default_factory), classes, budget)
+        _check_round_trip(defaultdict(item.default_factory), classes, budget)
         _refuse_keys(item, classes, budget)
         yield from _items_by_key(item)
     elif kind in (set, frozenset):
@@ -123,10 +123,10 @@ def _parts_of(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[st
         parts = list(_parts_of_array(item))
         yield from parts
         if not parts:
-            _check_alone(item, classes, budget)
+            _check_round_trip(item, classes, budget)
     elif isinstance(item, Enum):
         _refuse_class(kind, classes)
-        _check_alone(item, classes, budget)
+        _check_round_trip(item, classes, budget)
     else:
         _refuse_array_subclass(item)
         yield from _parts_of_object(item, classes, budget)
@@ -144,7 +144,7 @@ def _parts_of_array(item: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
-    """Yield the columns and labels of a table of pandas, or what is in a column or index."""
+    """Yield the columns and labels of a DataFrame, or the contents of another pandas object."""
     pd = sys.modules["pandas"]
     if isinstance(item, pd.DataFrame):
         yield from ((f"[{_label(name)}]", item.iloc[:, n]) for n, name in enumerate(item.columns))
@@ -161,7 +161,7 @@ def _parts_of_table(item: Any, classes: Registry, budget: Budget) -> Iterator[tu
     elif getattr(getattr(values, "dtype", None), "type", None) is sys.modules["numpy"].object_:
         yield "", values.to_numpy()
     else:
-        _check_alone(values, classes, budget)
+        _check_round_trip(values, classes, budget)
 
 
 def _items_by_index(items: Any) -> Iterator[tuple[str, Any]]:
@@ -181,7 +181,6 @@ def _label(key: Any) -> str:
 
 
 def _is_registered_function(item: Any, classes: Registry) -> bool:
-    """Return whether *item* is a function that the registry names."""
     shape = classes.by_class.get(type(item))
     return type(shape) is Functions and id(item) in shape.names
 
@@ -196,7 +195,7 @@ def _refuse_code(item: Any, classes: Registry) -> None:
     ):
         name = getattr(item, "__qualname__", item.__name__)
         step = "define it in a module of the slave and send its name"
-        if classes.functions:  # functions at the top of the program may travel by their names
+        if classes.functions:  # this registry sends top-level functions by name
             step = "define it by def at the top of the program: a slave finds it by its name"
         raise _CanNotTravel(f"a function can not travel ({name}); {step}")
     if isinstance(item, BaseException):
@@ -206,7 +205,7 @@ def _refuse_code(item: Any, classes: Registry) -> None:
 
 
 def _refuse_array_subclass(item: Any) -> None:
-    """Refuse a library's or the user's own kind of array or table."""
+    """Reject an instance of an unsupported subclass of a numpy array or pandas class."""
     np: Any = sys.modules.get("numpy")
     arrays = () if np is None else (np.ndarray, np.recarray, np.ma.MaskedArray)
     kinds = {*pandas_reducers(), *arrays}
@@ -221,15 +220,15 @@ def _refuse_array_subclass(item: Any) -> None:
 
 
 def _round_trip(value: Any, classes: Registry, budget: Budget) -> None:
-    """Pickle *value* and load it again; raise whatever keeps it from travelling."""
+    """Pickle *value* and load it again, letting any error propagate."""
     load(LoadContext(dumps(value), classes, budget))
 
 
 def _refuse_keys(keys: Any, classes: Registry, budget: Budget) -> None:
-    """Refuse what could travel in a list, but not as a dictionary key or set item."""
+    """Reject *keys* that are valid as list items, but not as dictionary keys or set items."""
     try:
         _round_trip(list(keys), classes, budget)
-    except Exception:  # noqa: BLE001 - one of them can not travel at all, and will say why
+    except Exception:  # noqa: BLE001 - a key is unsupported anywhere; visiting it will report why
         return
     try:
         _round_trip(dict.fromkeys(keys), classes, budget)
@@ -244,20 +243,20 @@ def _refuse_attribute_names(attributes: Any, classes: Registry, budget: Budget) 
         raise _CanNotTravel(str(error)) from None
 
 
-def _check_alone(item: Any, classes: Registry, budget: Budget) -> None:
-    """Refuse *item* if it can not travel even when it is alone."""
+def _check_round_trip(item: Any, classes: Registry, budget: Budget) -> None:
+    """Reject *item* if a round trip of that item alone fails."""
     try:
         _round_trip(item, classes, budget)
     except Exception as error:  # noqa: BLE001 - whatever the user's own class raises
         cls, reason = type(item), _describe_error(error)
-        has_advice = suggest_replacement(cls) is not None and not _may_be_called(cls)
+        has_advice = suggest_replacement(cls) is not None and not _has_constructor(cls)
         if isinstance(error, RejectedResult) and has_advice:
-            reason = f"{full_name(cls)} can not travel"  # plainer than what the loader has met
+            reason = f"{full_name(cls)} can not travel"  # clearer than the loader's reason
         raise _error_with_hint(reason, cls) from None
 
 
 def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[tuple[str, Any]]:
-    """Yield the parts of an object, as its class tells `pickle`."""
+    """Yield the parts of an instance, as given by its ``__reduce_ex__``."""
     parts_of = parts_of_named_tuple if has_extra_fields(type(item)) else parts_of_object
     try:
         reduced = parts_of(item)
@@ -293,7 +292,7 @@ def _parts_of_object(item: Any, classes: Registry, budget: Budget) -> Iterator[t
 
 
 def _refuse_library_object(cls: type, attributes: Any, classes: Registry, budget: Budget) -> None:
-    """Refuse a library's object itself if an attribute is at fault that users do not know."""
+    """Blame a library's object as a whole if one of its internal attributes can not be sent."""
     if cls.__module__ == "__main__" or why_not_users_class(cls) is None:
         return
     for name, value in attributes.items():
@@ -304,12 +303,12 @@ def _refuse_library_object(cls: type, attributes: Any, classes: Registry, budget
                 raise _error_with_hint(f"{full_name(cls)} can not travel", cls) from None
 
 
-def _may_be_called(cls: type) -> bool:
+def _has_constructor(cls: type) -> bool:
     return (cls.__module__, cls.__qualname__) in CONSTRUCTORS
 
 
 def _refuse_class(cls: type, classes: Registry) -> None:
-    if _may_be_called(cls):
+    if _has_constructor(cls):
         return
     if "<locals>" in cls.__qualname__:
         file = "the program" if classes.functions else "app_types.py"
@@ -325,7 +324,7 @@ def _refuse_class(cls: type, classes: Registry) -> None:
 
 
 def _error_with_hint(reason: str, cls: type) -> _CanNotTravel:
-    """Return what is wrong with an instance of *cls*, and what to send instead, if that helps."""
+    """Return an error with *reason*, and a suggested replacement for *cls* if there is one."""
     hint = suggest_replacement(cls)
     return _CanNotTravel(reason if hint is None else f"{reason}; {hint}")
 

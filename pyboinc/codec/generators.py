@@ -1,8 +1,8 @@
-"""numpy's generators of random numbers, rebuilt from their state, so that they go on as before.
+"""Serialises numpy's random number generators so that they continue their sequence when loaded.
 
-Each version of numpy pickles them in another way.  So `encode` writes the name of a function here
-with its arguments.  The loader checks these, because numpy would read beyond the end of a state
-that has a wrong position in it.
+numpy's own pickles of generators differ between versions, so `encode` writes a call of `of_numpy`
+instead.  The loader validates the arguments, because numpy would read out of bounds if the state
+held an invalid position.
 """
 
 from __future__ import annotations
@@ -27,23 +27,25 @@ _GENERATOR_CLASSES = frozenset(
     ]
 )
 _MAX_POSITIONS = {"pos": 624, "buffer_pos": 4}
-"""The highest positions in the numbers that a generator has ready."""
+"""The highest valid positions in a generator's buffer, by their key in the state."""
 
-_MAX_SEEDS = 100  # numbers from which a generator is made
-_MAX_POOL_WORDS = 64  # to mix the seeds in the pool takes the square of its size
+_MAX_SEEDS = 100  # integers in the entropy or the spawn key
+_MIN_POOL_WORDS = 4  # also numpy's default
+_MAX_POOL_WORDS = 64  # mixing the pool takes quadratic time
+_GENERATOR_BYTES = 8_000  # charged to the loader's budget for each generator
 
 
 def of_numpy(kind: str, state: Any, seeds: Any) -> Any:
     """Return the ``numpy.random.Generator``, ``RandomState`` or ``SeedSequence`` with this *state*.
 
-    *seeds* are the entropy, the spawn key and the number of children of the generator's sequence of
-    seeds, or of the sequence itself.  The state of a sequence is the size of its pool.
+    *seeds* is (entropy, spawn key, number of children spawned) of the seed sequence, or None.  For
+    a ``SeedSequence``, *state* is the pool size.  Stored pickles refer to this function by name.
     """
     np = import_numpy()
     sequence = None
     if seeds is not None:
         entropy, key, children = seeds
-        size = state if kind == "SeedSequence" else 4
+        size = state if kind == "SeedSequence" else _MIN_POOL_WORDS
         sequence = np.random.SeedSequence(
             entropy, spawn_key=key, pool_size=size, n_children_spawned=children
         )
@@ -59,7 +61,7 @@ def of_numpy(kind: str, state: Any, seeds: Any) -> Any:
 
 
 def parts_of_generator(item: Any) -> tuple[str, Any, Any]:
-    """Return the arguments with which `of_numpy` makes *item* again."""
+    """Return the arguments for `of_numpy` that rebuild *item*."""
     kind = type(item).__name__
     if kind == "RandomState":
         return kind, item.get_state(legacy=False), None
@@ -69,13 +71,13 @@ def parts_of_generator(item: Any) -> tuple[str, Any, Any]:
     sequence: Any = getattr(bit_generator, "seed_seq", None) or getattr(
         bit_generator, "_seed_seq", None
     )
-    if getattr(sequence, "entropy", None) is None:  # it is none of numpy's sequences
+    if getattr(sequence, "entropy", None) is None:  # not a numpy SeedSequence
         return kind, bit_generator.state, None
     return kind, bit_generator.state, _seeds(sequence)
 
 
 def _seeds(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
-    """Return what *sequence* was made of as plain numbers; numpy keeps the user's types."""
+    """Return the parameters of *sequence* as plain integers; numpy keeps whatever types it got."""
     entropy = tuple(_flatten_seeds(sequence.entropy))
     is_number = isinstance(sequence.entropy, (int, import_numpy().integer))
     key = tuple(_flatten_seeds(sequence.spawn_key))
@@ -83,7 +85,7 @@ def _seeds(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
 
 
 def _flatten_seeds(seeds: Any) -> Iterator[int]:
-    """Yield the numbers in *seeds*: a number of Python or numpy, or sequences of such."""
+    """Yield the integers in *seeds*, which is an integer or a possibly nested sequence of them."""
     if isinstance(seeds, (int, import_numpy().integer)):
         yield int(seeds)
     else:
@@ -92,12 +94,12 @@ def _flatten_seeds(seeds: Any) -> Iterator[int]:
 
 
 def node_of_generator(item: Any) -> Node:
-    """Return *item* as `equality` sees it."""
+    """Return the `Node` by which *item* is compared."""
     return ("generator",), list(parts_of_generator(item)), []
 
 
 def is_generator_class(kind: type) -> bool:
-    """Return whether *kind* is numpy's class of generators, of old generators or of their seeds."""
+    """Return whether *kind* is numpy's ``Generator``, ``RandomState`` or ``SeedSequence``."""
     return (kind.__module__, kind.__name__) in _GENERATOR_CLASSES
 
 
@@ -107,18 +109,18 @@ def _make_generator(context: LoadContext, args: tuple[Any, ...]) -> Any:
     kind, state, seeds = args
     if kind != "SeedSequence":
         _check_state(state, _example_state(kind, state))
-    elif type(state) is not int or not 4 <= state <= _MAX_POOL_WORDS:
+    elif type(state) is not int or not _MIN_POOL_WORDS <= state <= _MAX_POOL_WORDS:
         raise Refusal("a sequence of seeds with a pool that it can not have")
     if seeds is not None or kind == "SeedSequence":
         _check_seeds(seeds)
-    context.charge(8_000)
+    context.charge(_GENERATOR_BYTES)
     generator = of_numpy(kind, state, seeds)
     VALUE_TYPES.add(type(generator))
     return generator
 
 
 def _example_state(kind: str, state: Any) -> Any:
-    """Return the state of a new *kind* of generator, with the bit generator of *state*."""
+    """Return the state of a fresh generator of this *kind*, to validate *state* against."""
     if type(state) is not dict:
         raise Refusal("a generator of numpy with arguments it can not have")
     name = state.get("bit_generator")
@@ -134,7 +136,7 @@ def _example_state(kind: str, state: Any) -> Any:
 
 
 def _check_state(state: Any, example: Any, name: str = "") -> None:
-    """Refuse a *state* that has not the same keys, types and shapes as the *example*."""
+    """Reject a *state* whose keys, types or shapes differ from those of *example*."""
     refusal = Refusal("the state of a numpy generator is not what numpy writes")
     if type(state) is not type(example):
         raise refusal
@@ -156,10 +158,10 @@ def _check_seeds(seeds: Any) -> None:
     if type(seeds) is not tuple or len(seeds) != 3 or type(seeds[1]) is not tuple:
         raise refusal
     entropy = seeds[0] if type(seeds[0]) is tuple else (seeds[0],)
-    small = (*seeds[1], seeds[2])
-    if any(type(number) is not int or number < 0 for number in (*entropy, *small)):
+    counters = (*seeds[1], seeds[2])
+    if any(type(number) is not int or number < 0 for number in (*entropy, *counters)):
         raise refusal
-    if max(len(entropy), len(small)) > _MAX_SEEDS or max(small) >= 2**32:
+    if max(len(entropy), len(counters)) > _MAX_SEEDS or max(counters) >= 2**32:
         raise refusal
 
 

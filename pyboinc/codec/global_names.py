@@ -1,6 +1,7 @@
-"""What a name in the bytes means: a stand-in, never the program's own object of that name.
+"""Resolves the ``module.name`` references in a pickle for the loader.
 
-Only the modules beside this one are imported for a name: they make the values of numpy and pandas.
+A class resolves to a *stand-in*, a `Constructor` or `Shape` that validates its arguments, never to
+the class itself.  A name may import one of `_PROVIDERS`, which build numpy and pandas values.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any
 
 KNOWN_GLOBALS: dict[tuple[str, str], Any] = {}
-"""The names that mean the same in every pickle.  A library's are added when one is first read."""
+"""Names that resolve alike for every job.  A library's names are added on first use."""
 
 _PROVIDERS = (
     "pyboinc.codec.arrays",
@@ -26,7 +27,7 @@ _PROVIDERS = (
 
 
 def find_global(context: LoadContext, module: Any, name: Any) -> Any:
-    """Return the stand-in (or constant) that the bytes call *module*.*name*."""
+    """Return the stand-in, registered function or constant for *module*.*name*."""
     if type(module) is not str or type(name) is not str:
         raise Refusal("a name that is not text")
     provider = None if (module, name) in KNOWN_GLOBALS else _find_provider(module)
@@ -53,14 +54,14 @@ def find_global(context: LoadContext, module: Any, name: Any) -> Any:
 
 
 def _find_provider(module: str) -> str | None:
-    """Return the module beside this one whose ``CONSTRUCTORS`` make what is in *module*."""
+    """Return the codec module whose ``CONSTRUCTORS`` cover *module*, or None."""
     if module.partition(".")[0] == "numpy":
         return "pyboinc.codec.arrays"
     return module if module in _PROVIDERS else None
 
 
 def find_function(context: LoadContext, module: str, name: str) -> Any:
-    """Return the function that the registry calls *module*.*name*, or None."""
+    """Return the function registered as *module*.*name*, or None; allow its type in the value."""
     function = context.registry.functions.get((module, name))
     if function is not None:
         context.shapes[type(function)] = context.registry.by_class[type(function)]
@@ -68,7 +69,7 @@ def find_function(context: LoadContext, module: str, name: str) -> Any:
 
 
 def find_method(context: LoadContext, instance: Any, name: str) -> Any:
-    """Return the method *name* of *instance*, if the registry names its function."""
+    """Return the bound method *name* of *instance*; `Refusal` unless its function is registered."""
     method = context.registry.method(instance, name)
     if type(method) is METHOD:
         context.shapes[METHOD] = context.registry.by_class.get(METHOD, METHOD_SHAPE)
@@ -77,11 +78,11 @@ def find_method(context: LoadContext, instance: Any, name: str) -> Any:
 
 
 def persistent_load(context: LoadContext, persistent_id: Any) -> Any:
-    """Return the part of the value that is written elsewhere, under the name *persistent_id*."""
+    """Return the separately stored part of the value that *persistent_id* refers to."""
     if type(persistent_id) is not str:
         raise Refusal("a part whose name is not text")
     if persistent_id not in context.named_parts:
         context.named_parts[persistent_id] = part = context.registry.part(persistent_id)
         if type(part) not in VALUE_TYPES:
-            context.remember_contents(part, ())  # what it holds was checked when it was read
+            context.remember_contents(part, ())  # its contents were checked when it was loaded
     return context.named_parts[persistent_id]

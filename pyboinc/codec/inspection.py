@@ -1,8 +1,8 @@
-"""The final check of a value that the loader has made: known types only, and not too deep.
+"""The pickle loader's final check of a value: only known types, and limited depth and size.
 
-It is a second line of defence, and does not depend on the opcodes.  Whatever they did, a value that
-leaves the codec is made of `VALUE_TYPES`, the containers below and instances of the user's own
-classes.  No stand-in, half-made array or view of the bytes is left in it.
+This is a second line of defence, independent of the opcodes.  It guarantees that a decoded value
+consists of leaves (`VALUE_TYPES`), the containers below and instances of registered classes, with
+no loader internals left in it, such as constructors, unfinished arrays or views of the pickle.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
 
     KnownContents = Mapping[int, Tuple[Any, Any]]
     Node = Tuple[Any, List[Any], List[Tuple[Any, Any]]]
-    """One object: a hashable label, what it holds in order, and its pairs, which have no order."""
+    """An object prepared for comparison: (hashable label, ordered parts, unordered pairs)."""
 
 COLLECTIONS = (list, tuple, set, frozenset, deque)
 MAPPINGS = (dict, OrderedDict, defaultdict, Counter)
@@ -33,18 +33,14 @@ def inspect_value(
     budget: Budget,
     known_contents: KnownContents = _NONE_KNOWN,
 ) -> int:
-    """Return how many items *value* holds; `Refusal` unless all are known and not too deep.
-
-    The order is that of a recursive walk, so the depth is what `copy.deepcopy` would need.
-    *known_contents* says what is in arrays of objects and in tables, by the id of each.
-    """
+    """Return the number of items in *value*; `Refusal` for an unknown type or deep nesting."""
     leaf_types, max_depth = VALUE_TYPES, budget.depth
-    if known_contents:  # an array or table that holds objects is no leaf
+    if known_contents:  # an array or table that holds objects is not a leaf
         leaf_types = VALUE_TYPES - {type(container) for container, _ in known_contents.values()}
     seen_ids: set[int] = set()
     iterators = [iter((value,))]
     has_shared_parts = False
-    items = 0
+    item_count = 0
     while iterators:
         for item in iterators[-1]:
             kind = type(item)
@@ -57,7 +53,7 @@ def inspect_value(
                 raise Refusal(f"nested more than {max_depth} deep")
             seen_ids.add(id(item))
             children = contents_of(item, shapes, known_contents)
-            items += len(children)
+            item_count += len(children)
             if not leaf_types.issuperset(map(type, children)):
                 iterators.append(iter(children))
                 break
@@ -65,7 +61,7 @@ def inspect_value(
             iterators.pop()
     if has_shared_parts:
         _check_unfolded_size(value, budget.unfolded, known_contents)
-    return items
+    return item_count
 
 
 def contents_of(
@@ -82,7 +78,7 @@ def contents_of(
         return item if kind is list or kind is tuple else list(item)
     if kind in MAPPINGS:
         return [*dict.keys(item), *dict.values(item)]
-    if kind in VALUE_TYPES and not item.dtype.hasobject:  # an array, where others hold objects
+    if kind in VALUE_TYPES and not item.dtype.hasobject:  # a plain array next to object arrays
         return ()
     raise Refusal(f"{_describe(item)}, where a value should be")
 
@@ -94,10 +90,10 @@ def _describe(item: Any) -> str:
 
 
 def _check_unfolded_size(value: Any, max_items: int, known_contents: KnownContents) -> None:
-    """Refuse built-in containers that would be huge if every shared part were written out.
+    """Reject built-in containers that would be huge if every shared reference were expanded.
 
-    Twenty lists, each of which holds the next one twice, are small in memory, but take for ever to
-    print or compare.  A container that contains itself counts once, and so do the user's objects.
+    A chain of lists that each hold the next list twice is small in memory, but takes exponential
+    time to print or compare.  A cyclic reference or an instance of a user class counts as one item.
     """
     sizes: dict[int, int] = {}
 

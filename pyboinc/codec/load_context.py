@@ -1,6 +1,6 @@
-"""The state of the loader while it reads one pickle: position, stack, costs so far, and checks.
+"""The state of the pickle loader during one load: position, stack, memo and remaining budget.
 
-What the opcodes do is in `opcodes`, and what the names in the bytes mean in `global_names`.
+`opcodes` operates on this state.  A failed check raises `Refusal`.
 """
 
 from __future__ import annotations
@@ -12,20 +12,21 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Sequence
 
 PROTOCOL = 4
-"""The protocol in which values are written: the newest that all Pythons from 3.8 on know."""
+"""The pickle protocol used for writing; every Python from 3.8 on supports it."""
 
 _CHEAP_KEY_TYPES = frozenset([str, bytes, bool, type(None)])
-# An integer below this is its own hash.  So of these only -1 and -2 have the same hash.
+# Integers of smaller magnitude hash to themselves, so they do not collide (except -1 and -2).
 _HASH_MODULUS = 2**61 - 1
-_MAX_KEYS_PER_HASH = 64  # more of them are no data, but an attack that makes a dictionary slow
+_MAX_KEYS_PER_HASH = 64  # more collisions than this indicate a hash-flooding attack
+_BYTES_PER_ITEM = 64  # the budget charged for one item of a container
 
 
 class Refusal(ValueError):
-    """Why some bytes can not become a value; `RejectedResult` is made from it."""
+    """The loader rejects the pickle.  Callers of `decode` see this as a `RejectedResult`."""
 
 
 class NotInstalled(Refusal):
-    """A value needs a library that is not installed here.  The value itself may be in order."""
+    """A value needs a library that is not installed.  The value itself may be valid."""
 
     def __init__(self, library: str, value_text: str, alternative: str) -> None:
         super().__init__(
@@ -36,26 +37,26 @@ class NotInstalled(Refusal):
 
 
 def describe_error(error: Exception) -> str:
-    """Return the text of any *error*, for a message about the bytes that led to it."""
+    """Describe an *error* raised while loading a pickle, without running user code."""
     if isinstance(error, Refusal):
         return str(error)
     if isinstance(error, UnicodeDecodeError):
         return "text that is not UTF-8"
-    # str(error) would run code of its arguments, if these are objects.
+    # str(error) would call __str__ or __repr__ of any objects among its arguments.
     is_text = all(type(arg) is str for arg in error.args)
     return f"{type(error).__name__}: {ascii_text(str(error)) if is_text else ''}"
 
 
 class Budget:
-    """What reading one value may cost; each limit has its own reason when it is passed.
+    """Resource limits for decoding one value; exceeding each gives a distinct error message.
 
-    * ``bytes``: of the pickle, and again of what its opcodes copy;
-    * ``opcodes``: how many there are;
-    * ``depth``: of nesting; with 200, ``repr``, ``==`` and ``copy.deepcopy`` stay safe;
-    * ``integer``: the bytes of one integer; 1,700 bytes are fewer than the 4,300 digits that Python
-      converts to text;
-    * ``key``: the parts of one dictionary key or set item;
-    * ``unfolded``: the items of built-in containers, if every shared part is written out each time.
+    * ``bytes``: the size of the pickle and, separately, the total that its opcodes copy;
+    * ``opcodes``: the number of opcodes;
+    * ``depth``: the nesting depth; at 200, ``repr``, ``==`` and ``copy.deepcopy`` are still safe;
+    * ``integer``: the size of one integer in bytes; 1,700 stays below Python's limit of 4,300
+      digits for conversion to text;
+    * ``key``: the number of parts in one dictionary key or set item;
+    * ``unfolded``: the number of items in built-in containers, with shared references expanded.
     """
 
     __slots__ = ("bytes", "depth", "integer", "key", "opcodes", "unfolded")
@@ -63,7 +64,7 @@ class Budget:
     def __init__(
         self,
         *,
-        bytes: int = 64 * 1024 * 1024,  # noqa: A002 - the word for it
+        bytes: int = 64 * 1024 * 1024,  # noqa: A002 - the natural name
         opcodes: int = 200_000,
         depth: int = 200,
         integer: int = 1_700,
@@ -83,33 +84,34 @@ class Budget:
 
 
 class LoadContext:
-    """The state of the loader while it reads the pickle *data*; `loader.load` gives the value.
+    """The loader's state while it reads the pickle *data*; pass it to `loader.load`.
 
-    *registry* is a `Registry`.  `shapes` has its `Shape` for each class that the value contains.
+    *registry* is the `Registry` of allowed classes.  `shapes` maps each class met so far to its
+    `Shape`, which builds and inspects instances of that class.
     """
 
     def __init__(self, data: bytes, registry: Any, budget: Budget) -> None:
         self.data = data
-        self.position = 2  # of the next byte to be read; the first two name the protocol
-        self.opcode_offset = 1  # of the opcode that is running
+        self.position = 2  # of the next byte to read; the first two give the protocol
+        self.opcode_offset = 1  # of the current opcode
         self.frame_end = 0
         self._view = memoryview(data)
         self.registry = registry
         self.budget = budget
         self.allowance = budget.bytes  # how many bytes may still be copied
-        self.key_allowance = budget.opcodes  # how many parts more keys may have
+        self.key_allowance = budget.opcodes  # how many key parts may still be hashed
         self.stack: list[Any] = []  # the items since the last MARK
-        self.marks: list[list[Any]] = []  # the stacks below it
+        self.marks: list[list[Any]] = []  # the stacks saved by MARK opcodes
         self.memo: list[Any] = []
         self.shapes: dict[type, Any] = {}
-        self.named_parts: dict[str, Any] = {}  # parts of the value that the registry has given
+        self.named_parts: dict[str, Any] = {}  # separately stored parts, by persistent id
         self.keys_by_hash: dict[int, list[Any]] = {}
-        # By the id of an object, which is kept, or its id might be used again for another object.
-        self.filled: dict[int, Any] = {}  # objects that have their attributes
-        self.copied_arrays: dict[int, Any] = {}  # arrays of which a table has a copy
-        self.known_contents: dict[int, tuple[Any, Any]] = {}  # an array or table, and what it holds
-        self.nested_defaultdicts = 0  # how many defaultdicts are in others
-        self.new_flags = 0  # how many new combinations of flags there are
+        # The next three are keyed by id, and hold the object so that its id can not be reused.
+        self.filled: dict[int, Any] = {}  # instances whose attributes have been set
+        self.copied_arrays: dict[int, Any] = {}  # arrays already copied into a pandas object
+        self.known_contents: dict[int, tuple[Any, Any]] = {}  # (array or table, its contents)
+        self.nested_defaultdicts = 0  # the number of defaultdicts inside defaultdicts
+        self.new_flags = 0  # the number of enum.Flag combinations created
         self.has_sets = False
 
     def read(self, length: int) -> memoryview:
@@ -123,11 +125,11 @@ class LoadContext:
         return self._view[start:end]
 
     def read_unsigned(self, width: int) -> int:
-        """Return the length or index that is written in the next *width* bytes."""
+        """Read a little-endian unsigned integer of *width* bytes."""
         return int.from_bytes(self.read(width), "little")
 
     def pop_items(self, count: int | None) -> list[Any]:
-        """Take the last *count* items from the stack, or for None all since the last MARK."""
+        """Pop the last *count* items or, if *count* is None, all items since the last MARK."""
         if count is None:
             items, self.stack = self.stack, self.marks.pop()
             return items
@@ -139,22 +141,26 @@ class LoadContext:
         return items
 
     def mark_filled(self, instance: Any) -> None:
-        """Note that *instance* gets its attributes; refuse it if it has had them before."""
+        """Record that the attributes of *instance* are being set; reject a second attempt."""
         if id(instance) in self.filled:
             raise Refusal(f"attributes of a {type(instance).__name__}, twice")
         self.filled[id(instance)] = instance
 
     def remember_contents(self, container: Any, contents: Sequence[Any]) -> None:
-        """Remember what an array or a table holds, because `inspect_value` can not ask it."""
+        """Record the contents of an array or table, which `inspect_value` can not list itself."""
         if id(contents) in self.known_contents:  # a named part, which was checked before
             contents = self.known_contents[id(contents)][1]
         self.known_contents[id(container)] = container, contents
 
     def charge(self, size: int) -> None:
-        """Count *size* bytes that are copied.  A few opcodes could copy the same bytes for ever."""
+        """Charge *size* copied bytes to the budget, so that no data is copied endlessly."""
         self.allowance -= size
         if self.allowance < 0:
             raise Refusal(f"more than {self.budget.bytes} bytes of copies")
+
+    def charge_items(self, count: int) -> None:
+        """Charge *count* copied container items to the budget."""
+        self.charge(_BYTES_PER_ITEM * count)
 
     def check_attribute_names(self, attributes: dict[Any, Any]) -> None:
         """Refuse attribute names that are not plain identifiers."""
@@ -165,7 +171,7 @@ class LoadContext:
                 raise Refusal(f"{safe_repr(name)} may not be set")
 
     def check_keys(self, keys: list[Any]) -> None:
-        """Refuse dictionary keys and set items that are costly to hash or not values."""
+        """Reject dictionary keys and set items that are unsafe or expensive to hash."""
         for key in keys:
             if type(key) is int:
                 if abs(key) >= _HASH_MODULUS:
@@ -194,7 +200,7 @@ class LoadContext:
             raise Refusal(f"the keys have more than {self.budget.opcodes} parts")
 
     def _check_hash(self, key: Any) -> None:
-        """Refuse too many different keys with the same hash, which make a dictionary slow."""
+        """Reject too many distinct keys with the same hash, which would slow a dictionary down."""
         keys = self.keys_by_hash.setdefault(hash(key), [])
         if key not in keys:
             keys.append(key)

@@ -1,15 +1,13 @@
-"""The loader: reads a pickle without ever running what is in it.
+"""The loader: a pickle interpreter that never runs code chosen by the pickle.
 
-It is an interpreter of our own, and uses nothing of `pickle`.  It reads the bytes once, so there is
-no second parser that could understand them differently.  A name in the bytes is looked up in a
-table, and gives a stand-in (a `Constructor` or a `Shape`), never the callable itself.  A stand-in
-makes values only of arguments that it has checked.  After the last opcode, `inspect_value` checks
-the finished value: every object in it must have a known type, and it must not be too deep.
+It does not use `pickle`, and it parses the bytes only once, so no second parser can interpret them
+differently.  A class name in the pickle resolves to a stand-in (a `Constructor` or a `Shape`) that
+validates its arguments, never to the class itself.  After the last opcode, `inspect_value` checks
+that the value contains only known types and is not nested too deeply.  `Budget` limits all costs.
 
-Protocols 2 to 5 are read.  Refused are protocols 0 and 1, EXT codes, INST, OBJ, NEWOBJ_EX,
-out-of-band buffers, and all that CPython's pickler never writes.  Persistent ids are refused, too,
-unless the registry has parts of values that are written elsewhere (`Registry.part`).  `Budget`
-limits all costs.
+Protocols 2 to 5 are supported.  The loader rejects protocols 0 and 1, EXT codes, INST, OBJ,
+NEWOBJ_EX, out-of-band buffers, and anything that CPython's pickler never writes.  It accepts
+persistent ids only if the registry provides separately stored parts (`Registry.part`).
 """
 
 from __future__ import annotations
@@ -30,15 +28,15 @@ _COMPRESSED_FORMATS = {
     b"PK\x03\x04": "zip",
     b"\x28\xb5\x2f\xfd": "zstd",
 }
-"""How compressed files begin, so that an error can say that the slave has compressed its output."""
+"""Magic numbers, so that the error can point out that a slave compressed its output."""
 
 
 def load(context: LoadContext) -> Any:
-    """Return the value in the bytes of *context*; `RejectedResult` if they may not be read."""
+    """Return the value pickled in ``context.data``, or raise `RejectedResult`."""
     _check_size_and_protocol(context.data, context.budget.bytes)
     try:
         value = _run_opcodes(context)
-    except IndexError:  # of the bytes, the stack or the memo
+    except IndexError:  # past the end of the data, the stack or the memo
         offset = context.opcode_offset
         if offset + 1 >= len(context.data):
             raise RejectedResult("the bytes end in the middle", len(context.data)) from None

@@ -1,4 +1,4 @@
-"""What each opcode of a pickle does.  Only those in `OPCODES` are allowed."""
+"""The opcodes of the restricted pickle loader.  Only those listed in `OPCODES` are allowed."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Callable
 
 _SINCE_MARK = None
-"""In the place of a number of items on the stack: all that were pushed since the last MARK."""
+"""Passed instead of an item count: all items pushed since the last MARK."""
 
 _ITEMS_BEFORE_ARRAY_DATA = 4
 """The state of a numpy array is the tuple (version, shape, dtype, order, data)."""
 
 _MAX_NAME_LENGTH = 1_000
-"""Characters of a module's or class's name: more is an attack."""
+"""The limit for a module or class name, in characters; a longer name indicates an attack."""
 
 _MAX_NESTED_DEFAULTDICTS = 1_000
-"""CPython frees them recursively, and could run out of stack."""
+"""CPython frees nested defaultdicts recursively, and could overflow the C stack."""
 
 
 # ---- values ---------------------------------------------------------------------------
-# A *width* is the number of bytes in which a length or an index is written.
+# *width* is the size in bytes of the length or index that follows the opcode.
 
 
 def _push_constant(context: LoadContext, value: Any) -> None:
@@ -60,13 +60,14 @@ def _push_bytearray(context: LoadContext, width: int) -> None:
 
 def _push_bytes(context: LoadContext, width: int) -> None:
     view = context.read(context.read_unsigned(width))
-    # Bytes of length 0 or 1 are shared: a later opcode may fetch them from the memo as bytes.
+    # Array data stays a view, to save a copy.  Bytes of length 0 or 1 are singletons, which a later
+    # opcode may fetch from the memo, so they must be real bytes.
     is_copied_later = len(view) > 1 and _expects_array_data(context)
     context.stack.append(view if is_copied_later else bytes(view))
 
 
 def _expects_array_data(context: LoadContext) -> bool:
-    """Return whether the next item is the data of an array that precedes the last MARK."""
+    """Return whether the next item is the data of a pending array just below the last MARK."""
     if len(context.stack) != _ITEMS_BEFORE_ARRAY_DATA or not context.marks:
         return False
     stack_before = context.marks[-1]
@@ -147,7 +148,7 @@ def _push_mark(context: LoadContext, _: None) -> None:
 
 
 def _begin_frame(context: LoadContext, width: int) -> None:
-    """Begin a frame: no argument of an opcode in it may reach beyond its end."""
+    """Begin a frame.  An opcode inside it may not read beyond its end."""
     if context.opcode_offset < context.frame_end:
         raise Refusal("a frame in a frame")
     length = context.read_unsigned(width)
@@ -161,7 +162,7 @@ def _memoize(context: LoadContext, _: None) -> None:
 
 
 def _memoize_at_index(context: LoadContext, width: int) -> None:
-    # Picklers count from 0.  Whoever could choose a higher index could make the memo huge.
+    # Picklers number entries consecutively from 0.  An arbitrary index could make the memo huge.
     if context.read_unsigned(width) != len(context.memo):
         raise Refusal("a memo index out of order")
     context.memo.append(context.stack[-1])
@@ -171,7 +172,7 @@ def _push_from_memo(context: LoadContext, width: int) -> None:
     context.stack.append(context.memo[context.read_unsigned(width)])
 
 
-# ---- names, and what is made of them ----------------------------------------------------
+# ---- globals, calls and object state ----------------------------------------------------
 
 
 def _push_global(context: LoadContext, _: None) -> None:
@@ -190,7 +191,7 @@ def _push_global_from_stack(context: LoadContext, _: None) -> None:
 
 
 def _pop_call(context: LoadContext) -> tuple[Any, tuple[Any, ...]]:
-    """Take the stand-in for a class or function, and its arguments, from the stack."""
+    """Pop a callable's stand-in (a `Constructor` or `Shape`) and its argument tuple."""
     stand_in, args = context.pop_items(2)
     if type(args) is not tuple:
         raise Refusal("arguments that are not a tuple")
@@ -224,14 +225,14 @@ def _set_state(context: LoadContext, _: None) -> None:
     if shape is None:
         context.stack[-1] = _finish_pending(context, instance, state)
         return
-    if shape.runs_setstate:  # the user's code is about to see the state
+    if shape.runs_setstate:  # validate the state before the user's __setstate__ sees it
         count = inspect_value(state, context.shapes, context.budget, context.known_contents)
-        context.charge(64 * count)
+        context.charge_items(count)
     shape.fill(instance, state, context)
 
 
 def _finish_pending(context: LoadContext, pending: Any, state: Any) -> Any:
-    """Make the value that *pending* stands for, and put it into the memo in its place."""
+    """Build the value that *pending* stands for, and replace *pending* with it in the memo."""
     if not issubclass(type(pending), PendingValue):
         raise Refusal(f"attributes for a {type(pending).__name__}")
     value = pending.build(state, context)
@@ -241,7 +242,7 @@ def _finish_pending(context: LoadContext, pending: Any, state: Any) -> Any:
     return value
 
 
-# The comments have the names from `pickle`, whose import would take a slave too long.
+# The codes are spelled out because importing `pickle` would slow down the start of every job.
 OPCODES: dict[int, tuple[Callable[[LoadContext, Any], object], Any]] = {
     0x4E: (_push_constant, None),  # NONE
     0x88: (_push_constant, True),  # NEWTRUE
@@ -289,7 +290,7 @@ OPCODES: dict[int, tuple[Callable[[LoadContext, Any], object], Any]] = {
     0x31: (LoadContext.pop_items, _SINCE_MARK),  # POP_MARK
     0x95: (_begin_frame, 8),  # FRAME
 }
-"""For each opcode its function, and the parameter that this gets after the `LoadContext`."""
+"""Maps each opcode to (function, argument), called as ``function(context, argument)``."""
 
 STOP = 0x2E
 

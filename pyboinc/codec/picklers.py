@@ -1,14 +1,13 @@
-"""Picklers that write some values in the same way on every computer, whatever its versions.
+"""Picklers whose output is the same across Python versions, library versions and processes.
 
-* A member of an enumeration is written by its value, as most Pythons do.  Some Python 3.11s write
-  all members by name, and combinations of flags in pieces.  It is written by name only if its value
-  can not travel, such as a list or a function.
-* numpy's generators and masked arrays are written in our own form, and an array that is in a file
-  (`numpy.memmap`) like any other array.
-* ``Box[int](1)`` is written as ``Box(1)``.  `typing` notes on the object that it was made from
-  ``Box[int]``, in an attribute that can not travel.
-* The items of sets can be sorted.  Their own order depends on the hashes of texts, which differ
-  from process to process.
+* An enum member is written by value, as most Python versions do (some 3.11 releases write members
+  by name, and flag combinations in pieces).  It is written by name only if its value is not plain
+  data, for example a list or a function.
+* numpy's random generators and masked arrays are written in the codec's own format, and a
+  `numpy.memmap` is written as an ordinary array.
+* ``Box[int](1)`` is written as ``Box(1)``, without the ``__orig_class__`` attribute that `typing`
+  adds and the loader would reject.
+* `dumps_in_order` also sorts sets, whose iteration order depends on per-process string hashes.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Callable, ClassVar, Dict, Tuple
 
-    SortKeys = Dict[int, Tuple[bytes, Any]]  # by the id of a set's item: its pickle, and the item
+    SortKeys = Dict[int, Tuple[bytes, Any]]  # id of a set item -> (its pickle, the item)
 
 _PLAIN_TYPES = frozenset([*SCALARS, bool, type(None)])
 _PYTHON_DISPATCH: Any = pickle._Pickler.dispatch
@@ -37,28 +36,28 @@ _TYPING_ATTRIBUTE = "__orig_class__"
 
 
 def dumps(value: Any, part_name: Callable[[Any], str | None] | None = None) -> bytes:
-    """As `table_parts.dumps`, with members of enumerations as every Python reads them."""
+    """Like `table_parts.dumps`, with the portable forms described above."""
     return table_parts.dumps(value, part_name, _PortablePickler)
 
 
 def dumps_in_order(value: Any) -> bytes:
-    """As `dumps`, with the items of sets sorted by their own pickles."""
+    """Like `dumps`, with the items of each set sorted by their pickles."""
     return table_parts.dumps(value, None, _SortingPickler)
 
 
 def parts_of_named_tuple(item: Any) -> tuple[Any, ...]:
-    """Return how *item*, a named tuple of scipy's with other attributes, is written: as any object.
+    """Reduce a scipy named tuple with extra attributes as if it were an ordinary object.
 
-    Some have a module among their attributes.  They find it again if None is in its place.
+    A module among the attributes is replaced with None; scipy then looks the module up again.
     """
     attributes = {
         name: None if isinstance(value, ModuleType) else value for name, value in vars(item).items()
     }
-    return copyreg.__newobj__, (type(item), *item), attributes  # type: ignore[attr-defined]  # it is
+    return copyreg.__newobj__, (type(item), *item), attributes  # type: ignore[attr-defined]  # exists
 
 
 def parts_of_object(item: Any) -> Any:
-    """Return what *item* tells `pickle` of itself, without the note of `typing`."""
+    """Return the reduce value that `pickle` would use for *item*, without ``__orig_class__``."""
     registered_reducer = copyreg.dispatch_table.get(type(item))
     parts = item.__reduce_ex__(PROTOCOL) if registered_reducer is None else registered_reducer(item)
     if type(parts) is not tuple or len(parts) < 3:
@@ -67,7 +66,7 @@ def parts_of_object(item: Any) -> Any:
 
 
 def _without_typing_attribute(state: Any) -> Any:
-    if type(state) is tuple:  # attributes, and slots
+    if type(state) is tuple:  # (__dict__, slots)
         return tuple(map(_without_typing_attribute, state))
     if type(state) is dict and _TYPING_ATTRIBUTE in state:
         return {name: value for name, value in state.items() if name != _TYPING_ATTRIBUTE}
@@ -99,7 +98,7 @@ class _PortablePickler(Pickler):
 class _SortingPickler(pickle._Pickler):
     """Writes the items of sets sorted by their own pickles.
 
-    It is made from Python's pickler, because the one in C does not let others write sets.
+    It extends the pure-Python pickler, because the C pickler does not allow overriding sets.
     """
 
     reducer_override = _PortablePickler.reducer_override
@@ -120,7 +119,7 @@ class _SortingPickler(pickle._Pickler):
     def _sort_key(self, item: Any) -> bytes:
         if type(item) in SCALARS:
             return pickle.dumps(item, PROTOCOL)
-        if id(item) not in self._sort_keys:  # kept, or sets in sets would be sorted again and again
+        if id(item) not in self._sort_keys:  # cached, or nested sets would be sorted repeatedly
             data = table_parts.dumps(
                 item, None, partial(_SortingPickler, sort_keys=self._sort_keys)
             )
@@ -131,4 +130,4 @@ class _SortingPickler(pickle._Pickler):
 def _is_plain_value(value: Any) -> bool:
     if type(value) is tuple:
         return all(map(_is_plain_value, value))
-    return type(value) in _PLAIN_TYPES and bool(value == value)  # no member is found by nan
+    return type(value) in _PLAIN_TYPES and bool(value == value)  # a lookup by nan would fail

@@ -1,4 +1,8 @@
-"""Which classes a value may hold, and which functions: those that the job names, and no others."""
+"""The allowlist of classes and functions that a job's pickles may refer to.
+
+The loader asks a `Registry` for a class's `Shape`, which rebuilds instances without running the
+class's code.  A *result class* is a plain record type returned by numpy, scipy or `statistics`.
+"""
 
 from __future__ import annotations
 
@@ -33,24 +37,23 @@ _RESULT_PACKAGES = (
     "scipy.stats",
     "statistics",
 )
-"""Packages whose functions return objects of their own.  One is imported when bytes name it."""
+"""Packages that define result classes.  Each is imported when a pickle refers to it."""
 
 _RESULT_SUFFIXES = ("Result", "Results", "Solution", "DenseOutput", "InvHessProduct")
-"""How the names of such classes end, unless they are named tuples."""
+"""Name suffixes that identify result classes other than named tuples."""
 
 _RESULT_SHAPES: dict[tuple[str, str], Shape] = {}
-"""The shapes of such classes, by a module or the package, and the name."""
+"""A cache of the shapes of result classes, by (module or package, class name)."""
 
 
 class Registry:
-    """The classes and functions that a value may hold, by module and qualified name; immutable.
+    """The classes and functions that a value may contain, by module and qualified name.
 
-    The classes may be the user's own or those of an installed package; instances of both are
-    rebuilt by value.  *functions* are written by their names.  For such a name the loader gives the
-    function itself, and never calls it.
+    The classes may be the user's own or come from an installed package; their instances are rebuilt
+    by value.  *functions* are pickled by name.  The loader returns them but never calls them.
 
-    ``part_name(item)`` is a name if the item is to be written elsewhere, and not in the value that
-    holds it; None for all others.
+    ``part_name(item)``, if set, returns a name for an item that is stored separately from the value
+    that contains it, and None for every other item.
     """
 
     part_name: Callable[[Any], str | None] | None = None
@@ -65,18 +68,18 @@ class Registry:
         self._trusted = tuple(trusted)
         self._aliases: dict[tuple[str, str], tuple[str, str]] = {}
         self.functions: dict[tuple[str, str], Callable[..., Any]] = {}
-        self._shapes: dict[tuple[str, str], Shape] = {}  # made when first asked for
+        self._shapes: dict[tuple[str, str], Shape] = {}  # filled on demand
         self.by_class: dict[type, Shape] = {}
         for (module, name), function in (functions or {}).items():
             self.add_function(module, name, function)
 
     @classmethod
     def from_modules(cls, modules: Iterable[ModuleType]) -> Registry:
-        """Return a registry of the classes that are *defined* in *modules*, nested ones too.
+        """Return a registry of the classes *defined* in *modules*, including nested classes.
 
-        If a class was moved or renamed, and one of the modules still has its old name, earlier
-        values with the old name can be read, too.  A module may name classes whose
-        ``__setstate__`` and ``__del__`` may run: ``trusted_setstate = (C,)``.
+        If a class was moved or renamed and one of the modules keeps the old name as an alias, older
+        pickles still load.  With ``trusted_setstate = (C,)``, a module allows the ``__setstate__``
+        and ``__del__`` of class C to run.
         """
         modules = list(modules)
         classes: dict[tuple[str, str], type] = {}
@@ -95,7 +98,7 @@ class Registry:
         return registry
 
     def add_function(self, module: str, name: str, function: Callable[..., Any]) -> None:
-        """Let *function* stand in values as *module*'s function *name*."""
+        """Allow *function* in values, under the name *module*.*name*."""
         self.functions[module, name] = function
         shape = self.by_class.setdefault(type(function), Functions(type(function)))
         assert isinstance(shape, Functions)
@@ -109,12 +112,12 @@ class Registry:
             if type(shape) is Refused:
                 self._shapes[module, name] = shape
             elif shape is not None and self.by_class.get(shape.cls) is not shape:
-                # Other names of a known class are not kept: strangers may make up thousands.
+                # Aliases are not cached, because an attacker could invent thousands of them.
                 self._shapes[module, name] = self.by_class[shape.cls] = shape
         return shape
 
     def find_shape(self, module: str, name: str) -> Shape | None:
-        """Look up a name that `shape` has not cached.  Subclasses have their own rules."""
+        """Look up a name that `shape` has not cached.  Subclasses override this."""
         cls = self._classes.get((module, name))
         if cls is not None:
             return shape_of(cls, _contains_class(cls, self._trusted))
@@ -129,24 +132,24 @@ class Registry:
         """Return the method *name* of *instance*; `Refusal` unless its function is known."""
         function = class_attribute(type(instance), name)
         if type(function) in (FUNCTION, loaded("functools", "_lru_cache_wrapper")):
-            # Not `in`: an executor's mapping finds some functions only when `get` asks for them.
+            # Use get(), not `in`: the executor's mapping looks some functions up lazily in get().
             named = self.functions.get((function.__module__, function.__qualname__))
             if named is function:
                 return METHOD(function, instance)
         raise Refusal(f"a method can not travel ({ascii_text(name)})")
 
     def part(self, name: str) -> Any:
-        """Return the part of a value that is written elsewhere, under this *name*.
+        """Return the separately stored part of a value that has this *name*.
 
-        This registry has no such parts.  A subclass that has them has read and checked them.
+        The base class has no parts.  A subclass that provides parts must have validated them.
         """
         raise Refusal("the opcode BINPERSID (0x51) is not allowed")
 
 
 class OwnClasses(Registry):
-    """Every class of this very program that another program could import by name.
+    """A registry of every class in the running program that another program could import by name.
 
-    It is for `encode` alone, whose values were made by this program.
+    Only `encode` may use it, because the values to encode come from this program and are trusted.
     """
 
     def __init__(self) -> None:
@@ -156,7 +159,7 @@ class OwnClasses(Registry):
         """Return how to rebuild instances of *module*'s class *name*, if the program has it."""
         shape = self._shapes.get((module, name))
         if shape is not None and shape.cls is not loaded(module, name):
-            del self._shapes[module, name]  # the module was loaded again
+            del self._shapes[module, name]  # the module was reloaded
         return super().shape(module, name)
 
     def find_shape(self, module: str, name: str) -> Shape | None:
@@ -169,14 +172,14 @@ class OwnClasses(Registry):
 
 
 def is_trusted(cls: type) -> bool:
-    """Return whether the module of *cls* names it in ``trusted_setstate``."""
+    """Return whether the module of *cls* lists it in ``trusted_setstate``."""
     return _contains_class(cls, getattr(sys.modules[cls.__module__], "trusted_setstate", ()))
 
 
 def is_result_class(cls: Any) -> bool:
-    """Return whether *cls* is a mere record that numpy, scipy or `statistics` returns.
+    """Return whether *cls* is a plain record type returned by numpy, scipy or `statistics`.
 
-    Their other classes are not rebuilt by value, because their compiled code trusts the contents.
+    Other classes of these libraries are not rebuilt, because compiled code trusts their contents.
     """
     if _result_package(cls.__module__) is None:
         return False
@@ -199,14 +202,14 @@ def why_not_users_class(cls: type) -> str | None:
 
 
 def _result_package(module: str) -> str | None:
-    """Return the one of `_RESULT_PACKAGES` that *module* belongs to."""
+    """Return the entry of `_RESULT_PACKAGES` that contains *module*, or None."""
     return next((name for name in _RESULT_PACKAGES if f"{module}.".startswith(f"{name}.")), None)
 
 
 def shape_of_result(module: str, name: str) -> Shape | None:
-    """Return how to rebuild what a function of numpy or scipy has returned; None for other classes.
+    """Return the shape of the result class *module*.*name*; None if it is not a result class.
 
-    Some version of the package has, or had, the class as *module*.*name*.
+    The name may come from a different version of the package than the installed one.
     """
     package = _result_package(module)
     if package is None:
@@ -217,8 +220,8 @@ def shape_of_result(module: str, name: str) -> Shape | None:
     except ImportError:
         value_text = f"a result of {library}"
         raise NotInstalled(library, value_text, "tuple(value) or dict(value)") from None
-    # Which module has the class depends on the version of the package.  Modules that do not have it
-    # are not remembered, because strangers may make up any number of them.
+    # Classes move between modules from version to version.  A module that lacks the class is not
+    # used as a cache key, because an attacker could invent any number of module names.
     module_to_search = module if name in _names_in_module(module) else package
     if (module_to_search, name) not in _RESULT_SHAPES:
         shape = _find_result_shape(package, module_to_search, name)
@@ -235,7 +238,7 @@ def shape_of_result(module: str, name: str) -> Shape | None:
 
 
 def _find_result_shape(package: str, module: str, name: str) -> Shape | None:
-    """Return the shape of the result class *name*, from *module* or another of *package*."""
+    """Search *module*, then the other loaded modules of *package*, for the result class *name*."""
     others = [other for other in list(sys.modules) if _result_package(other) == package]
     for candidate in (module, *others):
         cls = _names_in_module(candidate).get(name)
@@ -257,12 +260,12 @@ def _contains_class(cls: object, classes: Iterable[type]) -> bool:
 
 def _name_of_class(value: Any) -> tuple[str, str] | None:
     """Return the module and the qualified name of a class; None for all other values."""
-    # Not isinstance(), which asks the value, and an object may answer that as it likes.
+    # isinstance() would consult value.__class__, which an object can override.
     return (value.__module__, value.__qualname__) if issubclass(type(value), type) else None
 
 
 def _classes_defined_in(module: str, prefix: str, names: Mapping[str, Any]) -> Iterator[type]:
-    """Yield the classes among *names* that were defined there, and not imported."""
+    """Yield the classes in the namespace *names* that *module* defines rather than imports."""
     for name, value in list(names.items()):
         if _name_of_class(value) == (module, prefix + name):
             yield value

@@ -1,6 +1,6 @@
-"""What to send instead of a value that can not travel: the next step in the message.
+"""Suggests what to send instead of a value that can not be serialised, for error messages.
 
-It imports none of the libraries that it knows: a type is looked up by the name of its module.
+Types are matched by module name, so none of the libraries mentioned here is imported.
 """
 
 from __future__ import annotations
@@ -67,10 +67,10 @@ _HINTS_BY_NAME = {
     ]
     for name in names.split()
 }
-"""By module, or by class.  Underscores that a module's name begins with are left out."""
+"""Hints by module or class name, without any leading underscores."""
 
 _CONVERTING_METHODS = ("to_pydatetime", "to_numpy", "to_dict", "to_pydict", "numpy", "toarray")
-"""What libraries call the methods of their tables, columns and dates that return plain values."""
+"""Method names that libraries commonly use to convert their objects to plain values."""
 
 _HINTS_BY_TYPE = (
     ((Iterator, KeysView, ValuesView, ItemsView), "send a list of what is in it"),
@@ -81,10 +81,7 @@ _HINTS_BY_TYPE = (
 
 
 def suggest_replacement(cls: type) -> str | None:
-    """Return what to send instead of an instance of *cls*, a class that can not travel.
-
-    None if there is no better advice than the reason itself gives.
-    """
+    """Return advice on what to send instead of an instance of *cls*; None if there is none."""
     if cls.__module__ == "__main__":
         return None
     for base in cls.__mro__:

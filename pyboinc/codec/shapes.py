@@ -1,16 +1,16 @@
-"""How an instance of one of the user's classes is rebuilt without running any of its code.
+"""Rebuilds instances of the user's classes from a pickle without running any of their code.
 
-For every class that the bytes may name there is one *shape*.  It is made from the class alone, and
-does not depend on the data.  A shape does four things, without the class's own code:
+A *shape* is the loader's recipe for one class (it has nothing to do with the shape of an array).
+It is derived from the class alone, never from the data, and has four main operations:
 
-    new         make the instance, by the ``__new__`` of the built-in base
-    fill        put its attributes into ``__dict__`` and the declared slots, once
-    key_parts   return what its hash depends on, if it may be a dictionary key at all
-    children    return what it contains, for the final check of the value
+    new         create the instance with the ``__new__`` of its built-in base
+    fill        set its attributes in ``__dict__`` and the declared slots, once
+    key_parts   return the values that its hash depends on, if it may be a dictionary key
+    children    return the values that it contains, for the loader's final check
 
-The class's own ``__init__``, ``__new__``, ``__setstate__``, ``__del__``, properties and
-descriptors never run.  A class that needs them has the shape `Refused`, which says why.  An author
-can allow them by `trusted_setstate` (see `docs/data.md`).
+The class's own ``__init__``, ``__new__``, ``__setstate__``, ``__del__``, properties and descriptors
+never run.  A class that needs them gets the shape `Refused`, which holds the reason.  The author
+can allow ``__setstate__`` and ``__del__`` with `trusted_setstate` (see `docs/data.md`).
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Iterable, Sequence
 
 _MAX_FREE_ATTRIBUTES = 16
-"""A state with more of them counts as copied bytes: it could be copied into many objects."""
+"""A larger state is charged to the budget, because a pickle could copy it into many objects."""
 
 
 class Shape:
-    """What the loader knows of one class of the user's; the base of the kinds below."""
+    """The base class of shapes: how to build and inspect instances of one class."""
 
     def __init__(self, cls: type, trusted: bool) -> None:
         self.cls = cls
         self.name = full_name(cls)
         setstate = class_attribute(cls, "__setstate__")
-        self.runs_setstate = trusted and setstate is not None  # the one exception: it is trusted
+        self.runs_setstate = trusted and setstate is not None  # the only user code that may run
         self.slots = slots_of(cls)
         self.defaults = defaults_of_newer_fields(cls, self.slots)
         self.is_safe_key = has_builtin_hash(cls)
@@ -61,11 +61,11 @@ class Shape:
         raise Refusal(f"{self.name} can not be made this way")
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
-        """Return the value that is written as a call of the class; most classes refuse."""
+        """Return the value for a pickled call of the class (REDUCE); most shapes reject it."""
         raise Refusal(f"{self.name} would have to be called to be rebuilt")
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
-        """Give *instance* the attributes in *state*, once in its life."""
+        """Set the attributes of *instance* from *state*; allowed once per instance."""
         context.mark_filled(instance)
         if self.runs_setstate:  # the loader has checked the state
             instance.__setstate__(state)
@@ -95,7 +95,7 @@ class Shape:
         if type(attributes) is not dict or not self.cls.__dictoffset__:
             raise Refusal(f"{self.name} does not take these attributes")
         if len(attributes) > _MAX_FREE_ATTRIBUTES:
-            context.charge(64 * len(attributes))
+            context.charge_items(len(attributes))
         context.check_attribute_names(attributes)
         if not self.slots.keys().isdisjoint(attributes):  # one would hide the other
             raise Refusal(f"{self.name} has a slot and an attribute of one name")
@@ -110,11 +110,11 @@ class Shape:
             self.slots[name].__set__(instance, value)
 
     def _add_defaults(self, instance: Any, context: LoadContext) -> None:
-        """Give *instance* the fields that its class did not have yet when it was written."""
+        """Set defaults for fields that were added to the class after *instance* was pickled."""
         values = self.attributes(instance)
         for name, field in self.defaults.items():
             if name not in values:
-                context.charge(64)
+                context.charge_items(1)
                 has_factory = callable(field.default_factory)
                 value = field.default_factory() if has_factory else field.default
                 if name in self.slots:
@@ -123,21 +123,21 @@ class Shape:
                     instance.__dict__[name] = value
 
     def extend(self, instance: Any, items: Iterable[Any]) -> None:
-        """Put *items* at the end of *instance*, if its class is made from list."""
+        """Append *items* to *instance*; only list subclasses allow it."""
         raise Refusal(f"items for a {type(instance).__name__}")
 
     def update(self, instance: Any, pairs: Iterable[tuple[Any, Any]]) -> None:
-        """Put *pairs* of keys and values into *instance*, if its class is made from dict."""
+        """Add key-value *pairs* to *instance*; only dict subclasses allow it."""
         raise Refusal(f"keys and values for a {type(instance).__name__}")
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """Return what the hash of *instance* depends on; `Refusal` if the user wrote it."""
+        """Return the values that the hash depends on; `Refusal` if the hash is user-defined."""
         if not self.is_safe_key:
             raise Refusal(f"{self.name} has its own __hash__ or __eq__: it can not be a key")
         return ()
 
     def attributes(self, instance: Any) -> dict[str, Any]:
-        """Return what *instance* has in ``__dict__`` and in its slots, by name."""
+        """Return the attributes of *instance* from ``__dict__`` and its slots, by name."""
         values: dict[str, Any] = {}
         for name, slot in self.slots.items():
             try:
@@ -158,7 +158,7 @@ class Shape:
 
 
 class Refused(Shape):
-    """A class that is known but can not be rebuilt by value: every use says why."""
+    """A known class that can not be rebuilt; any attempt raises `Refusal` with the reason."""
 
     def __init__(self, cls: type, reason: str) -> None:
         super().__init__(cls, False)
@@ -172,7 +172,7 @@ class Refused(Shape):
 
 
 class Instance(Shape):
-    """A class made of Python alone: plain, a dataclass, with slots, or any mixture."""
+    """A pure Python class: a plain class, a dataclass, a class with slots, or a mixture."""
 
     def __init__(self, cls: type, trusted: bool) -> None:
         super().__init__(cls, trusted)
@@ -202,7 +202,7 @@ class TupleSubclass(Shape):
             if len(args) != len(fields):
                 raise Refusal(f"{self.name} has {len(fields)} fields, not {len(args)}")
             instance: Any = tuple.__new__(self.cls, args)
-            if has_extra_fields(self.cls):  # the bytes may be of a version that had fewer
+            if has_extra_fields(self.cls):  # an older scipy may have pickled fewer fields
                 instance.__dict__.update(dict.fromkeys(class_attribute(self.cls, "_extra_fields")))
             return instance
         if len(args) > 1 or (args and type(args[0]) is not tuple):
@@ -210,8 +210,8 @@ class TupleSubclass(Shape):
         return tuple.__new__(self.cls, *args)
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """Return the items of the tuple, which its hash looks at."""
-        super().key_parts(instance)
+        """Return the items of the tuple, which determine its hash."""
+        super().key_parts(instance)  # raises if the hash is user-defined
         return self.builtin_value(instance)
 
     def builtin_value(self, instance: Any) -> tuple[Any, ...]:
@@ -222,21 +222,21 @@ class TupleSubclass(Shape):
 
 
 class Scalar(Shape):
-    """A subclass of a number or of text, such as ``class Metres(float)``."""
+    """A subclass of a number or string type, such as ``class Metres(float)``."""
 
     def __init__(self, cls: type, trusted: bool, base: Any) -> None:
         super().__init__(cls, trusted)
         self.base = base
 
     def new(self, args: tuple[Any, ...]) -> Any:
-        """Return the number or text, from arguments of exactly the base's type."""
+        """Create the instance from arguments of exactly the base type (floats for complex)."""
         expected = float if self.base is complex else self.base
         if len(args) > 2 or any(type(arg) is not expected for arg in args):
             raise Refusal(f"{self.name} is made of one {self.base.__name__}")
         return self.base.__new__(self.cls, *args)
 
     def builtin_value(self, instance: Any) -> Any:
-        """Return the number or text alone, by the base's own methods."""
+        """Return the plain number or string, using only methods of the base type."""
         if self.base is str:
             return str.__str__(instance)[:]
         if self.base is bytes:
@@ -247,7 +247,7 @@ class Scalar(Shape):
 
 
 class Container(Shape):
-    """A subclass of list or dict; its items come later, through the base's own methods."""
+    """A subclass of list or dict.  Later opcodes add its items, using the base type's methods."""
 
     def __init__(self, cls: type, trusted: bool, base: Any) -> None:
         super().__init__(cls, trusted)
@@ -281,12 +281,12 @@ class Container(Shape):
 
 
 class Enumeration(Shape):
-    """An enumeration: a member is found by its value or name, never made."""
+    """An enum class.  Members are looked up by value or name; only flag combinations are new."""
 
     MEMBER_VALUE_TYPES = (*SCALARS, bool, tuple, type(None))
     """The types of values by which a member can be found."""
 
-    # The enum module keeps each combination of flags for ever, so their number is limited.
+    # The enum module caches every flag combination forever, so their number is limited.
     MAX_NEW_FLAGS_IN_PICKLE = 1_000
     MAX_NEW_FLAGS_IN_PROGRAM = 65_536  # of one enumeration
 
@@ -319,7 +319,7 @@ class Enumeration(Shape):
         return self._combine_flags(value, context) if member is None else member
 
     def _combine_flags(self, value: Any, context: LoadContext) -> Any:
-        """Return a combination of flags, made by the enum module's own code and no other."""
+        """Return the flag combination *value*, provided that creating it runs no user code."""
         known = self.cls._value2member_map_  # type: ignore[attr-defined]  # an Enum class
         if type(value) is int and value in known:
             return known[value]
@@ -347,8 +347,8 @@ class Enumeration(Shape):
             member: Any = self.cls(value)
         except ValueError:
             member = None
-        # The first Python 3.11s leave unknown flags out of a combination.  Before 3.11, ~FLAG is
-        # written with a negative value, which its member does not have.
+        # Early 3.11 releases silently drop unknown flags from a combination.  Before 3.11, ~FLAG is
+        # pickled as a negative value that differs from the member's value.
         has_all_flags = value < 0 or getattr(member, "_value_", None) == value
         if type(member) is not self.cls or not has_all_flags:
             raise Refusal(f"{self.name} has no member with the value {safe_repr(value)}")
@@ -360,27 +360,27 @@ class Enumeration(Shape):
         raise Refusal(f"a member of {self.name} can not be changed")
 
     def children(self, instance: Any) -> Sequence[Any]:
-        """Return nothing: what a member holds is the program's own, and not from the bytes."""
+        """Return nothing: a member's contents come from the program, not from the pickle."""
         return ()
 
 
 class Functions(Shape):
-    """The functions of one type that a registry names.  They are the program's own objects."""
+    """The registered functions of one type.  They are existing objects and are never rebuilt."""
 
     def __init__(self, cls: type) -> None:
         super().__init__(cls, False)
-        self.names: dict[int, tuple[str, str]] = {}  # by id; the registry keeps the functions
+        self.names: dict[int, tuple[str, str]] = {}  # by id; the registry keeps them alive
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Refuse: functions are shared by the whole program."""
         raise Refusal("a function can not be changed")
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
-        """Return nothing, because the hash of a function does not depend on the bytes."""
+        """Return nothing, because the hash of a function does not depend on the pickle."""
         return ()
 
     def children(self, instance: Any) -> Sequence[Any]:
-        """Return nothing for a known function; for a method its function and its object."""
+        """Return nothing for a registered function; for a method, its function and its object."""
         if id(instance) in self.names:
             return ()
         if type(instance) is METHOD:
@@ -389,7 +389,7 @@ class Functions(Shape):
 
 
 class Method(Shape):
-    """A method of an object: the function travels by its name, the object by value."""
+    """A bound method: the function is pickled by name, the object by value."""
 
     def attributes(self, instance: Any) -> dict[str, Any]:
         """Return the function of a method, and the object that it is bound to."""
@@ -400,7 +400,7 @@ METHOD_SHAPE = Method(METHOD, False)
 
 
 class Partial(Shape):
-    """`functools.partial`: a function with some of its arguments, rebuilt without a call."""
+    """A `functools.partial`, rebuilt without calling the function that it wraps."""
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
         """Return a partial of the function in *args*; `fill` gives it its arguments."""
@@ -409,7 +409,7 @@ class Partial(Shape):
         return self.cls(args[0])
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
-        """Give *instance* its function, arguments, named arguments and attributes, once."""
+        """Set the function, arguments, keyword arguments and attributes of *instance*, once."""
         context.mark_filled(instance)
         if type(state) is not tuple or len(state) != 4 or type(state[1]) is not tuple:
             raise Refusal(f"the state of a {self.name} is not what Python writes")
@@ -420,22 +420,22 @@ class Partial(Shape):
             raise Refusal(f"the state of a {self.name} is not what Python writes")
         if any(type(name) is not str for name in keyword_args):
             raise Refusal(f"a {self.name} with an argument whose name is not text")
-        context.charge(64 * (len(keyword_args) + len(attributes)))
+        context.charge_items(len(keyword_args) + len(attributes))
         context.check_attribute_names(attributes)
         instance.__setstate__((function, args, dict(keyword_args), dict(attributes) or None))
 
     def attributes(self, instance: Any) -> dict[str, Any]:
-        """Return what *instance* would call, with which arguments, and what was set on it."""
-        # Not instance.__dict__: asking for it would make one.
+        """Return the function, arguments and attributes of *instance*."""
+        # Accessing instance.__dict__ would create that dictionary.
         function, args, keyword_args, attributes = instance.__reduce__()[2]
         return {**(attributes or {}), "func": function, "args": args, "keywords": keyword_args}
 
 
 class Getter(Shape):
-    """`operator.itemgetter` and the like, which later get something out of what they are given."""
+    """An `operator.itemgetter`, `attrgetter` or `methodcaller`."""
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
-        """Return a getter made of *args*, whose code does not run."""
+        """Create the getter from *args*, without calling it."""
         return self.cls(*args)
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
@@ -447,14 +447,14 @@ class Getter(Shape):
 
 
 class SparseMatrix(Instance):
-    """A sparse matrix of scipy's, compressed by its rows or columns.
+    """A scipy sparse matrix in CSR or CSC format.
 
-    scipy's compiled code does not check the indices: it would read and write outside of the matrix.
-    So all indices are checked here.
+    All indices are validated here, because scipy's compiled code does not check them and would read
+    and write out of bounds.
     """
 
     NAMES = "csr_matrix", "csc_matrix", "csr_array", "csc_array"
-    # scipy works out its other attributes when they are needed.
+    # scipy recomputes the other attributes on demand.
     STATE_NAMES = "_shape", "data", "indices", "indptr"
 
     def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
@@ -481,7 +481,7 @@ class SparseMatrix(Instance):
         if not fits:
             raise Refusal("a sparse matrix whose arrays do not fit together")
         context.charge(indices.nbytes + starts.nbytes)
-        # Copies, because the value may also hold these arrays elsewhere, where they can be changed.
+        # Copy the indices: other references to these arrays could change them after validation.
         values = dict(
             zip(self.STATE_NAMES, (shape, data, indices.copy(), starts.copy())), maxprint=50
         )

@@ -1,13 +1,11 @@
-"""The built-in and standard types that may travel, each rebuilt from checked arguments.
+"""Validating constructors for the built-in and standard library types that may be sent.
 
-A pickle rebuilds a set, a date or a `Decimal` by *calling* something.  Here a call is a
-look-up: `CONSTRUCTORS` maps the names that picklers of Python 3.8 to 3.13 write to our own
-functions, which look at the type of every argument and then build the value.  What is not
-in the table can not be called.
+A pickle rebuilds a set, a date or a `Decimal` by *calling* something.  The loader looks the callee
+up in `CONSTRUCTORS`, which maps the names written by Python 3.8 to 3.13 to functions in this
+module.  Each checks the type of every argument, then builds the value or raises `Refusal`.
 
-`VALUE_TYPES` are the types of values that hold no others: the leaves of every result.
-Standard modules beyond the built-ins are imported when a name of theirs is first called:
-the names of those modules stand here, not in the data.
+A constructor adds its type to `VALUE_TYPES`, the leaf types that the loader's final check accepts.
+It imports the module that it needs on first use; the data never chooses which module is imported.
 """
 
 from __future__ import annotations
@@ -29,13 +27,15 @@ _ZONE_INFO = "zoneinfo.ZoneInfo"
 _ZONE_CHARACTERS = frozenset("-+/_0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz")
 """The characters in the names of time zones."""
 
-MAX_NAME_LENGTH = 200  # characters of a time zone's name or a Decimal: more is an attack
+MAX_NAME_LENGTH = 200  # characters in a time zone name or a Decimal; more indicates an attack
+_MERSENNE_WORDS = 624  # 32-bit words in the state of a random.Random, followed by a position
+_RANDOM_BYTES = 8_000  # charged to the loader's budget for each random.Random
 
 
 class Constructor:
-    """Stands in for something that may be called.  ``call`` makes its value, with all checks.
+    """Stands in for a callable named in a pickle.  ``call`` validates and builds the value.
 
-    ``factory`` is the type itself, if a ``defaultdict`` may have it as its factory.
+    ``factory`` is the real type, if it is allowed as the factory of a ``defaultdict``.
     """
 
     def __init__(self, name: str, call: Call, factory: type | None = None) -> None:
@@ -45,36 +45,36 @@ class Constructor:
 
 
 class PendingValue:
-    """Stands for a value until the BUILD opcode comes, which brings the value's state."""
+    """A placeholder for a value that can not be built until the BUILD opcode supplies its state."""
 
     takes_memoryview = False
-    """Whether its state may have a view of the pickle in the place of bytes."""
+    """Whether the state may contain a memoryview of the pickle instead of bytes."""
 
     def __init__(self, context: LoadContext) -> None:
-        # The next entry of the memo: the pickler remembers an object before it writes its state.
+        # The pickler memoises an object before writing its state, so it gets the next memo entry.
         self.memo_index = len(context.memo)
 
     def build(self, state: Any, context: LoadContext) -> Any:
-        """Return the value, from the *state* in the bytes."""
+        """Validate the pickled *state* and return the value."""
         raise AssertionError("every subclass has its own")
 
 
 def check_types(name: str, args: tuple[Any, ...], *types: type) -> tuple[Any, ...]:
     """Return *args*, if they are exactly of these *types*; `Refusal` otherwise."""
-    # Before types are known, nothing here or below uses ==, which may be the user's code.
+    # This module never applies == to a value of unknown type, because that could run user code.
     if len(args) != len(types) or any(type(a) is not b for a, b in zip(args, types)):
         raise Refusal(f"{name} with arguments it can not have")
     return args
 
 
 def refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    """Refuse to call a name that only stands for itself."""
+    """Reject a call of a name that is only valid as a reference."""
     raise Refusal("a name that may not be called")
 
 
 def _make_set(context: LoadContext, args: tuple[Any, ...]) -> Any:
     (items,) = check_types("set", args, list)
-    context.charge(64 * len(items))
+    context.charge_items(len(items))
     context.check_keys(items)
     return set(items)
 
@@ -122,9 +122,8 @@ def _make_slice(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    # Protocols 2 and 3 write the class Outer.Inner as getattr(Outer, "Inner"), and some
-    # Python 3.11s a member of an enumeration as getattr(Class, "NAME").  All write the method
-    # of an object as getattr(object, "name").
+    # Pickles call getattr for three things: a bound method, a nested class in protocols 2 and 3
+    # (getattr(Outer, "Inner")), and an enum member in some 3.11 releases (getattr(Class, "NAME")).
     if len(args) == 2 and type(args[0]) in context.shapes and type(args[1]) is str:
         return find_method(context, *args)
     if len(args) == 2 and type(args[0]) is Constructor and type(args[1]) is str:  # str.lower
@@ -142,7 +141,7 @@ def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    # Some Python 3.11s write a combination of flags as or_(FIRST, SECOND).
+    # Some 3.11 releases pickle a flag combination as or_(FIRST, SECOND).
     shape = context.shapes.get(type(args[0])) if len(args) == 2 else None
     if type(shape) is not Enumeration or type(args[1]) not in (shape.cls, int):
         raise Refusal("operator.or_ of something that is not a flag")
@@ -159,7 +158,7 @@ def _make_ordered_dict(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 def _make_counter(context: LoadContext, args: tuple[Any, ...]) -> Any:
     (counts,) = check_types("Counter", args, dict)
-    context.charge(64 * len(counts))
+    context.charge_items(len(counts))
     counter: Any = Counter()
     dict.update(counter, counts)
     return counter
@@ -197,7 +196,7 @@ def _make_datetime(context: LoadContext, args: tuple[Any, ...]) -> Any:
     (raw,) = check_types("datetime", args[:1], bytes)
     VALUE_TYPES.add(datetime)
     high, low, month, day, hour, minute, second, *micro = raw
-    # the highest bit of the month says which of two equal times on a clock set back
+    # The highest bit of the month byte is the fold, which disambiguates a repeated local time.
     year, micros = high * 256 + low, _read_microseconds(micro)
     return datetime(year, month & 127, day, hour, minute, second, micros, zone, fold=month >> 7)
 
@@ -234,7 +233,7 @@ def _make_zone_info(context: LoadContext, args: tuple[Any, ...]) -> Any:
     except ImportError:
         raise Refusal("a ZoneInfo, which Python 3.8 does not have") from None
     name, _ = check_types("ZoneInfo", args, str, int)
-    # It names a file, and zoneinfo looks for that in its own folders alone.
+    # The name selects a file, which zoneinfo searches for only in its own directories.
     if len(name) > MAX_NAME_LENGTH or not _ZONE_CHARACTERS.issuperset(name):
         raise Refusal(f"a time zone called {safe_repr(name)}")
     VALUE_TYPES.add(ZoneInfo)
@@ -290,7 +289,7 @@ def _make_fraction(context: LoadContext, args: tuple[Any, ...]) -> Any:
         args = tuple(map(int, text.split("/", 1)))
     else:
         check_types("Fraction", args, int, int)
-    context.charge(sum(number.bit_length() for number in args) ** 2 >> 14)  # as its gcd costs
+    context.charge(sum(number.bit_length() for number in args) ** 2 >> 14)  # gcd is quadratic
     VALUE_TYPES.add(Fraction)
     return Fraction(*args)
 
@@ -300,8 +299,8 @@ def _path_maker(kind: str) -> Call:
         import pathlib
 
         check_types("a path", args, *[str] * len(args))
-        context.charge(64 * len(args))
-        # A file that a master on Linux names is one for a slave on Windows, too.
+        context.charge_items(len(args))
+        # Concrete paths become the local Path type, so a path pickled on Linux loads on Windows.
         path = getattr(pathlib, kind if kind.startswith("Pure") else "Path")(*args)
         VALUE_TYPES.add(type(path))
         return path
@@ -319,11 +318,11 @@ class _PendingRandom(PendingValue):
         version, numbers, next_gauss = state
         if type(version) is not int or type(next_gauss) not in (float, type(None)):
             raise refusal
-        if version != 3 or set(map(type, numbers)) != {int} or len(numbers) != 625:
+        if version != 3 or set(map(type, numbers)) != {int} or len(numbers) != _MERSENNE_WORDS + 1:
             raise refusal
-        if min(numbers) < 0 or max(numbers) >= 2**32 or numbers[-1] > 624:
+        if min(numbers) < 0 or max(numbers) >= 2**32 or numbers[-1] > _MERSENNE_WORDS:
             raise refusal
-        context.charge(8_000)
+        context.charge(_RANDOM_BYTES)
         generator = Random()
         generator.setstate(state)
         VALUE_TYPES.add(Random)
@@ -347,7 +346,7 @@ class _PendingUuid(PendingValue):
 
 
 class UuidConstructor(Constructor):
-    """UUID is made by NEWOBJ and filled by BUILD."""
+    """The constructor of UUIDs, which are pickled with NEWOBJ and BUILD rather than as a call."""
 
     def new(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         check_types("UUID", args)
@@ -390,14 +389,14 @@ _LIBRARY = (
     UuidConstructor("uuid.UUID", refuse_call),
     *(
         Constructor(f"{module}.{name}", _path_maker(name))
-        for module in ("pathlib", "pathlib._local")  # as Python 3.13 calls it
+        for module in ("pathlib", "pathlib._local")  # the latter in Python 3.13
         for name in ("PosixPath", "WindowsPath", "PurePosixPath", "PureWindowsPath")
     ),
 )
 
 CONSTRUCTORS: dict[tuple[str, str], Constructor] = {}
 for _constructor in _BUILTINS:
-    for _module in ("builtins", "__builtin__"):  # protocol 2 writes the names that Python 2 had
+    for _module in ("builtins", "__builtin__"):  # protocol 2 uses Python 2's names
         CONSTRUCTORS[_module, _constructor.name] = _constructor
 for _constructor in _LIBRARY:
     _module, _, _name = _constructor.name.rpartition(".")

@@ -1,8 +1,7 @@
-"""Takes pandas' values apart, for `encode` and for `equality`.
+"""Decomposes pandas objects so that `encode` can pickle them and `equality` can compare them.
 
-For each kind of value there is a function here that returns a function of `tables` and its
-arguments, as `pickle` expects it of a ``__reduce__``.  There is none for subclasses of pandas'
-tables.
+Each supported type has a *reducer*.  Like ``__reduce__``, it returns the function that rebuilds the
+object (from `tables`) and the arguments.  Subclasses defined outside pandas have no reducer.
 """
 
 from __future__ import annotations
@@ -38,13 +37,13 @@ def dumps(
     part_name: Callable[[Any], str | None] | None = None,
     pickler_class: Callable[..., Any] = Pickler,
 ) -> bytes:
-    """Return the pickle of *value* by a *pickler_class*; pandas' values are in our own form.
+    """Pickle *value* with *pickler_class*, writing pandas objects in the codec's own format.
 
-    Parts of it that have a *part_name* are written elsewhere.
+    An item for which *part_name* returns a name is written as a persistent id.
     """
     file = BytesIO()
     pickler = pickler_class(file, PROTOCOL)
-    # A class is written by its name, even if its metaclass has another way, as DEAP's has.
+    # Classes are always pickled by name, even if their metaclass has a reducer, as DEAP's does.
     registered = copyreg.dispatch_table.items()
     reducers_of_instances = {cls: reduce for cls, reduce in registered if not issubclass(cls, type)}
     pickler.dispatch_table = {**reducers_of_instances, **pandas_reducers()}
@@ -55,24 +54,24 @@ def dumps(
 
 
 def pandas_reducers() -> Reducers:
-    """Return the functions that take pandas' values apart, by type; none without pandas."""
+    """Return the reducers by type; empty if pandas has not been imported."""
     pd: Any = sys.modules.get("pandas")
     if not _reducers and hasattr(pd, "DataFrame") and hasattr(pd, "NaT"):
         arrays = pd.arrays
         numpy_array = getattr(arrays, "NumpyExtensionArray", None) or arrays.PandasArray
         _reducers.update(
             {
-                pd.DataFrame: _parts_of_table,
-                pd.Series: _parts_of_column,
-                pd.RangeIndex: _parts_of_steps,
-                pd.MultiIndex: _parts_of_levels,
-                pd.Categorical: _parts_of_categories,
-                arrays.DatetimeArray: _parts_of_times,
-                arrays.TimedeltaArray: _parts_of_plain,
-                numpy_array: _parts_of_plain,
-                arrays.PeriodArray: _parts_of_periods,
-                arrays.IntervalArray: _parts_of_intervals,
-                pd.Timestamp: _parts_of_moment,
+                pd.DataFrame: _reduce_data_frame,
+                pd.Series: _reduce_series,
+                pd.RangeIndex: _reduce_range_index,
+                pd.MultiIndex: _reduce_multi_index,
+                pd.Categorical: _reduce_categorical,
+                arrays.DatetimeArray: _reduce_datetimes,
+                arrays.TimedeltaArray: _reduce_numpy_backed,
+                numpy_array: _reduce_numpy_backed,
+                arrays.PeriodArray: _reduce_periods,
+                arrays.IntervalArray: _reduce_intervals,
+                pd.Timestamp: _reduce_timestamp,
                 pd.Timedelta: lambda item: (tables.duration, (item.to_timedelta64(),)),
                 pd.Period: lambda item: (tables.period, (item.ordinal, item.freqstr)),
                 pd.Interval: lambda item: (tables.interval, (item.left, item.right, item.closed)),
@@ -82,17 +81,17 @@ def pandas_reducers() -> Reducers:
             }
         )
         for kind in _class_and_subclasses(pd.Index):
-            _reducers.setdefault(kind, _parts_of_index)
+            _reducers.setdefault(kind, _reduce_index)
         for kind in (arrays.IntegerArray, arrays.FloatingArray, arrays.BooleanArray):
-            _reducers[kind] = _parts_of_masked
+            _reducers[kind] = _reduce_nullable
         for base in (arrays.StringArray, arrays.ArrowStringArray):
             for kind in _class_and_subclasses(base):
-                _reducers[kind] = _parts_of_strings
+                _reducers[kind] = _reduce_strings
     return _reducers
 
 
 def _class_and_subclasses(cls: Any) -> Iterator[Any]:
-    """Yield *cls*, and its subclasses in pandas itself."""
+    """Yield *cls* and those of its subclasses that pandas defines."""
     yield cls
     for subclass in cls.__subclasses__():
         if subclass.__module__.partition(".")[0] == "pandas":
@@ -100,13 +99,13 @@ def _class_and_subclasses(cls: Any) -> Iterator[Any]:
 
 
 def node_of_table(item: Any) -> Node:
-    """Return *item* as `equality` sees it: by which function it is built, and of what."""
+    """Return the `Node` by which *item* is compared: its rebuilding function and the arguments."""
     function, args = pandas_reducers()[type(item)](item)
     return ("pandas", function.__name__), list(args), []
 
 
 class _JoinedTexts:
-    """An array of objects that are all texts, or missing."""
+    """An array of strings and missing values, stored as one string and an array of lengths."""
 
     def __init__(self, kind: str, values: Any) -> None:
         missing = {type(None): tables.NONE, float: tables.NAN}
@@ -119,7 +118,7 @@ class _JoinedTexts:
 
 
 def _prepare_array(values: Any) -> Any:
-    """Return a numpy array as it can travel; if it holds texts, these are joined to one."""
+    """Return *values* as `_JoinedTexts` if it is an object array of strings; else unchanged."""
     if values.dtype != object:
         return values
     kinds = set(map(type, values))
@@ -131,7 +130,7 @@ def _prepare_array(values: Any) -> Any:
 
 
 def _values_of(column: Any) -> Any:
-    """Return the array of a column or index, which is numpy's or pandas'."""
+    """Return the numpy or pandas array behind a Series or Index."""
     return (
         _prepare_array(column.to_numpy())
         if isinstance(column.dtype, import_numpy().dtype)
@@ -139,44 +138,44 @@ def _values_of(column: Any) -> Any:
     )
 
 
-def _parts_of_table(item: Any) -> Parts:
+def _reduce_data_frame(item: Any) -> Parts:
     np = import_numpy()
-    # Columns with the same type of numpy's are written together, and all others one by one.
+    # Columns with the same numpy dtype form one block; every other column is a block of its own.
     groups: dict[Any, Any] = {}
-    for place, dtype in enumerate(item.dtypes):
+    for position, dtype in enumerate(item.dtypes):
         has_group = isinstance(dtype, np.dtype) and dtype.kind != "O"
-        groups.setdefault(dtype.str if has_group else place, []).append(place)
+        groups.setdefault(dtype.str if has_group else position, []).append(position)
     blocks = []
-    for key, places in groups.items():
+    for key, positions in groups.items():
         if type(key) is str:
-            part = item if len(places) == item.shape[1] else item.iloc[:, places]
+            part = item if len(positions) == item.shape[1] else item.iloc[:, positions]
             values = np.ascontiguousarray(part.to_numpy().T)
         else:
             values = _values_of(item.iloc[:, key])
-        blocks.append((np.array(places, "i4"), values))
+        blocks.append((np.array(positions, "i4"), values))
     return tables.table, (tuple(blocks), item.index, item.columns, tuple(item.attrs.items()))
 
 
-def _parts_of_column(item: Any) -> Parts:
+def _reduce_series(item: Any) -> Parts:
     return tables.column, (_values_of(item), item.index, item.name, tuple(item.attrs.items()))
 
 
-def _parts_of_index(item: Any) -> Parts:
+def _reduce_index(item: Any) -> Parts:
     frequency = item.freqstr if item.dtype.kind in "mM" else None
     safe_frequency = frequency if tables.is_safe_name(frequency) else None
     return tables.index, (_values_of(item), item.name, safe_frequency)
 
 
-def _parts_of_steps(item: Any) -> Parts:
+def _reduce_range_index(item: Any) -> Parts:
     return tables.steps, (item.start, item.stop, item.step, item.name)
 
 
-def _parts_of_levels(item: Any) -> Parts:
+def _reduce_multi_index(item: Any) -> Parts:
     codes = tuple([import_numpy().array(level) for level in item.codes])
     return tables.levels, (tuple(item.levels), codes, tuple(item.names))
 
 
-def _parts_of_categories(item: Any) -> Parts:
+def _reduce_categorical(item: Any) -> Parts:
     return tables.categories, (
         import_numpy().array(item.codes),
         item.categories,
@@ -184,35 +183,35 @@ def _parts_of_categories(item: Any) -> Parts:
     )
 
 
-def _parts_of_plain(item: Any) -> Parts:
+def _reduce_numpy_backed(item: Any) -> Parts:
     return tables.plain, (_prepare_array(item.to_numpy()),)
 
 
-def _parts_of_times(item: Any) -> Parts:
+def _reduce_datetimes(item: Any) -> Parts:
     if item.tz is None:
-        return _parts_of_plain(item)
+        return _reduce_numpy_backed(item)
     return tables.zoned, (item.tz_convert(None).to_numpy(), _portable_zone(item.tz))
 
 
-def _parts_of_periods(item: Any) -> Parts:
+def _reduce_periods(item: Any) -> Parts:
     return tables.periods, (item.asi8, item.freqstr)
 
 
-def _parts_of_intervals(item: Any) -> Parts:
+def _reduce_intervals(item: Any) -> Parts:
     return tables.intervals, (item.left, item.right, item.closed)
 
 
-def _parts_of_masked(item: Any) -> Parts:
+def _reduce_nullable(item: Any) -> Parts:
     mask = item.isna()
     return tables.masked, (item.to_numpy(item.dtype.numpy_dtype, na_value=0), mask)
 
 
-def _parts_of_strings(item: Any) -> Parts:
+def _reduce_strings(item: Any) -> Parts:
     kind = "str" if type(item.dtype.na_value) is float else "string"
     return tables.texts, _JoinedTexts(kind, item.to_numpy(object)).args
 
 
-def _parts_of_moment(item: Any) -> Parts:
+def _reduce_timestamp(item: Any) -> Parts:
     return tables.moment, (
         item.to_datetime64(),
         None if item.tz is None else _portable_zone(item.tz),
@@ -220,7 +219,7 @@ def _parts_of_moment(item: Any) -> Parts:
 
 
 def _portable_zone(zone: Any) -> Any:
-    """Return the name of a time zone, or how far it always is from UTC."""
+    """Return *zone* as a name or as a fixed offset from UTC."""
     if type(zone) is timezone and zone != timezone.utc:
         return zone
     name = getattr(zone, "key", None) or getattr(zone, "zone", None)

@@ -1,13 +1,12 @@
-"""pandas' tables, columns, indexes and times, rebuilt from arrays by pandas' public functions.
+"""Rebuilds pandas objects from arrays, using only the public pandas API.
 
-pandas' own pickles describe how one version of pandas keeps a table in memory.  Another version can
-not read them, and whoever reads them runs pandas' code on unchecked data.  So `encode` writes a
-form of our own: the names of the functions below, with their arguments.  These are arrays, texts,
-numbers and what other functions here return; `table_parts` takes the values apart.  The loader
-checks every argument before it calls the function of that name.
+pandas' own pickles describe the memory layout of one pandas version.  Other versions can not read
+them, and loading them runs pandas code on unvalidated data.  `encode` therefore writes calls of the
+functions below, with arguments prepared by `table_parts`.  The loader validates every argument
+against `CHECKS` before it calls the function.
 
-The names of these functions and the order of their arguments must never change, because they are
-written in stored inputs and outputs.
+The names of these functions and the order of their arguments must never change, because they appear
+in stored inputs and outputs.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     Zone = Union[str, timezone, None]
 
 NONE, NAN, NA = -1, -2, -3
-"""Stand for the length of a missing text: one for each way in which pandas marks such a text."""
+"""Sentinel lengths for a missing string, one for each missing-value marker in pandas."""
 
 _UNITS_SINCE_PANDAS_2_2 = {
     "A": "Y",
@@ -43,15 +42,15 @@ _OTHER_UNIT_NAMES = {
     **_UNITS_SINCE_PANDAS_2_2,
     **{new: old for old, new in _UNITS_SINCE_PANDAS_2_2.items()},
 }
-"""The names of units of time that differ between versions of pandas: each with the other name."""
+"""Maps each time unit that pandas renamed from its old name to the new one, and back."""
 
-_MAX_NAME_LENGTH = 100  # characters of a time zone's name or a frequency: more is an attack
-_EMPTY_TABLE_BYTES = 4_000  # an index takes less
+_MAX_NAME_LENGTH = 100  # characters in a time zone name or frequency; more indicates an attack
+_EMPTY_TABLE_BYTES = 4_000  # the overhead charged per object; an index needs less
 _pandas: Any = None
 
 
 def import_pandas() -> Any:
-    """Return the pandas module; `Refusal` if it is not installed."""
+    """Import pandas and register its scalar types; raise `NotInstalled` if it is missing."""
     global _pandas
     if _pandas is None:
         try:
@@ -69,7 +68,7 @@ def import_pandas() -> Any:
 
 
 def texts(kind: str, joined: str, lengths: Any) -> Any:
-    """Return an array of texts, which stand in *joined* one after the other."""
+    """Return a string array, by splitting *joined* into pieces of the given *lengths*."""
     pd, np = import_pandas(), import_numpy()
     ends = np.maximum(lengths, 0).cumsum(dtype="i8").tolist()
     if ends[-1:] != [len(joined)] and (ends or joined):
@@ -84,40 +83,40 @@ def texts(kind: str, joined: str, lengths: Any) -> Any:
         return pd.array(text_array, dtype=pd.StringDtype())
     try:
         dtype = pd.StringDtype(na_value=np.nan)
-    except TypeError:  # pandas before 2.3 keeps such texts as objects
+    except TypeError:  # pandas before 2.3 stores such strings as objects
         return text_array
     return pd.array(text_array, dtype=dtype)
 
 
 def masked(values: Any, mask: Any) -> Any:
-    """Return an array in which values may be missing: Int64, Float32, boolean."""
+    """Return a nullable array, with a dtype such as Int64, Float32 or boolean."""
     arrays = import_pandas().arrays
     kinds = {"b": arrays.BooleanArray, "f": arrays.FloatingArray}
     return kinds.get(values.dtype.kind, arrays.IntegerArray)(values, mask)
 
 
 def plain(values: Any) -> Any:
-    """Return a numpy array as pandas' own kind of array."""
+    """Wrap a numpy array in a pandas extension array."""
     return import_pandas().Series(values, dtype=values.dtype).array
 
 
 def zoned(times: Any, zone: Zone) -> Any:
-    """Times in a time zone, from those of UTC."""
+    """Return an array of the UTC *times*, converted to *zone*."""
     return import_pandas().DatetimeIndex(times).tz_localize("UTC").tz_convert(zone).array
 
 
 def categories(codes: Any, names: Any, ordered: bool) -> Any:
-    """Return an array of categories, by the number of each among their *names*."""
+    """Return a `pandas.Categorical`; *codes* are indices into *names*."""
     return import_pandas().Categorical.from_codes(codes, categories=names, ordered=ordered)
 
 
 def periods(numbers: Any, frequency: str) -> Any:
-    """Return an array of months, quarters and the like."""
+    """Return a ``PeriodArray`` from the ordinals in *numbers*."""
     return import_pandas().arrays.PeriodArray(numbers, dtype=_dtype_of_periods(frequency))
 
 
 def _dtype_of_periods(frequency: str) -> Any:
-    """Return the dtype of periods of *frequency*, which pandas before 2.2 names otherwise."""
+    """Return the period dtype for *frequency*, given by its name before or since pandas 2.2."""
     pd = import_pandas()
     try:
         return pd.PeriodDtype(frequency)
@@ -137,7 +136,7 @@ def intervals(left: Any, right: Any, closed: str) -> Any:
 
 
 def index(values: Any, name: Any, frequency: str | None) -> Any:
-    """Return an index of any one kind of values."""
+    """Return a single-level `pandas.Index`."""
     pd = import_pandas()
     times = {"m": pd.TimedeltaIndex, "M": pd.DatetimeIndex}.get(values.dtype.kind)
     if times is None:
@@ -149,7 +148,6 @@ def index(values: Any, name: Any, frequency: str | None) -> Any:
 
 
 def steps(start: int, stop: int, step: int, name: Any) -> Any:
-    """Return an index of numbers in equal steps, as a new table has it."""
     return import_pandas().RangeIndex(start, stop, step, name=name)
 
 
@@ -169,28 +167,30 @@ def column(values: Any, labels: Any, name: Any, attrs: Pairs) -> Any:
 
 
 def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, attrs: Pairs) -> Any:
-    """Return a `pandas.DataFrame`; each block has the places of its columns, and their values.
+    """Return a `pandas.DataFrame` with the index *labels* and the column labels *names*.
 
-    The values are the rows of an array, or one column of another kind.
+    Each block is (column positions, values): a 2-D array with one row per column, or one column.
     """
     pd = import_pandas()
     columns: dict[int, Any] = {}
-    for places, values in blocks:
+    for positions, values in blocks:
         rows = values if getattr(values, "ndim", 1) == 2 else [values]
-        if len(rows) != len(places):
+        if len(rows) != len(positions):
             raise Refusal("a table with another number of columns than it says")
-        for place, row in zip(places.tolist(), rows):
-            columns[place] = row if row.dtype != object else pd.Series(row, labels, object)
+        for position, row in zip(positions.tolist(), rows):
+            columns[position] = row if row.dtype != object else pd.Series(row, labels, object)
     if sorted(columns) != list(range(len(names))):
         raise Refusal("a table with other columns than it says")
-    result = pd.DataFrame({place: columns[place] for place in range(len(names))}, index=labels)
+    result = pd.DataFrame(
+        {position: columns[position] for position in range(len(names))}, index=labels
+    )
     result.columns = names
     if attrs:
         result.attrs = dict(attrs)
     return result
 
 
-# ---- single values ---------------------------------------------------------------------------
+# ---- scalars ---------------------------------------------------------------------------------
 
 
 def moment(time: Any, zone: Zone) -> Any:
@@ -215,10 +215,8 @@ def missing(name: str) -> Any:
     return getattr(import_pandas(), name)
 
 
-# ---- what the loader lets in -------------------------------------------------------------------
-
-
-# Not by isinstance(), which would run the code of an object that has its own __class__.
+# ---- argument checks ---------------------------------------------------------------------------
+# They use type(), because isinstance() would run an object's own __class__ property.
 
 
 def _has_type(kind: type) -> Check:
@@ -246,12 +244,12 @@ def _is_scalar_of(kinds: str) -> Check:
 
 
 def _is_text_lengths(context: LoadContext, arg: Any) -> bool:
-    # They have 4 bytes, so that their sum can not overflow.
+    # 32-bit lengths can not overflow the 64-bit sum.
     return _is_array_of("i")(context, arg) and arg.dtype.itemsize == 4
 
 
 def is_safe_name(text: Any) -> bool:
-    """Return whether *text* may name a time zone, for which pandas opens a file, or a frequency."""
+    """Return whether *text* is safe as a frequency, or as a time zone, which selects a file."""
     return type(text) is str and len(text) < _MAX_NAME_LENGTH and _NAME_CHARACTERS.issuperset(text)
 
 
@@ -268,7 +266,7 @@ def _is_index_frequency(context: LoadContext, arg: Any) -> bool:
 
 
 def _is_name(context: LoadContext, arg: Any) -> bool:
-    context.check_keys([arg])
+    context.check_keys([arg])  # raises `Refusal` for a name that is unsafe to hash
     return True
 
 
@@ -278,7 +276,7 @@ def _are_attrs(context: LoadContext, arg: Any) -> bool:
 
 
 def _is_column_values(context: LoadContext, arg: Any) -> bool:
-    """Return whether *arg* may be the values of a column: an array of numpy's or pandas'."""
+    """Return whether *arg* is a numpy or pandas array that can back a column."""
     if type(arg) is import_numpy().ndarray:
         return arg.ndim == 1 and arg.dtype.kind in "biufcMmO"
     return issubclass(type(arg), import_pandas().api.extensions.ExtensionArray)
@@ -288,17 +286,17 @@ def _is_index(context: LoadContext, arg: Any) -> bool:
     return issubclass(type(arg), import_pandas().Index)
 
 
-def _is_searched_index(context: LoadContext, arg: Any) -> bool:
-    """Return whether *arg* is an index, and charge for pandas' search for duplicates in it.
+def _is_affordable_index(context: LoadContext, arg: Any) -> bool:
+    """Return whether *arg* is an index, and charge the budget for pandas' duplicate check on it.
 
-    To find them, it hashes numbers that are in no order.  An attacker can choose numbers that all
-    have the same hash, and then the search takes the square of their number.
+    pandas finds duplicates among unsorted numbers by hashing.  An attacker can choose numbers that
+    all have the same hash, which makes the check take quadratic time.
     """
     if not _is_index(context, arg):
         return False
     hashed_safely = arg.dtype == object or issubclass(type(arg.dtype), import_pandas().StringDtype)
     if not hashed_safely and not arg.is_monotonic_increasing:
-        cost = len(arg) ** 2 // 100  # in bytes whose reading takes as long
+        cost = len(arg) ** 2 // 100  # the number of bytes that would take as long to read
         if cost > context.allowance:
             raise Refusal(f"{len(arg)} categories or labels in no order: sort them")
         context.charge(cost)
@@ -328,7 +326,6 @@ _is_closed_side = _is_one_of("left", "right", "both", "neither")
 
 
 def _is_interval_edge(context: LoadContext, arg: Any) -> bool:
-    """Return whether *arg* may be an end of an interval."""
     pd = import_pandas()
     plain_kinds = (int, float, pd.Timestamp, pd.Timedelta)
     return any(type(arg) is kind for kind in plain_kinds) or _is_scalar_of("iuf")(context, arg)
@@ -339,12 +336,12 @@ CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
     masked: (_is_array_of("biuf"), _is_array_of("b")),
     plain: (_is_array_of("biufcMmO"),),
     zoned: (_is_array_of("M"), _is_zone),
-    categories: (_is_array_of("i"), _is_searched_index, _has_type(bool)),
+    categories: (_is_array_of("i"), _is_affordable_index, _has_type(bool)),
     periods: (_is_array_of("i"), _is_period_frequency),
     intervals: (_is_index, _is_index, _is_closed_side),
     index: (_are_index_keys, _is_name, _is_index_frequency),
     steps: (_has_type(int), _has_type(int), _has_type(int), _is_name),
-    levels: (_are_all(_is_searched_index), _are_all(_is_array_of("i")), _are_all(_is_name)),
+    levels: (_are_all(_is_affordable_index), _are_all(_is_array_of("i")), _are_all(_is_name)),
     column: (_is_column_values, _is_index, _is_name, _are_attrs),
     table: (_are_all(_is_block), _is_index, _is_index, _are_attrs),
     moment: (_is_scalar_of("M"), _is_zone),
@@ -356,33 +353,33 @@ CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
 
 
 def _checked_constructor(function: Callable[..., Any]) -> Constructor:
-    """Return the stand-in for *function*, which calls it if its arguments pass their `CHECKS`."""
+    """Return a `Constructor` that calls *function* if the arguments pass its `CHECKS`."""
     checks = CHECKS[function]
 
     def call(context: LoadContext, args: tuple[Any, ...]) -> Any:
         import_pandas()
         if len(args) != len(checks):
             raise Refusal(f"{function.__name__} of pandas with another number of arguments")
-        for place, (check, arg) in enumerate(zip(checks, args)):
+        for position, (check, arg) in enumerate(zip(checks, args)):
             if not check(context, arg):
-                raise Refusal(f"{function.__name__} of pandas with a wrong argument {place}")
+                raise Refusal(f"{function.__name__} of pandas with a wrong argument {position}")
         if function is texts:
-            context.charge(64 * len(args[2]))
+            context.charge_items(len(args[2]))
         result = function(*args)
         if type(result) not in VALUE_TYPES or function is texts:
-            context.charge(_EMPTY_TABLE_BYTES + _bytes_copied_before(context, args))
+            context.charge(_EMPTY_TABLE_BYTES + _record_copies(context, args))
             context.remember_contents(result, args)
         return result
 
     return Constructor(f"pandas' {function.__name__}", call)
 
 
-def _bytes_copied_before(context: LoadContext, args: Any) -> int:
-    """Return the bytes of arrays in *args* that have been copied before; the first copy is free."""
+def _record_copies(context: LoadContext, args: Any) -> int:
+    """Record the arrays in *args*, and return the size of those seen before: one copy is free."""
     size = 0
     for arg in args:
         if type(arg) is tuple:
-            size += _bytes_copied_before(context, arg)
+            size += _record_copies(context, arg)
         elif (
             _is_column_values(context, arg)
             or _is_index(context, arg)
