@@ -1,8 +1,9 @@
-"""The model of a BOINC project: pure rules, no clock, disk, process or network.
+"""A model of a BOINC server as pure functions, with no clock, disk, process or network.
 
-A workunit's life is a row and the rows of its results.  Somebody does something to them
-(:func:`create_workunit`, :func:`send`, :func:`report`, :func:`detach`, :func:`cancel`), then the
-daemons run (:func:`settle`), and the rows are where a real BOINC server would have them:
+A *workunit* (a job) is one database row, and each of its *results* (instances, or attempts by a
+host) is another.  An event changes the rows (:func:`create_workunit`, :func:`send`, :func:`report`,
+:func:`detach`, :func:`cancel`), then the daemons run (:func:`settle`).  The rows end up as they
+would on a real BOINC server:
 
     workunit = create_workunit(1, "batch_0", now=0.0, max_error_results=2, max_total_results=5)
     workunit, results, _ = settle(workunit, (), now=0.0)
@@ -10,13 +11,13 @@ daemons run (:func:`settle`), and the rows are where a real BOINC server would h
     workunit, results, _ = report(workunit, results, Report.success(0, b"42"), now=2.0)
     workunit, results, assimilations = settle(workunit, results, now=2.0)
 
-Each module is one program of a BOINC server and states its rules with their source:
+The modules mirror the programs of a BOINC server, and cite the source of their rules:
 ``states`` (the rows), ``transitioner``, ``validator``, ``assimilator``, ``file_deleter``,
 ``daemons`` (all four together), ``scheduler``, ``administrator``.  ``python -m
-pyboinc.project.replay`` holds them against recorded histories of a real server.
+pyboinc.project.replay`` checks them against histories recorded on a real server.
 
-The emulator, the simulator and the served project all live on these rules; only the clock
-and the hosts differ.  ``now`` is any clock that does not run backwards, in seconds.
+The emulator, the simulator and the served project all use these rules, and differ only in their
+clocks and hosts.  ``now`` is the time in seconds on any monotonic clock.
 """
 
 from pyboinc.project.administrator import (

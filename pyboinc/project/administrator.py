@@ -1,7 +1,9 @@
-"""What people do to a workunit: make it, give it other limits, cancel it, make it run again.
+"""Administrative operations on a workunit (a job): create, change limits, cancel and reissue.
 
-Sources: BOINC ``tools/backend_lib.cpp`` (``create_work2()``, ``cancel_job()``) and
-``tools/process_input_template.cpp``.  All other functions are ours.
+Each function takes the database rows of a workunit and its results (its instances), and returns
+updated rows.  Creating and cancelling follow BOINC's ``tools/backend_lib.cpp`` (``create_work2()``,
+``cancel_job()``) and ``tools/process_input_template.cpp``.  BOINC has no command for the other
+operations, which correspond to manual updates of the database.
 """
 
 from __future__ import annotations
@@ -33,11 +35,11 @@ def create_workunit(
     now: float,
     **columns: Any,
 ) -> Workunit:
-    """Return a new workunit, as ``create_work`` makes it; it has no results yet.
+    """Return a new workunit without results, as BOINC's ``create_work`` would create it.
 
-    *columns* are its batch, priority and limits.  The defaults are BOINC's: no retries at all.
-    Limits below the target are raised to it, as BOINC does; a combination that BOINC refuses raises
-    :class:`ConfigurationError`.
+    *columns* are its batch, priority and limits.  The defaults are BOINC's, and allow no retries.
+    As in BOINC, limits below ``target_nresults`` are raised to it.  A combination that BOINC
+    rejects raises :class:`ConfigurationError`.
     """
     workunit = Workunit(id, name, transition_time=now, **columns)
     target = workunit.target_nresults
@@ -78,11 +80,10 @@ def limit(
     max_error_results: int,
     max_total_results: int,
 ) -> tuple[Workunit, Results]:
-    """Return the rows of an unfinished workunit after it was given other limits.
+    """Apply new limits to an unfinished workunit, and return the updated rows.
 
-    BOINC has no such command, so this is an administrator's update of the database.  An instance in
-    progress keeps its deadline, unless the new one is later.  If the quorum changes, the successes
-    so far may be enough.
+    The deadline of an instance in progress can be extended, but never shortened.  If the quorum
+    changes, validation is requested when the existing successes already reach it.
     """
     rows = list(results)
     for index, row in enumerate(rows):
@@ -105,9 +106,9 @@ def limit(
 
 
 def cancel(workunit: Workunit, results: Sequence[Result], now: float) -> tuple[Workunit, Results]:
-    """Return the rows after the workunit was cancelled: nothing more is sent.
+    """Cancel the workunit so that no more instances are sent, and return the updated rows.
 
-    Instances in progress go on until their clients hear of it; see
+    Instances in progress continue until their clients are told to abort; see
     :func:`pyboinc.project.abort_request`.
     """
     rows = tuple(
@@ -120,11 +121,10 @@ def cancel(workunit: Workunit, results: Sequence[Result], now: float) -> tuple[W
 def expire(
     workunit: Workunit, results: Sequence[Result], instances: Iterable[int], now: float
 ) -> tuple[Workunit, Results]:
-    """Return the rows after the deadline of *instances* was moved to *now*.
+    """Move the deadline of *instances* to *now*, and return the updated rows.
 
-    The transitioner will time them out at its next pass.  Instances that are not in progress have
-    no deadline, and are left as they are.  BOINC has no such command, so this is an administrator's
-    update of the database, for a host that is known to be gone.
+    This is for a host that is known to be gone.  The transitioner times the instances out on its
+    next pass.  Instances that are not in progress are left unchanged.
     """
     rows = list(results)
     for instance in instances:
@@ -140,10 +140,10 @@ def expire(
 def withdraw(
     workunit: Workunit, results: Sequence[Result], instances: Iterable[int], now: float
 ) -> tuple[Workunit, Results]:
-    """Return the rows after the project took back *instances* that are in progress or late.
+    """Take back *instances* that are in progress or late, and return the updated rows.
 
-    As after a detach, no later report of them is taken.  The exit status says that the project has
-    ended them, and not the host.  BOINC has no such command.
+    As after a detach, later reports of them are ignored.  The exit status records that the project
+    ended them, not the host.
     """
     rows = list(results)
     for instance in instances:
@@ -159,13 +159,13 @@ def withdraw(
 
 
 def is_withdrawn(result: Result) -> bool:
-    """Whether the project has taken *result* back (:func:`withdraw`)."""
-    is_over = result.outcome == Outcome.CLIENT_DETACHED
-    return is_over and result.exit_status == EXIT_ABORTED_BY_PROJECT
+    """Return whether *result* was taken back by :func:`withdraw`."""
+    is_detached = result.outcome == Outcome.CLIENT_DETACHED
+    return is_detached and result.exit_status == EXIT_ABORTED_BY_PROJECT
 
 
 def renew_attempts(workunit: Workunit, results: Sequence[Result]) -> Workunit:
-    """Return *workunit* with as many attempts as it had at first, whatever became of *results*."""
+    """Return *workunit* with its limits raised so that *results* no longer count against them."""
     updated = workunit.copy()
     updated.max_error_results += sum(row.is_error for row in results)
     updated.max_total_results += len(results)
@@ -179,16 +179,15 @@ def reissue(
     *,
     target_nresults: int | None = None,
 ) -> tuple[Workunit, Results]:
-    """Return the rows of a finished workunit after an administrator has asked to run it again.
+    """Make a finished workunit run again, and return the updated rows.
 
-    That is for a workunit that failed, or whose output was damaged after it was delivered.  BOINC
-    has no such command.
+    This is for a workunit that failed, or whose output was damaged after delivery.  A workunit that
+    is not finished is returned unchanged.
 
-    The decision is undone: the workunit has no error mask and no canonical result, and will be
-    assimilated again.  Outputs that were reported become INVALID, but credit is kept.  The limits
-    grow, so that the workunit gets as many attempts as it had at first.  *target_nresults*
-    instances are made, by default as many as the quorum; instances that are in progress or late
-    count, too.  A workunit that is not finished is returned as it is.
+    The error mask and the canonical result are cleared, and the workunit will be assimilated again.
+    Reported outputs become INVALID but keep their credit.  The limits are raised to restore the
+    original number of attempts.  *target_nresults* instances are created (by default the quorum),
+    counting those that are still in progress or late.
     """
     if not workunit.finished:
         return workunit, tuple(results)

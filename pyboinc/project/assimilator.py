@@ -1,9 +1,9 @@
-"""The assimilator: the daemon that hands a finished workunit to its owner.
+"""The assimilator: the BOINC daemon that delivers a finished workunit (a job) to its owner.
 
-Source of the rules: BOINC ``sched/assimilator.cpp``, ``do_pass()``.  The handing over itself is
-the caller's business; what is here is how the rows change, and what is to be handed over.  A
-workunit may be assimilated twice: once as failed, and again when an instance that was still
-running brings a good output after all.  Left out: deferred assimilation.
+The rules follow BOINC's ``sched/assimilator.cpp``, ``do_pass()``, without deferred assimilation.
+This module only updates the rows and determines what to deliver; the caller does the delivery.  A
+workunit may be assimilated twice: first as failed, and again if an instance that was still running
+returns a valid output.
 """
 
 from __future__ import annotations
@@ -22,13 +22,12 @@ from pyboinc.project.states import (
 
 
 class Assimilation(NamedTuple):
-    """What the owner of a workunit gets: a good output, or the reasons why there is none.
+    """What the owner of a workunit receives: a valid output, or the reasons for failure.
 
-    ``instance`` is the number of the canonical result and ``output`` its output, both None
-    if the workunit failed.  ``error_mask`` may be set beside a canonical result: look for
-    the result first.  There may be a canonical result without an output: a success after
-    the failure is validated and released for deletion at once, and a file deleter that is
-    quicker than the assimilator leaves nothing to hand over.
+    ``instance`` and ``output`` belong to the canonical (accepted) result, and are None if the
+    workunit failed.  Check ``instance`` first, because ``error_mask`` may be set even when there is
+    a canonical result.  ``output`` alone may be None: a success that arrives after the failure is
+    released for deletion at once, and the file deleter may run before the assimilator.
     """
 
     instance: int | None
@@ -39,13 +38,13 @@ class Assimilation(NamedTuple):
 def assimilate(
     workunit: Workunit, results: Sequence[Result], now: float
 ) -> tuple[Workunit, Assimilation]:
-    """Return the workunit as assimilated, and what its owner is to be given."""
+    """Return the workunit marked as assimilated, and what to deliver to its owner."""
     updated = workunit.copy()
     output = None
     if workunit.canonical_instance is not None:
         output = results[find_index(workunit, results, workunit.canonical_instance)].output
     elif not workunit.error_mask:
-        # Nothing in these rules leads here; rows changed by hand do.
+        # Only rows that were edited by hand can reach this state.
         updated.error_mask = ErrorMask.NO_CANONICAL_RESULT
     updated.assimilate_state = AssimilateState.DONE
     updated.transition_time = now

@@ -1,8 +1,8 @@
-"""The daemons together: run them until none has anything to do.
+"""Runs the four BOINC daemons on a workunit (a job) until none has work left.
 
-On a server each daemon wakes every few seconds and takes what is ready for it.  A caller that can
-ignore these seconds calls :func:`settle` after each event.  On a real server daemons may race.
-Here *order* says which daemon wins: it gets its turn only when those before it have nothing to do.
+On a real server, each daemon wakes every few seconds and processes whatever is ready.  A caller
+that can ignore this latency calls :func:`settle` after each event.  Real daemons may race; here
+*order* sets their priority, and a daemon runs only when all those before it are idle.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ class Daemon(StrEnum):
 
 TRANSITIONER, VALIDATOR, ASSIMILATOR, FILE_DELETER = Daemon
 
-#: The order in which the daemons work on a server that has little to do.
+#: The order in which the daemons run on a lightly loaded server.
 DEFAULT_ORDER = (TRANSITIONER, VALIDATOR, ASSIMILATOR, FILE_DELETER)
 
 
 class Settled(NamedTuple):
-    """The rows when no daemon has anything to do, and what was assimilated on the way."""
+    """The rows once all daemons are idle, and the assimilations that took place."""
 
     workunit: Workunit
     results: Results
@@ -43,7 +43,7 @@ class Settled(NamedTuple):
 
 
 def has_work(daemon: Daemon, workunit: Workunit, results: Sequence[Result], now: float) -> bool:
-    """Whether *daemon* would find something to do."""
+    """Return whether *daemon* has work to do on this workunit."""
     if daemon is TRANSITIONER:
         return workunit.transition_time <= now
     if daemon is VALIDATOR:
@@ -65,8 +65,8 @@ def settle(
 ) -> Settled:
     """Run the daemons on one workunit until none has anything to do.
 
-    Rows that did not change are returned as they came (the same objects).  *valid* and
-    *same* are the validator's hooks, *delete_delay* is the transitioner's (seconds).
+    Unchanged rows are returned as the same objects.  *valid* and *same* are passed to the
+    validator, and *delete_delay* (in seconds) to the transitioner.
     """
     rows: Results = tuple(results)
     assimilations: tuple[Assimilation, ...] = ()

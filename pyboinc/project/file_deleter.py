@@ -1,8 +1,8 @@
-"""The file deleter: the daemon that removes files when the transitioner has released them.
+"""The file deleter: the BOINC daemon that removes the files released by the transitioner.
 
-Source of the rules: BOINC ``sched/file_deleter.cpp``, ``do_pass()``.  Removing a result's file
-means here that its ``output`` becomes None; a caller that keeps real files looks for rows
-whose ``file_delete_state`` has become DONE.
+The rules follow BOINC's ``sched/file_deleter.cpp``, ``do_pass()``.  In this model, deleting a
+result's file sets its ``output`` to None.  A caller that keeps real files should remove them for
+rows whose ``file_delete_state`` has become DONE.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pyboinc.project.states import FileDeleteState, Result, Results, Workunit
 
 
 def has_released_files(workunit: Workunit, results: Sequence[Result]) -> bool:
-    """Whether there is anything to delete."""
+    """Return whether the workunit or any of its results has files ready for deletion."""
     if workunit.file_delete_state == FileDeleteState.READY:
         return True
     return any(row.file_delete_state == FileDeleteState.READY for row in results)

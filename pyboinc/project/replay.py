@@ -1,10 +1,10 @@
-"""Compare the model with recorded lives of workunits on a real BOINC server.
+"""Checks the project model against workunit histories recorded on a real BOINC server.
 
     python -m pyboinc.project.replay FILE [FILE...]
 
-Each line of a FILE (``.jsonl``, or ``.jsonl.gz``) is one history.  It has the events of a workunit,
-and after each event the database rows, when the server's daemons had nothing left to do.  The same
-events are given to the model.  After each event its rows are compared, in every field.
+Each line of a FILE (``.jsonl`` or ``.jsonl.gz``) is the *history* of one workunit (a job): its
+events and, for each event, the database rows once the server's daemons were idle.  The same events
+are applied to the model, and every field of its rows is compared after each one.
 ``tests/data/README.md`` describes the format.
 
 Exit status: 0 all agree, 1 some differ, 2 a file that can not be read.
@@ -37,17 +37,17 @@ from pyboinc.project.states import (
 )
 from pyboinc.project.transitioner import max_seconds_between_passes
 
-#: A line of a file, an event or a row in it: JSON objects, checked as far as they are used.
+#: A JSON object from a history: the history itself, an event or a row.  Checked only when used.
 Record: TypeAlias = dict[str, Any]
 Rows: TypeAlias = tuple[Workunit, Results]
 
-#: Seconds between two steps: so short that no deadline passes unless the history says so,
-#: and a power of two, so that times can be added and subtracted without rounding.
+#: The time between steps.  It is short enough that no deadline passes unless the history says so,
+#: and a power of two, so that times add and subtract without rounding.
 STEP_SECONDS = 2.0**-10
 
 
 class Difference(NamedTuple):
-    """Where the model first left a history: ``step`` 0 is the creation."""
+    """The first point at which the model differs from a history; ``step`` 0 is the creation."""
 
     history: str
     step: int
@@ -66,7 +66,7 @@ class Difference(NamedTuple):
 def replay(history: Record) -> Difference | None:
     """Return the first difference between the model and a recorded *history*, or None.
 
-    Raises :class:`ConfigurationError` if the history is not of the format.
+    Raises :class:`ConfigurationError` if the history is malformed.
     """
     try:
         return _replay(history)
@@ -101,7 +101,7 @@ def _replay(history: Record) -> Difference | None:
 
 
 def _apply_event(event: Record, workunit: Workunit, results: Results, now: float) -> Rows:
-    """Do to the rows what the event says was done to them on the server."""
+    """Apply a recorded *event* to the rows of the model."""
     kind = event["kind"]
     if kind == "send":
         host = f"host_{event['instance']}"
@@ -115,11 +115,12 @@ def _apply_event(event: Record, workunit: Workunit, results: Results, now: float
             workunit, results = detach(workunit, results, f"host_{instance}", now)
         return workunit, results
     events = event["events"] if kind == "together" else [event]
-    return report(workunit, results, [_parse_report(event) for event in events], now)[:2]
+    reported = report(workunit, results, [_parse_report(event) for event in events], now)
+    return reported.workunit, reported.results
 
 
 def _parse_report(event: Record) -> Report:
-    """Return the report of an event: one that a client made, or one that a server must ignore."""
+    """Return the `Report` for *event*: a regular one, or one that the server must ignore."""
     instance = event["instance"]
     if "client_state" in event:
         state = ClientState[event["client_state"]]
@@ -153,7 +154,7 @@ def _workunit_record(
 
 
 def next_transition(workunit: Workunit, results: Results, now: float) -> str | float:
-    """Return the transition time by the word that histories have for it, or else as a number."""
+    """Return the transition time as the keyword that histories use for it, or else as a number."""
     time = workunit.transition_time
     if time == NEVER:
         return "NEVER"
@@ -180,7 +181,7 @@ def _result_record(result: Result) -> Record:
 def _first_difference(
     expected: Record, workunit: Record, results: list[Record]
 ) -> tuple[str, object, object] | None:
-    """Return the first field that differs, what it should be, and what it is."""
+    """Return (field, expected value, actual value) for the first difference, or None."""
     recorded_instances = [row["instance"] for row in expected["results"]]
     computed_instances = [row["instance"] for row in results]
     if recorded_instances != computed_instances:
@@ -236,7 +237,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _replay_file(path: Path) -> int:
-    """Replay one file, write what came of it, and return how many histories differ."""
+    """Replay one file, print the outcome, and return the number of histories that differ."""
     total = differing = 0
     for number, history in read_histories(path):
         try:

@@ -1,12 +1,13 @@
-"""The scheduler: what happens to the rows when a host asks for work and when it reports.
+"""The scheduler: updates the database rows when a host receives work and when it reports.
 
-Source of the rules: BOINC ``sched/sched_send.cpp`` and ``sched/sched_check.cpp`` (sending),
-``sched/sched_result.cpp``, ``handle_results()`` (reports), ``sched/handle_request.cpp`` (hosts
-that detach, instances to abort).  The caller chooses which host gets which instance.  The rules
-here say whether that is allowed, and how the rows change.
+A *workunit* is a job, and a *result* is one numbered *instance* of it for one host.  The caller
+chooses which host gets which instance; this module decides whether that is allowed, and how the
+rows change.  No daemon runs here, so call :func:`pyboinc.project.settle` afterwards.  A report is
+always acknowledged, even if it is ignored, because the client would otherwise repeat it forever.
 
-A report is always acknowledged, even if it is ignored, because otherwise the client would repeat it
-for ever.  Nothing here runs a daemon: call :func:`pyboinc.project.settle` next.
+The rules follow BOINC's ``sched/sched_send.cpp`` and ``sched/sched_check.cpp`` (sending),
+``sched/sched_result.cpp``, ``handle_results()`` (reports), and ``sched/handle_request.cpp`` (hosts
+that detach, instances to abort).
 """
 
 from __future__ import annotations
@@ -36,10 +37,10 @@ from pyboinc.project.states import (
 
 
 class Report(NamedTuple):
-    """What a client says about one instance when it has finished with it.
+    """A client's report of one finished instance.
 
-    ``host`` is the host that reports; None stands for the host that the instance was sent to.
-    Make one with :meth:`success`, :meth:`error`, :meth:`abort` or :meth:`aborted_by_project`.
+    ``host`` is the reporting host; None means the host that the instance was sent to.  Create a
+    report with :meth:`success`, :meth:`error`, :meth:`abort` or :meth:`aborted_by_project`.
     """
 
     instance: int
@@ -61,12 +62,12 @@ class Report(NamedTuple):
         client_state: ClientState = ClientState.COMPUTE_ERROR,
         host: str | None = None,
     ) -> Report:
-        """Return the report of an instance whose slave failed, or whose files got lost."""
+        """Return the report of an instance whose program failed, or whose files were lost."""
         return cls(instance, None, client_state, exit_status, host)
 
     @classmethod
     def abort(cls, instance: int, host: str | None = None) -> Report:
-        """Return the report of an instance that the volunteer aborted: it counts as no error."""
+        """Return the report of an abort by the volunteer, which does not count as an error."""
         return cls(instance, None, ClientState.ABORTED, EXIT_ABORTED_VIA_GUI, host)
 
     @classmethod
@@ -76,7 +77,7 @@ class Report(NamedTuple):
 
 
 class Reported(NamedTuple):
-    """The rows after a report, and which instances' reports were ignored and why."""
+    """The rows after a report, and (instance, reason) for each report that was ignored."""
 
     workunit: Workunit
     results: Results
@@ -84,7 +85,7 @@ class Reported(NamedTuple):
 
 
 class AbortRequest(Enum):
-    """What the server tells a client about an instance that it still has."""
+    """Whether the server asks a client to abort an instance that the client still holds."""
 
     NONE = "none"
     IF_NOT_STARTED = "if not started"
@@ -98,12 +99,11 @@ def may_send(
     *,
     one_result_per_host: bool = False,
 ) -> bool:
-    """Whether *host* may be given an instance of this workunit.
+    """Return whether *host* may be given an instance of this workunit.
 
-    *one_result_per_host* is the project's setting ``one_result_per_host_per_wu``: never two
-    instances for one host, not even after the first has failed (``slow_check()``).  The error mask
-    matters only until the transitioner has seen it.  BOINC looks at it here only for applications
-    with homogeneous redundancy.
+    *one_result_per_host* is BOINC's ``one_result_per_host_per_wu``: a host never gets a second
+    instance, even if its first failed (``slow_check()``).  Checking the error mask matters only
+    until the transitioner's next pass; BOINC checks it here only with homogeneous redundancy.
     """
     if workunit.error_mask:
         return False
@@ -115,8 +115,8 @@ def may_send(
 def quorum_hosts(results: Iterable[Result]) -> set[str | None]:
     """Return the hosts whose results count towards the quorum, or may do so when reported.
 
-    When all hosts have had an instance, BOINC would wait for a new host.  The emulator and the
-    served project then give another instance to a host that is not among these.
+    Once every host has had an instance, BOINC waits for a new host.  The emulator and the served
+    project instead send another instance to a host that is not in this set.
     """
     return {
         row.host
@@ -170,10 +170,10 @@ def report(
     *,
     same_user: bool = False,
 ) -> Reported:
-    """Take the reports that one request of a client holds about this workunit.
+    """Record the reports about this workunit from one client request.
 
-    If an instance is reported by another host than the one that it was sent to, the report is taken
-    only if *same_user* says that both hosts belong to the same user.
+    A report from a host other than the one that the instance was sent to is accepted only if both
+    hosts belong to the *same_user*.
     """
     if isinstance(reports, Report):
         reports = (reports,)
@@ -199,16 +199,16 @@ def report(
 def _reported_twice(reports: Sequence[Report]) -> set[int]:
     """Return the instances that one request reports more than once.
 
-    BOINC acknowledges these reports and records none of them.  It checks all of them against the
-    same copy of the row, and the second report marks this copy as "not to be written".  What is
-    written is another copy, as it was read.  So the instance misses its deadline.
+    BOINC acknowledges such reports but records none of them, so the instance misses its deadline.
+    It applies them all to one copy of the row, which the second report marks as "do not write".
+    It then writes back another, unmodified copy.
     """
     counts = Counter(report.instance for report in reports)
     return {instance for instance, count in counts.items() if count > 1}
 
 
 def _as_written_back(row: Result) -> Result:
-    """Return *row* as the scheduler writes one that it has read and not changed.
+    """Return *row* as BOINC's scheduler writes it back when it has made no changes.
 
     Its exit status becomes 0, because ``DB_SCHED_RESULT_ITEM_SET`` does not read that column.
     """
@@ -216,11 +216,11 @@ def _as_written_back(row: Result) -> Result:
 
 
 def _reason_to_ignore(row: Result, report: Report, same_user: bool) -> str | None:
-    """Return why a report is ignored, or None if it is taken.
+    """Return why a report is ignored, or None if it is accepted.
 
-    Reports are taken of instances in progress, and of instances that have timed out, however long
-    ago, because a late answer is better than none.  The report of a host that has detached is not
-    taken, because detaching has set the received time.
+    Reports are accepted for instances that are in progress or have timed out, however long ago,
+    because a late answer is better than none.  A report from a host that has detached is ignored,
+    because detaching sets ``received_time``.
     """
     if row.server_state <= ServerState.UNSENT:
         return "it was never sent"
@@ -244,7 +244,7 @@ _REASONS_TO_IGNORE = {
 
 
 def _with_report(row: Result, report: Report, now: float) -> Result:
-    """Return *row* as reported: a SUCCESS if all was uploaded, and the exit status is 0."""
+    """Return *row* updated with *report*.  SUCCESS requires a full upload and exit status 0."""
     row = row.copy()
     row.server_state = ServerState.OVER
     row.client_state = report.client_state
@@ -264,9 +264,9 @@ def _with_report(row: Result, report: Report, now: float) -> Result:
 def detach(
     workunit: Workunit, results: Sequence[Result], host: str, now: float
 ) -> tuple[Workunit, Results]:
-    """Return the rows after *host* attached anew without the instances that it had.
+    """Return the rows after *host* reattached to the project without its former instances.
 
-    They are over at once, and no later report of them is taken (``mark_results_over()``).
+    Those instances end at once, and later reports of them are ignored (``mark_results_over()``).
     """
     rows = list(results)
     for index, row in enumerate(rows):
@@ -283,7 +283,7 @@ def detach(
 
 
 def abort_request(workunit: Workunit, result: Result) -> AbortRequest:
-    """Return what a client that still has *result* is told (``send_result_abort()``)."""
+    """Return whether a client that still holds *result* must abort it (``send_result_abort()``)."""
     if workunit.error_mask & ErrorMask.CANCELLED:
         return AbortRequest.NOW
     if workunit.assimilate_state == AssimilateState.DONE:

@@ -1,13 +1,12 @@
-"""The rows of a BOINC project's database: what a workunit and its results can be.
+"""The rows of a BOINC project's database, workunits and results, and their states.
 
-A *workunit* is a job.  A *result* is one instance of it: one host's turn at doing it.  A project
-decides everything from these rows and the time, and everything that it does changes these rows.
-The numbers of the enumerations are BOINC's own (``db/boinc_db_types.h``, ``lib/common_defs.h``), so
-a row of a real project's database means the same here.  It may have plain integers, because the
-rules compare with ``==``.
+A *workunit* is a job.  A *result* is one *instance* of it: one host's attempt.  The project's rules
+depend only on these rows and the time, and affect only these rows.  The enum values are BOINC's own
+(``db/boinc_db_types.h``, ``lib/common_defs.h``), so a row from a real database means the same here.
+Such a row may hold plain integers, because the rules compare with ``==``.
 
-The rows are plain records.  No rule changes a row that it is given: it makes a copy.  So a caller
-sees by identity (``old is new``) which rows have to be written back.
+The rules never modify a row in place; they return a copy.  A caller can therefore tell by identity
+(``old is new``) which rows need to be written back.
 """
 
 from __future__ import annotations
@@ -21,17 +20,16 @@ from typing import TypeAlias
 
 from pyboinc.errors import PyboincError
 
-#: The transition time of a workunit for which nothing is due.  BOINC writes INT_MAX, which is also
-#: a moment in January 2038, and so can not stand for "never" in a model that may be used after
-#: that.
+#: The transition time of a workunit with nothing due.  BOINC uses INT_MAX, but that is a real time
+#: in January 2038, and this model may outlive it.
 NEVER = inf
 
-#: What stands for the content of a result's output: its bytes, or a digest of them.
+#: The content of a result's output file: its bytes, or a digest of them.
 Output: TypeAlias = Hashable
 
 
 class ServerState(IntEnum):
-    """How far the server is with a result."""
+    """The server's progress with a result."""
 
     INACTIVE = 1
     UNSENT = 2
@@ -40,7 +38,7 @@ class ServerState(IntEnum):
 
 
 class Outcome(IntEnum):
-    """How a result ended; INIT until it has."""
+    """How a result ended; INIT while it has not."""
 
     INIT = 0
     SUCCESS = 1
@@ -53,7 +51,7 @@ class Outcome(IntEnum):
 
 
 class ClientState(IntEnum):
-    """How far the client said it was when it reported."""
+    """The stage that the client had reached when it reported."""
 
     NEW = 0
     FILES_DOWNLOADING = 1
@@ -66,7 +64,7 @@ class ClientState(IntEnum):
 
 
 class ValidateState(IntEnum):
-    """What the validator, or the transitioner in its place, made of an output."""
+    """The verdict on an output, set by the validator or in some cases by the transitioner."""
 
     INIT = 0
     VALID = 1
@@ -98,7 +96,7 @@ class FileDeleteState(IntEnum):
 
 
 class ErrorMask(IntFlag):
-    """Why a workunit was given up; several reasons may hold at once."""
+    """Why a workunit failed; several reasons may apply at once."""
 
     NONE = 0
     COULDNT_SEND_RESULT = 1
@@ -119,11 +117,11 @@ OUTCOME_TEXTS = {
     Outcome.VALIDATE_ERROR: "validate error",
     Outcome.CLIENT_DETACHED: "client detached",
 }
-"""What people are told of the outcome of a result."""
+"""The user-facing description of each outcome."""
 
 
 def describe_outcome(outcome: int, validate_state: int) -> str:
-    """Return what people are told of a result's *outcome*, and of what the validator found."""
+    """Return the user-facing description of a result's *outcome* and *validate_state*."""
     if outcome == Outcome.SUCCESS and validate_state == ValidateState.INVALID:
         return "outvoted"
     if outcome == Outcome.SUCCESS and validate_state in (
@@ -142,7 +140,7 @@ REASONS_OF_ERRORS = {
     ErrorMask.CANCELLED: "cancelled",
     ErrorMask.NO_CANONICAL_RESULT: "no canonical result",
 }
-"""What people are told of each bit of a workunit's error mask."""
+"""The user-facing description of each bit of a workunit's error mask."""
 
 #: Exit statuses that BOINC treats specially (``lib/error_numbers.h``).
 EXIT_ABORTED_BY_PROJECT = 202
@@ -151,18 +149,18 @@ EXIT_ABORTED_VIA_GUI = 203
 
 @dataclass(slots=True)
 class Workunit:
-    """One job: its limits as given by the scientist, and how far the project is with it.
+    """One job: the limits set by its submitter, and its progress through the project.
 
-    ``delay_bound`` is in seconds, ``transition_time`` in the seconds of the caller's clock
-    (the transitioner is due from then on; :data:`NEVER` if nothing is awaited), and
-    ``canonical_instance`` is the number of the result that was chosen as the right one.
+    ``delay_bound`` is the time allowed per instance, in seconds.  ``transition_time`` is when the
+    transitioner is next due, on the caller's clock, or :data:`NEVER`.  ``canonical_instance`` is
+    the number of the result that was accepted as correct.
     """
 
     id: int
     name: str
     batch: int = 0
     priority: int = 0
-    delay_bound: float = 604800.0
+    delay_bound: float = 604800.0  # one week
     min_quorum: int = 1
     target_nresults: int = 1
     max_error_results: int = 1
@@ -177,30 +175,30 @@ class Workunit:
 
     @property
     def succeeded(self) -> bool:
-        """Whether there is a canonical result; test this first, a mask may stand beside it."""
+        """Whether there is a canonical result.  Check this first: an error bit may be set too."""
         return self.canonical_instance is not None
 
     @property
     def finished(self) -> bool:
-        """Whether the job has been decided, for good or ill (running instances may go on)."""
+        """Whether the job has succeeded or failed; some instances may still be running."""
         return self.canonical_instance is not None or self.error_mask != 0
 
     @property
     def delivered(self) -> bool:
-        """Whether the assimilator has handed over what was decided."""
+        """Whether the assimilator has delivered the output or the failure."""
         return self.assimilate_state == AssimilateState.DONE
 
     def copy(self) -> Workunit:
-        """Return an equal row that may be changed."""
+        """Return a shallow copy."""
         return Workunit(*workunit_columns(self))
 
 
 @dataclass(slots=True)
 class Result:
-    """One instance of a workunit: where it went, what came back, what was made of it.
+    """One instance of a workunit: its host, the host's report, and the verdict.
 
-    Times are in seconds, None if it has not happened.  ``output`` is None when the host
-    uploaded nothing, and again when the file deleter has removed the file.
+    Times are in seconds, and None until the event has happened.  ``output`` is None if the host
+    uploaded nothing, or once the file deleter has removed the file.
     """
 
     workunit: int
@@ -226,29 +224,29 @@ class Result:
 
     @property
     def reported(self) -> bool:
-        """Whether the server has closed it at a host's word (a report, or a detach)."""
+        """Whether the host has reported this result or has detached."""
         return self.received_time is not None
 
     @property
     def is_error(self) -> bool:
-        """Whether it counts against ``max_error_results``.
+        """Whether this result counts against ``max_error_results``.
 
-        A time-out does not, and neither does a volunteer's abort: the job is not to blame for them.
+        Timeouts and aborts by the volunteer do not count, because they are not the job's fault.
         """
         if self.outcome == Outcome.CLIENT_ERROR:
             return self.exit_status != EXIT_ABORTED_VIA_GUI
         return self.outcome == Outcome.VALIDATE_ERROR
 
     def as_not_needed(self) -> Result:
-        """Return this unsent result as one that will never be sent."""
+        """Return a copy of this unsent result, marked as no longer needed."""
         return replace(self, server_state=ServerState.OVER, outcome=Outcome.DIDNT_NEED)
 
     def copy(self) -> Result:
-        """Return an equal row that may be changed."""
+        """Return a shallow copy."""
         return Result(*result_columns(self))
 
 
-# Return the values of a row, in the order of its fields.
+# Functions that return the values of a row, in field order.
 workunit_columns = attrgetter(*Workunit.__slots__)
 result_columns = attrgetter(*Result.__slots__)
 
@@ -271,5 +269,5 @@ def find_index(workunit: Workunit, results: Sequence[Result], instance: int) -> 
 
 
 def changed(before: Sequence[Result], after: Sequence[Result]) -> list[Result]:
-    """Return the rows of *after* that are new or other than before: those to be written."""
+    """Return the rows of *after* that are new or modified, and so need to be written back."""
     return [row for row in after if not any(row is old for old in before)]

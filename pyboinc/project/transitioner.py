@@ -1,18 +1,17 @@
-"""The transitioner: the daemon that decides what a workunit needs next.
+"""The transitioner: the BOINC daemon that decides what a workunit (a job) needs next.
 
-It counts the instances of a workunit by what became of them.  From the counts alone it asks for
-validation, gives the workunit up, makes new instances, releases files, and sets the time of its
-next pass.  It makes a pass over a workunit whenever the workunit's ``transition_time`` has come:
-after every event, and at the earliest deadline of an instance in progress.
+It counts the workunit's instances (its results, one per attempt) by outcome.  Based on the counts,
+it requests validation, gives up on the workunit, creates instances, releases files, and schedules
+its next pass.  A pass is due at the workunit's ``transition_time``: after every event, and at the
+earliest deadline of an instance in progress.
 
-Source of the rules: BOINC ``sched/transitioner.cpp``, ``handle_wu()``; the comments follow
-its order, because the order matters: one pass may ask for validation *and* give up.
+The rules follow BOINC's ``sched/transitioner.cpp``, ``handle_wu()``, in the same order.  The order
+matters, because a single pass may both request validation and give up.
 
-Two things differ.  BOINC counts whole seconds, and times an instance out up to a second after its
-deadline.  Here an instance has timed out when ``now`` has reached the deadline, so that a caller
-can sleep exactly until ``transition_time``.  And BOINC has an extra delay for a transitioner that
-is behind schedule.  It is not needed here, because ``now`` does not change during a pass, and so
-the next pass is never due in the past.
+There are two differences.  BOINC counts whole seconds, and times an instance out up to a second
+late; here it times out as soon as ``now`` reaches the deadline, so that a caller can sleep exactly
+until ``transition_time``.  BOINC also adds a delay when the transitioner is behind schedule.  That
+is unnecessary here: ``now`` is constant during a pass, so the next pass is never due in the past.
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ TEN_DAYS = 10 * 86400.0
 
 
 class InstanceCounts(NamedTuple):
-    """How many instances of a workunit there are of each sort, or whether there is one."""
+    """A summary of a workunit's instances by state."""
 
     unsent: int
     in_progress: int
@@ -53,10 +52,10 @@ class InstanceCounts(NamedTuple):
 def transition(
     workunit: Workunit, results: Sequence[Result], now: float, *, delete_delay: float = 0.0
 ) -> tuple[Workunit, Results]:
-    """Make one pass over a workunit and return its rows as they are afterwards.
+    """Make one pass over a workunit, and return the updated rows.
 
-    *delete_delay* is the project's setting of that name: files are kept so many seconds
-    after the last report.  Rows that need no change are returned as they came.
+    *delete_delay* is BOINC's setting of that name: the number of seconds for which files are kept
+    after the last report.  Unchanged rows are returned as the same objects.
     """
     rows = list(results)
     _time_out_overdue(workunit, rows, now)
@@ -85,7 +84,7 @@ def transition(
 
 
 def _time_out_overdue(workunit: Workunit, rows: list[Result], now: float) -> None:
-    """Time out what is overdue, and mark the successes that came too late to be judged."""
+    """Time out overdue instances, and mark successes that arrived too late to be validated."""
     is_canonical_file_deleted = _is_canonical_file_deleted(workunit, rows)
     for index, row in enumerate(rows):
         if row.server_state == ServerState.IN_PROGRESS:
@@ -100,7 +99,7 @@ def _time_out_overdue(workunit: Workunit, rows: list[Result], now: float) -> Non
 
 
 def _is_canonical_file_deleted(workunit: Workunit, rows: Sequence[Result]) -> bool:
-    """Whether there is a canonical result, but no longer a file to compare others with."""
+    """Return whether the canonical output, needed to validate late results, has been deleted."""
     if workunit.canonical_instance is None:
         return False
     canonical = rows[find_index(workunit, rows, workunit.canonical_instance)]
@@ -108,7 +107,6 @@ def _is_canonical_file_deleted(workunit: Workunit, rows: Sequence[Result]) -> bo
 
 
 def _count_instances(rows: Sequence[Result]) -> InstanceCounts:
-    """Count the instances by what became of them."""
     finished = [row for row in rows if row.server_state == ServerState.OVER]
     successes = [row for row in finished if row.outcome == Outcome.SUCCESS]
     in_progress = sum(row.server_state == ServerState.IN_PROGRESS for row in rows)
@@ -125,23 +123,23 @@ def _count_instances(rows: Sequence[Result]) -> InstanceCounts:
 def _new_instances_needed(
     workunit: Workunit, counts: InstanceCounts, total: int
 ) -> tuple[int, bool]:
-    """Return how many new instances are to be made, and whether that would be too many in all.
+    """Return (number of instances to create, whether ``max_total_results`` is exceeded).
 
-    If it would, the number means nothing, because the workunit is given up.
+    If the limit is exceeded, the number is meaningless, because the workunit fails.
 
-    Every instance that failed, timed out, was INVALID or not needed has to be replaced, even when
-    there is a canonical result.  So a workunit with a good output may be given up as well.
+    Every instance that failed, timed out, was INVALID or was not needed calls for a replacement,
+    even if there is a canonical result.  A workunit with a valid output can therefore fail too.
     """
     useful = counts.unsent + counts.in_progress + counts.successes
     missing = max(0, workunit.target_nresults - useful)
-    may_be_made = workunit.max_total_results - total
-    return min(missing, may_be_made), may_be_made < 0 or (may_be_made == 0 and missing > 0)
+    remaining = workunit.max_total_results - total
+    return min(missing, remaining), remaining < 0 or (remaining == 0 and missing > 0)
 
 
 def _give_up(updated: Workunit, rows: list[Result]) -> None:
-    """Send nothing more, check nothing more, and have the failure assimilated.
+    """Stop sending and validating instances, and queue the failure for assimilation.
 
-    Instances in progress are left alone: nothing marks them, and they may still report.
+    Instances in progress are left unchanged, and may still be reported.
     """
     for index, row in enumerate(rows):
         if row.server_state <= ServerState.UNSENT:
@@ -153,7 +151,7 @@ def _give_up(updated: Workunit, rows: list[Result]) -> None:
 
 
 def _new_instances(workunit: Workunit, rows: Sequence[Result], count: int) -> list[Result]:
-    """Return *count* unsent instances, numbered on from the highest there is."""
+    """Return *count* new unsent instances, numbered after the existing ones."""
     first = max((row.instance for row in rows), default=-1) + 1
     return [Result(workunit.id, workunit.name, n) for n in range(first, first + count)]
 
@@ -161,10 +159,10 @@ def _new_instances(workunit: Workunit, rows: Sequence[Result], count: int) -> li
 def _release_files_or_wait(
     updated: Workunit, rows: list[Result], now: float, delete_delay: float
 ) -> float:
-    """Release the files for deletion that an assimilated workunit does not need any more.
+    """Release for deletion the files that an assimilated workunit no longer needs.
 
-    If *delete_delay* has not yet passed since the last report, it returns when it will have passed,
-    otherwise NEVER.
+    If *delete_delay* has not yet passed since the last report, release nothing and return the time
+    at which it will have.  Otherwise return NEVER.
     """
     if delete_delay:
         received = [
@@ -177,7 +175,7 @@ def _release_files_or_wait(
     if are_all_over and updated.file_delete_state == FileDeleteState.INIT:
         updated.file_delete_state = FileDeleteState.READY
     for index, row in enumerate(rows):
-        # The canonical output goes last, because late results are compared with it.
+        # The canonical output is deleted last, because late results are compared with it.
         if row.instance == updated.canonical_instance and not are_all_over:
             continue
         if row.file_delete_state == FileDeleteState.INIT and _may_delete_output(row):
@@ -186,7 +184,7 @@ def _release_files_or_wait(
 
 
 def _is_over_and_judged(row: Result, now: float) -> bool:
-    """Whether nothing more is to come of an instance (a time-out counts as its end)."""
+    """Return whether an instance has ended or timed out and, if successful, has been validated."""
     if row.server_state != ServerState.OVER:
         return False
     if row.outcome == Outcome.SUCCESS:
@@ -195,9 +193,9 @@ def _is_over_and_judged(row: Result, now: float) -> bool:
 
 
 def _may_delete_output(row: Result) -> bool:
-    """Whether an output may be deleted: after an error at once, after a success when it was judged.
+    """Return whether an output may be deleted: after a client error, or after validation.
 
-    The output of a VALIDATE_ERROR stays for ever, because BOINC's rule forgets this outcome.
+    The output of a VALIDATE_ERROR is kept forever, because BOINC's rule omits that outcome.
     """
     if row.outcome == Outcome.SUCCESS:
         return row.validate_state != ValidateState.INIT
@@ -205,7 +203,7 @@ def _may_delete_output(row: Result) -> bool:
 
 
 def _next_pass_time(updated: Workunit, rows: Sequence[Result], now: float) -> float:
-    """Return the earliest deadline of an instance in progress; if none is, the safety net's end."""
+    """Return the next deadline or, for an undecided workunit, the fallback pass if it is sooner."""
     if updated.canonical_instance is not None or updated.error_mask:
         next_pass = NEVER
     else:
@@ -217,5 +215,5 @@ def _next_pass_time(updated: Workunit, rows: Sequence[Result], now: float) -> fl
 
 
 def max_seconds_between_passes(workunit: Workunit) -> float:
-    """Return after how many seconds there is a pass over an undecided workunit in any case."""
+    """Return the longest interval between passes over an undecided workunit, as a safety net."""
     return max(float(int(1.5 * workunit.delay_bound)), TEN_DAYS)

@@ -1,20 +1,19 @@
-"""The validator: the daemon that takes the vote among the outputs of a job.
+"""The validator: the BOINC daemon that compares the outputs of a workunit (a job) and picks one.
 
-Volunteers err, and some cheat, so a project may ask several for the same job and compare.
-The validator looks at a workunit whose ``need_validate`` the transitioner has set.  Without
-a canonical result it looks for a set of equal outputs that is big enough; with one it
-compares the stragglers with it.
+Volunteers make errors and some cheat, so a project may send the same job to several hosts.  The
+validator runs when the transitioner has set ``need_validate``.  Once a *quorum* of outputs has
+arrived, it looks for enough that agree, and makes one of them the *canonical* result.  Later
+outputs are compared with the canonical one.
 
-Source of the rules: BOINC ``sched/validator.cpp``, ``handle_wu()``, and the simple validator
-framework around it, ``sched/validate_util2.cpp``, ``check_set()`` and ``check_pair()``. Which
-outputs are valid, and which agree, is the author's business.  The two hooks for that are BOINC's
-``init_result()`` (*valid*) and ``compare_results()`` (*same*).  By default they do as
-``sample_bitwise_validator``: an output is valid if there is a file, and two agree if they are equal
-to the byte.  What an author has chosen is in :mod:`pyboinc.app.output_rules`, for the emulated
-project and for a real one, whose server runs BOINC's own validator.
+The rules follow BOINC's ``sched/validator.cpp``, ``handle_wu()``, and ``sched/validate_util2.cpp``,
+``check_set()`` and ``check_pair()``.  The app's author decides which outputs are valid and which
+agree, through the hooks *valid* (BOINC's ``init_result()``) and *same* (``compare_results()``).
+The defaults match ``sample_bitwise_validator``: an output is valid if the file exists, and two
+agree if they are identical.  :mod:`pyboinc.app.output_rules` holds the author's rules, both for the
+emulated project and for a real one, whose server runs BOINC's own validator.
 
-Left out: transient failures of the hooks (BOINC tries again after six hours), "suspicious"
-results, and the amount of credit (here a result is credited or it is not).
+Not modelled: transient failures of the hooks (BOINC retries after six hours), "suspicious" results,
+and the amount of credit (here a result is either credited or not).
 """
 
 from __future__ import annotations
@@ -42,12 +41,12 @@ from pyboinc.project.states import (
 #: Whether an output can be used at all.  If not, its result becomes a VALIDATE_ERROR.
 Valid: TypeAlias = Callable[[Output], bool]
 
-#: Whether two usable outputs say the same.
+#: Whether two usable outputs agree.
 Same: TypeAlias = Callable[[Output, Output], bool]
 
 
 def present(output: Output) -> bool:
-    """Whether the host uploaded a file that is still there: the default of *valid*."""
+    """Return whether an uploaded file exists; the default for *valid*."""
     return output is not None
 
 
@@ -59,7 +58,7 @@ def validate(
     valid: Valid = present,
     same: Same = eq,
 ) -> tuple[Workunit, Results]:
-    """Judge the results of a workunit that asks for it and return all rows afterwards."""
+    """Validate the results of a workunit, and return the updated rows."""
     updated = workunit.copy()
     updated.need_validate = False
     rows = list(results)
@@ -102,11 +101,11 @@ def _is_unrefuted_success(row: Result) -> bool:
 
 
 def _find_consensus(rows: list[Result], usable: list[int], needed: int, same: Same) -> list[int]:
-    """Return the indexes of the canonical result and of all that agree with it, if there is one.
+    """Return the indexes of the canonical result and those that agree with it; [] if there is none.
 
-    The canonical result is the first of *usable* with which at least *needed* of them agree, itself
-    included.  That is half of the quorum and one more: with a quorum of 3, two have to agree.  A
-    later result does not win even if more results agree with it.
+    The canonical result is the first of *usable* that agrees with at least *needed* of them,
+    counting itself.  *needed* is a majority of the quorum, for example two out of three.  A later
+    result does not win even if more results agree with it.
     """
     for index in usable:
         output = rows[index].output
@@ -119,10 +118,10 @@ def _find_consensus(rows: list[Result], usable: list[int], needed: int, same: Sa
 def _accept_canonical(
     updated: Workunit, rows: list[Result], usable: list[int], agreeing: list[int]
 ) -> None:
-    """Accept the canonical result: credit all that agree with it, and have it assimilated.
+    """Set the canonical result, credit the agreeing results, and request assimilation.
 
-    The transitioner is not woken.  BOINC leaves that to the assimilator, because the two would
-    race.  A workunit that had been given up is assimilated a second time.
+    The transitioner is not woken; BOINC leaves that to the assimilator, to avoid a race between
+    them.  A workunit that had already failed is assimilated a second time.
     """
     for index in usable:
         rows[index] = _with_verdict(rows[index], index in agreeing)
@@ -137,7 +136,7 @@ def _accept_canonical(
 def _request_another_instance(
     updated: Workunit, rows: list[Result], usable: list[int], now: float
 ) -> None:
-    """Keep the good results for the next comparison, and ask for one more instance."""
+    """Mark the usable results as inconclusive, and request one more instance."""
     for index in usable:
         if rows[index].validate_state == ValidateState.INIT:
             rows[index] = replace(rows[index], validate_state=ValidateState.INCONCLUSIVE)
@@ -152,10 +151,10 @@ def _request_another_instance(
 def _check_late_results(
     updated: Workunit, rows: list[Result], canonical: Output, now: float, valid: Valid, same: Same
 ) -> None:
-    """Compare results that came after the canonical one with it.
+    """Compare the results that arrived after the canonical one with its output.
 
-    If the canonical file has been deleted meanwhile, they can not be judged, and ``check_pair()``
-    makes them VALIDATE_ERRORs.
+    If the canonical file has been deleted, they can not be compared, and become VALIDATE_ERRORs as
+    in ``check_pair()``.
     """
     for index, row in enumerate(rows):
         if row.server_state != ServerState.OVER or row.outcome != Outcome.SUCCESS:
@@ -172,7 +171,7 @@ def _check_late_results(
 def _with_verdict(row: Result, agrees: bool) -> Result:
     """Return *row* as VALID and credited if it *agrees* with the canonical result, else as INVALID.
 
-    Its outcome stays SUCCESS: to disagree is no error.
+    The outcome stays SUCCESS, because disagreeing does not count as an error.
     """
     if agrees:
         return replace(row, validate_state=ValidateState.VALID, credited=True)
@@ -180,5 +179,5 @@ def _with_verdict(row: Result, agrees: bool) -> Result:
 
 
 def _as_validate_error(row: Result) -> Result:
-    """Return *row* as one whose output can't be used."""
+    """Return *row* marked as having an unusable output."""
     return replace(row, outcome=Outcome.VALIDATE_ERROR, validate_state=ValidateState.INVALID)
