@@ -1,16 +1,16 @@
-"""The functions that a slave program calls: for its input, output, progress and checkpoints.
+"""The API of a slave program: input, output, progress and checkpoints.
 
-A slave has a directory of its own (BOINC's *slot*).  It reads its encoded input from the file
-``in`` there, and writes its encoded output to ``out``.  It needs nothing else, so the same program
-runs under a BOINC client on a volunteer's computer, in the local emulator, and by hand in any
-directory with an ``in`` file.  Its working directory is a folder of the slot, where its own files
-may have any names.
+A *slave* is the user's program that computes one job; the *master* is the program that submits the
+jobs.  Each slave has its own directory, BOINC's *slot*.  It reads its input from the file ``in``
+there and writes its output to ``out``.  It needs nothing else, so the same program runs under a
+BOINC client, in the local emulator, or by hand in any directory with an ``in`` file.  Its working
+directory is a subdirectory of the slot, so its own files can not clash with BOINC's.
 
-Under a client ``in`` and ``out`` are BOINC's soft links (small text files that name the
-real file), and progress goes to the client through :mod:`pyboinc.slave.boinc_api`.  Elsewhere
-that module is not even imported.
+Under a client, ``in`` and ``out`` are BOINC soft links (text files that name the real file), and
+progress is reported through :mod:`pyboinc.slave.boinc_api`, which is not imported otherwise.
 
-All of this package travels to volunteers: it uses only the standard library, and Python 3.8.
+This package runs on volunteers' computers, so it needs only Python 3.8 and its standard library.
+Modules that few jobs need are imported inside functions, to keep start-up fast.
 """
 
 from __future__ import annotations
@@ -39,42 +39,39 @@ OUTPUT = "out"
 CHECKPOINT = "checkpoint"
 FRACTION_DONE = "fraction_done"
 OUTPUT_TOO_BIG = "output_too_big"
-"""The file that tells the emulator's worker that the output was too large to be written."""
+"""The marker file that tells the emulator that the output exceeded the size limit."""
 
 SEED_NOTES = "seeds"
-"""The file in which the first slaves on this computer note the seeds of their random numbers.
-
-It is beside the folder with all slots.
-"""
+"""The file, two levels above a slot, in which the first local slaves record their random seeds."""
 
 VARIABLE_NOTES = "variables"
-"""The file beside it in which the first of them writes what its modules have."""
+"""The file next to `SEED_NOTES` in which the first local slave records its module variables."""
 
 READ_BY_SLAVES = "read_by_slaves"
-"""The folder in ``.pyboinc`` where they all record the user's files that they read."""
+"""The folder in ``.pyboinc`` in which local slaves record which of the user's files they read."""
 
 _MAX_SEED_NOTES_BYTES = 1024
 
 FILES_FOLDER = "files"
-"""The folder of a slot that is the slave's working directory; BOINC's own files are not there."""
+"""The slave's working directory within the slot, separate from BOINC's own files."""
 
 TRICKLE_UP = "trickle_up.xml"
 MAX_TRICKLE_BYTES = 8192
 MAX_OUTPUT = 64_000_000
-"""How many bytes an encoded output may have unless the master says otherwise."""
+"""The default size limit of an encoded output, in bytes."""
 
 PROGRESS_PERIOD_SECONDS = 0.5
-"""Progress is reported less often than the slave does, which may be in its inner loop."""
+"""The minimum interval between progress reports, since a slave may report from an inner loop."""
 
 MASTER_MARK = "_begins_a_master"
-"""An attribute of modules that have called ``pyboinc_master`` when the slave imported them."""
+"""The attribute set on a module that called ``pyboinc_master`` while the slave imported it."""
 
 
 class Classes(codec.Registry):
-    """The classes of the slave's own *modules*.
+    """A codec registry that allows the classes defined in the slave's own *modules*.
 
-    A module is imported only when a value names one of its classes.  If classes are *trusted*,
-    their ``__setstate__`` is called.
+    A module is imported only when a value refers to one of its classes.  With *trusted*, the
+    ``__setstate__`` of every class may run.
     """
 
     def __init__(self, modules: Iterable[str], trusted: bool = False) -> None:
@@ -84,10 +81,10 @@ class Classes(codec.Registry):
         self._module_to_import = ""
 
     def decode(self, data: bytes, budget: codec.Budget = codec.DEFAULT) -> Any:
-        """Return the value in *data*, and import the modules whose classes it names.
+        """Decode *data*, importing the modules whose classes it refers to.
 
-        They are imported between two attempts to decode it, so that an error in the user's module
-        does not look like bad data.
+        Each import happens between two decoding attempts, so that an error in the user's module is
+        not mistaken for bad data.
         """
         for _ in self.modules:
             self._module_to_import = ""
@@ -100,13 +97,13 @@ class Classes(codec.Registry):
         return codec.decode(data, self, budget)
 
     def for_object(self, value: Any) -> Classes | None:
-        """Return this registry if it has the class of *value*; None for built-in types."""
+        """Return this registry if it knows the class of *value*, otherwise None."""
         cls = type(value)
         is_known = cls in self.by_class or self.shape(cls.__module__, cls.__qualname__)
         return self if is_known else None
 
     def find_shape(self, module: str, name: str) -> Shape | None:
-        """Return how to rebuild the class *name* of *module*, None if it is not one of these."""
+        """Return the `Shape` that rebuilds the class *name* of *module*; None if it is unknown."""
         if module not in self.modules:
             return super().find_shape(module, name) or shape_of_result(module, name)
         if module not in sys.modules:
@@ -116,22 +113,22 @@ class Classes(codec.Registry):
         if not isinstance(cls, type):
             return None
         defined_as = cls.__module__, cls.__qualname__
-        if defined_as != (module, name):  # it was moved, and can still be imported from there
+        if defined_as != (module, name):  # the class has moved, and this name is an alias
             return self.shape(*defined_as) if loaded(*defined_as) is cls else None
         if hasattr(sys.modules[module], MASTER_MARK):
-            # To read such an output the master would have to run its own program once more.
+            # To decode such an output, the master would have to import its own program again.
             reason = f"class {name} is defined in the master's program ({module})"
             return Refused(cls, f"{reason}; move it to app_types.py")
         return shape_of(cls, self._all_trusted or is_trusted(cls))
 
 
 class Instance:
-    """The instance of a job that this process computes.
+    """One execution of a job (a BOINC *instance*), as seen by the process that computes it.
 
-    ``slot`` is its directory, and ``files`` the slave's working directory in it.  ``classes`` are
-    those that its input may hold.  ``task`` is the connection with a BOINC client, or None.
-    ``max_output`` is in bytes.  Injected faults use ``on_input_read``, which is called after the
-    input was read, and ``alter_output``, which gets the output before it is encoded.
+    ``slot`` is its directory, and ``files`` the slave's working directory inside it.  ``classes``
+    are the classes allowed in its input.  ``task`` is the connection to a BOINC client, or None.
+    ``max_output`` is in bytes.  Two hooks serve fault injection: ``on_input_read`` is called after
+    the input is read, and ``alter_output`` may replace the output before it is encoded.
     """
 
     def __init__(self, slot: str, classes: Classes, task: Task | None = None) -> None:
@@ -139,7 +136,7 @@ class Instance:
         self.files = self._path_in_slot(FILES_FOLDER)
         self.classes = classes
         self.task = task
-        # A client knows how much its project takes, and reports an output that is larger.
+        # A client knows its project's size limit, and reports an oversized output itself.
         self.max_output = MAX_OUTPUT if task is None else sys.maxsize
         self.on_input_read: Callable[[], None] | None = None
         self.alter_output: Callable[[Any], Any] | None = None
@@ -147,13 +144,13 @@ class Instance:
         self._input: Any = None
         self._has_input = False
         self._next_report = 0.0
-        self._first_report: tuple[float, float] | None = None
+        self._first_report: tuple[float, float] | None = None  # (time, fraction done)
 
     def _path_in_slot(self, name: str) -> str:
         return self.slot + "/" + name
 
     def get_input(self) -> Any:
-        """Return the input object; read and decoded once."""
+        """Return the input object, which is read and decoded on the first call."""
         if not self._has_input:
             self._input = self.classes.decode(self._read_input())
             self._has_input = True
@@ -180,7 +177,7 @@ class Instance:
             ) from None
 
     def return_output(self, output: Any) -> None:
-        """Encode *output* and put it into place; see :func:`pyboinc_return_output`."""
+        """Encode *output* and write the output file; see :func:`pyboinc_return_output`."""
         if self.has_returned:
             raise SlaveError(
                 "pyboinc_return_output was called a second time; a job has one output: "
@@ -189,9 +186,9 @@ class Instance:
         if self.alter_output is not None:
             output = self.alter_output(output)
         classes = self.classes.for_object(output)
-        try:  # in order: validators compare bytes
+        try:  # sets are sorted, because validators compare the bytes
             data = codec.encode(output, "output", classes, in_order=True)
-        except EncodeError:  # if it is just too large, the limit on outputs tells
+        except EncodeError:  # retry without a size limit; the check below has a better message
             unlimited = codec.Budget(bytes=sys.maxsize)
             data = codec.encode(output, "output", classes, unlimited, in_order=True)
         if len(data) > self.max_output:
@@ -202,41 +199,41 @@ class Instance:
             )
         if self.task is None:
             self._write_notes(SEED_NOTES, _MAX_SEED_NOTES_BYTES, self._write_seeds)
-            # Not atomically, which would take longer: it counts only if this process ends well.
+            # A slower atomic write is unnecessary: the file is used only after a successful exit.
             name = self._path_in_slot(OUTPUT)
             try:
                 write(name, data)
             except OSError:
                 if os.path.exists(name):
-                    os.unlink(name)  # half of it: a slave that catches this may yet end well
+                    os.unlink(name)  # incomplete, and the slave may catch the error and exit with 0
                 raise
         else:
-            # Written in place: the client takes the file when the task says it has finished.
+            # Not atomic either: the client takes the file only after the task reports completion.
             with self.task.critical:
                 write(self.task.resolve(OUTPUT), data)
         self.has_returned = True
 
     def _write_notes(self, name: str, max_bytes: int, write_to: Callable[[int], None]) -> None:
-        """Call *write_to* with the open file *name*, if this is one of the first jobs here."""
+        """Open the file *name* for *write_to*, if it exists and is smaller than *max_bytes*."""
         try:
-            notes = os.open(f"{self.slot}/../../{name}", os.O_WRONLY | os.O_APPEND)
+            descriptor = os.open(f"{self.slot}/../../{name}", os.O_WRONLY | os.O_APPEND)
         except OSError:
             return
         try:
-            if os.fstat(notes).st_size < max_bytes:
-                write_to(notes)
+            if os.fstat(descriptor).st_size < max_bytes:
+                write_to(descriptor)
         finally:
-            os.close(notes)
+            os.close(descriptor)
 
-    def _write_seeds(self, notes: int) -> None:
+    def _write_seeds(self, descriptor: int) -> None:
         from pyboinc.slave.seeds import note_seeds
 
-        note_seeds(notes, self._read_input())
+        note_seeds(descriptor, self._read_input())
 
-    def _write_variables(self, notes: int) -> None:
+    def _write_variables(self, descriptor: int) -> None:
         from pyboinc.slave.module_variables import write_variables
 
-        write_variables(notes, MASTER_MARK)
+        write_variables(descriptor, MASTER_MARK)
 
     def fraction_done(self, fraction: float) -> None:
         """Report progress; see :func:`pyboinc_fraction_done`."""
@@ -252,10 +249,10 @@ class Instance:
         if self.task is not None:
             self.task.report_progress(fraction)
             return
-        # After a restart the first report may be of what an earlier process has done.
-        began, done_before = self._first_report = self._first_report or (now, fraction)
-        pace = max(0.0, fraction - done_before) / (now - began) if now > began else 0.0
-        write_atomically(self._path_in_slot(FRACTION_DONE), b"%.6f %.9f\n" % (fraction, pace))
+        # Measure from the first report, which after a restart may include earlier work.
+        start, done_at_start = self._first_report = self._first_report or (now, fraction)
+        rate = max(0.0, fraction - done_at_start) / (now - start) if now > start else 0.0
+        write_atomically(self._path_in_slot(FRACTION_DONE), b"%.6f %.9f\n" % (fraction, rate))
 
     def save_checkpoint(self, state: Any) -> None:
         """Save *state*; see :func:`pyboinc_save_checkpoint`."""
@@ -275,9 +272,9 @@ class Instance:
                 f"pyboinc_send_trickle_up: {len(data)} bytes; {MAX_TRICKLE_BYTES} are the most, "
                 "for a few words: results are returned"
             )
-        # Clients paste it into their request, and servers read it as XML.
-        for character, name in ((b"&", b"&amp;"), (b"<", b"&lt;"), (b">", b"&gt;")):
-            data = data.replace(character, name)
+        # Escape the text: the client embeds it verbatim in a request that the server parses as XML.
+        for character, entity in ((b"&", b"&amp;"), (b"<", b"&lt;"), (b">", b"&gt;")):
+            data = data.replace(character, entity)
         data = b"<variety>pyboinc</variety>\n" + data
         if self.task is None:
             write_atomically(self._path_in_slot(TRICKLE_UP), data)
@@ -287,7 +284,7 @@ class Instance:
                 self.task.report_trickle_up()
 
     def _checkpoint_classes(self) -> Classes:
-        """Return the classes that a checkpoint may hold; these include the program's own."""
+        """Return the classes allowed in a checkpoint, which include those of ``__main__``."""
         return Classes({*self.classes.modules, "__main__"})
 
     def load_checkpoint(self) -> Any:
@@ -305,7 +302,7 @@ class Instance:
 
 
 def _checkpoint_header(data: bytes) -> bytes:
-    """Return the first line of the checkpoint *data*, by whose checksum a torn one is known."""
+    """Return the header line for checkpoint *data*, with a checksum to detect a torn write."""
     from zlib import crc32
 
     return b"PyBOINC checkpoint 1 %08x" % crc32(data)
@@ -315,7 +312,7 @@ _instance: Instance | None = None
 
 
 def begin(instance: Instance) -> None:
-    """Make *instance* the current one; the caller has to finish its task in the end."""
+    """Make *instance* the current one.  The caller is responsible for finishing its task."""
     global _instance
     _instance = instance
 
@@ -323,9 +320,9 @@ def begin(instance: Instance) -> None:
 def current() -> Instance:
     """Return the instance that this process computes.
 
-    A program that was started by hand begins it here.  The slot is that of the slave which has
-    started the program, or else the current directory, and the modules are those beside the
-    program.
+    If the program was started by hand, the first call creates the instance.  Its slot is that of
+    the parent slave, if there is one, or else the current directory.  Its classes come from the
+    modules next to the program.
     """
     if _instance is None:
         slot = os.environ.get(IN_SLOT) or os.getcwd()
@@ -339,9 +336,9 @@ def current() -> Instance:
 
 
 def connect_to_client(slot: str) -> Task | None:
-    """Return the connection to the BOINC client that has started this process; None if none has.
+    """Connect to the BOINC client that started this process; return None if there is none.
 
-    From now on the process does what the client says.
+    This locks the slot and starts a thread that handles the client's suspend and quit requests.
     """
     if not os.path.exists(slot + "/init_data.xml"):
         return None
@@ -355,37 +352,36 @@ def connect_to_client(slot: str) -> Task | None:
 
 
 def _finish_task() -> None:
-    """Tell the client that the task has finished, if there was an output."""
+    """Tell the client that the task has finished, provided that it returned an output."""
     instance = current()
     if instance.has_returned and instance.task is not None:
         instance.task.finish()
 
 
 def pyboinc_get_input() -> Any:
-    """Return the input object that the master gave to ``pyboinc_call``.
+    """Return the input object that the master passed to ``pyboinc_call``.
 
-    Called again, it returns the same object.  Raises
-    :class:`~pyboinc.errors.SlaveError` if there is no input here, and
-    :class:`~pyboinc.errors.RejectedResult` if it is not what a master wrote.
+    Repeated calls return the same object.  Raises :class:`~pyboinc.errors.SlaveError` if there is
+    no input file, and :class:`~pyboinc.errors.RejectedResult` if the file can not be decoded.
     """
     return current().get_input()
 
 
 def pyboinc_return_output(output: Any) -> None:
-    """Return *output* to the master; a slave does this once.
+    """Return *output* to the master.  A slave must call this exactly once.
 
-    Its class must be defined in a module that the master can import (``app_types.py``), not
-    in the slave program itself.  The slave may go on afterwards, to clean up; what it
-    returned counts only if it then ends without an error.
+    The output's class must be defined in a module that the master can import (``app_types.py``),
+    not in the slave program itself.  The slave may continue afterwards, for example to clean up,
+    but the output is used only if the slave then exits without an error.
 
-    Raises :class:`~pyboinc.errors.EncodeError` for what can not travel, and
-    :class:`~pyboinc.errors.SlaveError` if it is too big or the second output.
+    Raises :class:`~pyboinc.errors.EncodeError` if the output can not be serialised, and
+    :class:`~pyboinc.errors.SlaveError` if it is too large or an output was already returned.
     """
     current().return_output(output)
 
 
 def pyboinc_fraction_done(fraction: float) -> None:
-    """Say how much of the job is done, from 0.0 to 1.0; cheap enough for an inner loop.
+    """Report how much of the job is done, from 0.0 to 1.0; cheap enough for an inner loop.
 
     Raises :class:`~pyboinc.errors.SlaveError` for a negative number or NaN; more than 1.0
     counts as 1.0.
@@ -394,27 +390,27 @@ def pyboinc_fraction_done(fraction: float) -> None:
 
 
 def pyboinc_save_checkpoint(state: Any) -> None:
-    """Save *state*, so that this job goes on from here when the computer is restarted.
+    """Save *state*, so that the job can resume from it after a restart.
 
-    *state* may be anything that an output may be.  It replaces the state saved before, whole
-    or not at all.  A volunteer says how often the disk may be used: what comes sooner waits
-    in memory, and is written when the task is told to quit.
+    *state* may be any value that is allowed as an output.  It atomically replaces the previous
+    checkpoint.  Volunteers limit how often the disk is written; a checkpoint that comes too early
+    is held in memory, and written if the task is told to quit.
     """
     current().save_checkpoint(state)
 
 
 def pyboinc_send_trickle_up(text: str) -> None:
-    """Send *text* to the project while the job goes on: a few words, now and then.
+    """Send a short status *text* to the project while the job is still running.
 
-    The volunteer's client contacts the server for it, and brings only the last text since it did
-    so before: so send something every few minutes, not in an inner loop.
+    The volunteer's client contacts the server to deliver it, and delivers only the latest text
+    since its previous contact.  Call this every few minutes, not in an inner loop.
     Raises :class:`~pyboinc.errors.SlaveError` for more than 8192 bytes.
     """
     current().send_trickle_up(text)
 
 
 def pyboinc_load_checkpoint() -> Any:
-    """Return the state saved last, or None: at a job's first start, or if it is damaged."""
+    """Return the last saved state; None if there is no checkpoint or it is damaged."""
     return current().load_checkpoint()
 
 
@@ -432,12 +428,12 @@ def read(path: str) -> bytes:
 
 
 def write(path: str, data: bytes) -> None:
-    """Write *data* to the file *path*, in place of what it held."""
+    """Write *data* to the file *path*, replacing its content."""
     with open(path, "wb") as file:
         file.write(data)
 
 
 def write_atomically(path: str, data: bytes) -> None:
-    """Write the file *path* so that it is complete, or not there, after a crash of this process."""
+    """Write the file *path* so that a crash of this process never leaves it half written."""
     write(path + ".tmp", data)
     os.replace(path + ".tmp", path)

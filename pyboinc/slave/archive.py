@@ -1,4 +1,4 @@
-"""The signed archive of a slave's code, which volunteers check before they run it.
+"""The format and verification of a signed archive, the zip of code that volunteers run.
 
     pyboinc-slave 1
     key 0123456789abcdef
@@ -6,15 +6,14 @@
     {"format": "pyboinc-slave 1", "slave": "app_slave.py"}
     PK...
 
-Three lines tell who has signed.  Everything behind them is signed: one line of JSON that says how
-the archive is to be run, and the zip of :mod:`pyboinc.app.bundle`.  The signature is RSA PKCS#1
-v1.5 with SHA-256 (RFC 8017).  To check it, the only block that a valid signature can have is made,
-and compared as a whole.  Nothing in the signature is parsed: the forgeries of 2006 used padding
-that was parsed.
+The first three lines identify the signer.  Everything after them is signed: one line of JSON that
+names the program to run (the *slave*), and the zip made by :mod:`pyboinc.app.bundle`.  The
+signature is RSA PKCS#1 v1.5 with SHA-256 (RFC 8017).  Verification builds the expected padded block
+and compares it as a whole, because the forgeries of 2006 exploited verifiers that parsed padding.
 
-The project's key signs the archive (:mod:`pyboinc.app.signing`).  It may be on a computer without a
-network; the runtime of volunteers has the public key.  So somebody who takes over the project's
-server can run only code on volunteers' computers that was signed before.
+The project's private key (:mod:`pyboinc.app.signing`) may be kept offline; the runtime on
+volunteers' computers contains the public key.  An attacker who takes over the project's server can
+therefore make volunteers run only code that was already signed.
 """
 
 from __future__ import annotations
@@ -32,7 +31,6 @@ FORMAT = "pyboinc-slave 1"
 KEY_FORMAT = "pyboinc-public-key 1"
 
 MAX_SIGNED_BYTES = 100_000_000
-"""How large a signed archive may be."""
 
 MIN_KEY_BITS = 3072
 
@@ -45,11 +43,11 @@ _HEADER = re.compile(
     rb"\A" + FORMAT.encode() + rb"\nkey ([0-9a-f]{16})\nsignature ([0-9a-f]{2,2048})\n"
 )
 _SHA256_PREFIX = bytes.fromhex("3031300d060960864801650304020105000420")
-"""What PKCS#1 puts before a digest of SHA-256."""
+"""The DER header that PKCS#1 puts before a SHA-256 digest."""
 
 
 def key_id(public_key: str) -> str:
-    """Return the short name of the key whose text is *public_key*: 16 hexadecimal digits."""
+    """Return the id of *public_key*, given in text form: 16 hexadecimal digits of its hash."""
     return sha256(public_key.encode()).hexdigest()[:16]
 
 
@@ -61,8 +59,8 @@ def public_key_text(modulus: int) -> str:
 def modulus_of(public_key: str) -> int:
     """Return the modulus of a public key in its text form.
 
-    Raises :class:`~pyboinc.errors.RejectedArchive` for a text that is no key, or for a key
-    that is too short or has another exponent than 65537: with a small one signatures can be forged.
+    Raises :class:`~pyboinc.errors.RejectedArchive` if the text is not a key, the key has an
+    unsupported size, or its exponent is not 65537 (a small exponent allows forged signatures).
     """
     match = _PUBLIC_KEY.match(public_key)
     if match is None:
@@ -85,23 +83,23 @@ def modulus_of(public_key: str) -> int:
 
 
 def signed_part(zipped: bytes, slave: str) -> bytes:
-    """Return what is to be signed: how to run the archive *zipped*, and the archive."""
+    """Return the bytes to sign: a JSON line that names the *slave*, followed by *zipped*."""
     import json
 
     return json.dumps({"format": FORMAT, "slave": slave}).encode() + b"\n" + zipped
 
 
 def seal(signed: bytes, signature: bytes, public_key: str) -> bytes:
-    """Return the signed archive, made of its *signed* part and the *signature*."""
+    """Assemble a signed archive from its *signed* part and the *signature*."""
     header = f"{FORMAT}\nkey {key_id(public_key)}\nsignature {signature.hex()}\n"
     return header.encode() + signed
 
 
 def open_archive(data: bytes, public_key: str) -> tuple[dict[str, Any], bytes]:
-    """Return how the signed archive *data* is to be run, and the zip in it.
+    """Verify the signed archive *data*; return the fields of its JSON line, and its zip.
 
-    Raises :class:`~pyboinc.errors.RejectedArchive` unless the holder of the key has signed
-    exactly these bytes.  Before that is checked, only the header of *data* is read.
+    Raises :class:`~pyboinc.errors.RejectedArchive` unless exactly these bytes were signed with the
+    key.  Only the header is parsed before the signature is verified.
     """
     modulus = modulus_of(public_key)
     header = _HEADER.match(data)
@@ -117,7 +115,7 @@ def open_archive(data: bytes, public_key: str) -> tuple[dict[str, Any], bytes]:
             f"what runs here must be signed by {key_id(public_key)}"
         )
     signed = memoryview(data)[header.end() :]
-    if not _is_signature(signature, signed, modulus):
+    if not _is_valid_signature(signature, signed, modulus):
         raise RejectedArchive(
             f"the slave's archive is not what the key {signer} has signed: "
             "it was changed or damaged"
@@ -125,19 +123,19 @@ def open_archive(data: bytes, public_key: str) -> tuple[dict[str, Any], bytes]:
     return _split_signed_part(bytes(signed))
 
 
-def _is_signature(signature: str, signed: memoryview, modulus: int) -> bool:
-    """Say whether *signature*, in hexadecimal, is valid for *signed*."""
+def _is_valid_signature(signature: str, signed: memoryview, modulus: int) -> bool:
+    """Return whether the hexadecimal *signature* is valid for the bytes *signed*."""
     size = (modulus.bit_length() + 7) // 8
     number = int(signature, 16)
     if len(signature) != 2 * size or number >= modulus:
-        return False  # another spelling of the same number would be another archive
+        return False  # only one encoding is valid, so that a signed archive can not be altered
     digest = _SHA256_PREFIX + sha256(signed).digest()
     block = b"\x00\x01" + b"\xff" * (size - 3 - len(digest)) + b"\x00" + digest
     return pow(number, _EXPONENT, modulus).to_bytes(size, "big") == block
 
 
 def _split_signed_part(signed: bytes) -> tuple[dict[str, Any], bytes]:
-    """Split what has been signed into its fields and the zip."""
+    """Split the signed part into its JSON fields and the zip."""
     import json
 
     line, _, zipped = signed.partition(b"\n")

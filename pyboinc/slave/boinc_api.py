@@ -1,18 +1,18 @@
-"""BOINC's runtime interface for a slave, in pure Python: what libboinc_api does in C++.
+"""A pure Python equivalent of libboinc_api, through which a task talks to its BOINC client.
 
-A BOINC client starts a task in a *slot* directory and leaves there
+A *task* is one job on the client; the *slave* is the user's program that computes it.  The client
+starts a task in a *slot* directory, which contains:
 
-* ``init_data.xml``, what the task may want to know about itself;
-* for each input and output file a *soft link*: a small text file
-  ``<soft_link>../../projects/X/job_1_in</soft_link>``, for the output, too;
-* shared memory, on Linux and macOS the file ``boinc_mmap_file``: eight channels of 1,024 bytes,
-  each one message and a flag that says whether it is unread.
+* ``init_data.xml``, with information about the task;
+* a *soft link* for each input and output file, which is a small text file such as
+  ``<soft_link>../../projects/X/job_1_in</soft_link>``;
+* shared memory (on Linux and macOS the file ``boinc_mmap_file``): eight channels of 1,024 bytes,
+  each holding an "unread" flag and one message.
 
-The task tells its progress through the channel ``app_status`` and says that it is finished
-by the file ``boinc_finish_called``, the very last thing it writes.  What the client sends
-meanwhile (suspend, resume, quit, abort) is heard by :mod:`pyboinc.slave.client_orders`
-(BOINC api/boinc_api.cpp, lib/app_ipc.cpp).  What differs between operating systems is in
-:mod:`pyboinc.slave.posix` and :mod:`pyboinc.slave.windows`.
+The task reports progress on the channel ``app_status``, and signals completion by writing the file
+``boinc_finish_called`` last of all (BOINC api/boinc_api.cpp, lib/app_ipc.cpp).
+:mod:`pyboinc.slave.client_orders` handles the client's requests to suspend, resume, quit and abort.
+Platform-specific code is in :mod:`pyboinc.slave.posix` and :mod:`pyboinc.slave.windows`.
 """
 
 from __future__ import annotations
@@ -48,16 +48,19 @@ EXIT_TIME_EXCEEDED, EXIT_MEMORY_EXCEEDED = 197, 198
 """Exit statuses of a task that has exceeded a limit (``EXIT_TIME_LIMIT_EXCEEDED`` and so on)."""
 
 EXIT_STATUS_PREFIX = "pyboinc: exit status"
-"""What the last line of stderr begins with, before the number, if a slave has failed.
+"""Precedes the exit status on the last line of a failed slave's stderr.
 
-There is no such line if the status is 1, Python's own after an exception.
+The line is omitted for status 1, which Python uses after an uncaught exception.
 """
 
 SIGNAL_PREFIX = "pyboinc: ended by signal"
-"""What that line begins with, before the number, if a signal has ended the slave's process."""
+"""Precedes the signal number on the last line of stderr if a signal killed the slave."""
 
 SLOT_TIMEOUT_SECONDS = 35.0
-"""How long to wait for an earlier process of the task that is still in the slot."""
+"""How long to wait for a previous process of the task to release the slot."""
+
+_BUSY_SLOT_RETRY_SECONDS = 600
+_MIN_WORK_BUFFER_SECONDS = 180.0
 
 CHANNEL_SIZE = 1024
 CHANNELS = (
@@ -70,25 +73,23 @@ CHANNELS = (
     "trickle_up",
     "trickle_down",
 )
-"""The channels, in the order in which they lie in the shared memory."""
+"""The channels, in their order in shared memory."""
 
 DEFAULT_CHECKPOINT_SECONDS = 300
-"""The time between two checkpoints if the volunteer's preferences say 0, as in BOINC's API."""
+"""The checkpoint interval if the volunteer's preference is 0, as in BOINC's API."""
 
 _SOFT_LINK = re.compile(rb"\A\s*<soft_link>(.*?)</soft_link>")
 _PROJECT_FILE = re.compile(rb"\.\./\.\./projects/(?!\.)[^/\\:\0]+/(?!\.\.?\Z)[^/\\:\0]+")
 
 
 def resolve(name: str) -> str:
-    """Return the path of the file that the client calls *name*: a soft link's target.
+    """Return the target of the soft link *name*, or *name* itself if it is not a soft link.
 
-    The target is relative to where the link is.  For a file that is no soft link, or not there
-    yet, it is *name* itself.
+    The target is relative to the link's directory.  A missing file also resolves to *name*.
 
-    A client makes soft links to files of the project only.  But a project's server may have
-    an input file copied into the slot under any name, so one that is in the wrong hands could
-    hand out its own "soft link", to a file of the volunteer's.  Raises
-    :class:`~pyboinc.errors.SlaveError` for such a link.
+    A client only creates links into the project's directory.  However, a server can have an input
+    file copied into the slot under any name, so a compromised server could forge a link to one of
+    the volunteer's files.  Such a link raises :class:`~pyboinc.errors.SlaveError`.
     """
     try:
         with open(name, "rb") as file:
@@ -106,9 +107,9 @@ def resolve(name: str) -> str:
 
 
 def supervise_child(slot: str) -> None:
-    """Return in a child of this process, which is to run the slave in *slot*.
+    """Start a child process to run the slave in *slot*.  This function returns only in the child.
 
-    This process itself waits for the child's end, tells the client of it, and ends.
+    The parent waits for the child, reports its exit to the client, and exits.
     """
     task = Task(slot)
     status = system.run_child()
@@ -117,7 +118,7 @@ def supervise_child(slot: str) -> None:
 
 
 def _describe_exit(status: int) -> str:
-    """Return how a slave has ended, as :mod:`pyboinc.backends.client_stderr` reads it."""
+    """Describe a slave's exit in the format that :mod:`pyboinc.backends.client_stderr` parses."""
     if status < 0:
         return f"{SIGNAL_PREFIX} {-status}"
     if status > 0xFF:
@@ -126,13 +127,13 @@ def _describe_exit(status: int) -> str:
 
 
 class InitData:
-    """What the client tells a task about itself: fields of ``init_data.xml``, as text.
+    """The fields of ``init_data.xml``, the client's description of the task, as strings.
 
-    ``init_data["wu_name"]`` is "" if there is no such field.
+    A missing field reads as "".
     """
 
     def __init__(self, text: str) -> None:
-        # The user's own preferences are pasted in and may hold anything.
+        # The user's project preferences are embedded verbatim and may contain any tags.
         self._text = re.sub(
             r"<project_preferences>.*</project_preferences>", "", text, flags=re.DOTALL
         )
@@ -142,7 +143,7 @@ class InitData:
         return match.group(1).strip() if match else ""
 
     def number(self, field: str) -> float:
-        """Return *field* as a number; 0.0 if it is missing or not one."""
+        """Return *field* as a number; 0.0 if it is missing or not numeric."""
         try:
             return float(self[field])
         except ValueError:
@@ -150,15 +151,15 @@ class InitData:
 
 
 class Channels:
-    """The shared memory between client and task; either side may look at any time."""
+    """Message channels in memory shared with the client, which may access them at any time."""
 
     def __init__(self, memory: mmap) -> None:
         self._memory = memory
 
     def send(self, channel: str, text: str, overwrite: bool = False) -> None:
-        """Put *text* into *channel* if that is free, or if it is to *overwrite* what is there.
+        """Write *text* to *channel*, unless it holds an unread message and *overwrite* is false.
 
-        The flag is set after the text is whole, because the client may look at any time.
+        The flag is set last, so that the client never reads a partial new message.
         """
         start = CHANNELS.index(channel) * CHANNEL_SIZE
         data = text.encode()[: CHANNEL_SIZE - 2] + b"\0"
@@ -177,10 +178,10 @@ class Channels:
 
 
 class CriticalSection:
-    """A lock for work that must not be interrupted: the client's orders wait while it is held.
+    """A lock that defers the client's requests while work must not be interrupted.
 
-    If the client is gone, a process that takes the lock ends at once.  It must not write into the
-    slot any more, because the client may have started the task there again.
+    If the client has died, taking the lock exits the process immediately.  A new client may have
+    restarted the task in the same slot, so this process must no longer write there.
     """
 
     def __init__(self, task: Task) -> None:
@@ -197,10 +198,10 @@ class CriticalSection:
 
 
 class Task:
-    """This process as a task of the BOINC client whose slot is the directory *slot*.
+    """This process's connection to the BOINC client that started it in the directory *slot*.
 
-    Its CPU time includes that of earlier processes of the task.  If this process *is_child* of the
-    task, it reports nothing to the client.
+    The reported CPU time includes previous runs of the task.  *is_child* marks a subprocess of the
+    slave, which does not report status to the client.
     """
 
     def __init__(self, slot: str, is_child: bool = False) -> None:
@@ -212,6 +213,7 @@ class Task:
         self.process_group = system.ProcessGroup()
         self._earlier_cpu_time = self.checkpoint_cpu_time
         self._last_checkpoint = -float("inf")
+        # (function that writes the checkpoint, CPU time when it was requested)
         self._waiting_checkpoint: tuple[Callable[[], None], float] | None = None
         self._pid = None if is_child else os.getpid()
         self._parent_pid = system.parent_pid()
@@ -230,10 +232,10 @@ class Task:
             self.init_data = InitData(file.read())
 
     def lock_slot(self) -> None:
-        """Lock the slot; first wait until an earlier process of this task has left it.
+        """Lock the slot, waiting for any previous process of this task to release it.
 
-        There may be one whose client was killed, and that has not noticed yet.  If it stays, this
-        process ends, and the client starts it again later.
+        Such a process may not have noticed yet that its client was killed.  On timeout this process
+        exits, and asks the client to retry later.
         """
         deadline = time.monotonic() + SLOT_TIMEOUT_SECONDS
         while True:
@@ -242,10 +244,11 @@ class Task:
                 return
             except OSError:
                 if time.monotonic() > deadline:
-                    self.exit_temporarily(600, "another process of this task is still running")
+                    reason = "another process of this task is still running"
+                    self.exit_temporarily(_BUSY_SLOT_RETRY_SECONDS, reason)
                 time.sleep(0.1)
 
-    # -- what the task tells the client
+    # -- messages to the client
 
     def cpu_time(self) -> float:
         """Return the CPU time of this task so far, including children that have ended."""
@@ -261,11 +264,11 @@ class Task:
         self.report_status()
 
     def report_status(self, overwrite: bool = False) -> None:
-        """Tell the client how far the task is, if it has read what it was told before."""
+        """Report CPU time and progress.  An unread report is replaced only with *overwrite*."""
         if self._channels is None or os.getpid() != self._pid:
             return
-        # Always both times: the client takes a missing one as zero.  A fraction that is not
-        # known yet is left out, or a task that was started again would seem to begin anew.
+        # Both times are always sent, because the client reads a missing one as zero.  An unknown
+        # fraction is omitted, so that a restarted task does not appear to start from scratch.
         text = (
             f"<current_cpu_time>{self.cpu_time():.9e}</current_cpu_time>\n"
             f"<checkpoint_cpu_time>{self.checkpoint_cpu_time:.9e}</checkpoint_cpu_time>\n"
@@ -275,41 +278,42 @@ class Task:
         self._channels.send("app_status", text, overwrite)
 
     def report_trickle_up(self) -> None:
-        """Tell the client that there is a message to the project's server in the slot."""
+        """Tell the client that the slot holds a trickle-up message for the project's server."""
         if self._channels is not None:
             self._channels.send("trickle_up", "<have_new_trickle_up/>\n", overwrite=True)
 
-    # -- what the client tells the task
+    # -- messages and information from the client
 
     def receive(self, channel: str) -> str:
         """Take the client's message out of *channel*; return "" if there is none."""
         return "" if self._channels is None else self._channels.receive(channel)
 
     def pause(self, seconds: float) -> None:
-        """Let nothing of this task run for *seconds*, or until the client gives an order."""
+        """Pause all processes of this task for *seconds*, or until the client sends a request."""
         self.process_group.pause(seconds, self._memory_name, self._client_pid())
 
     def _client_pid(self) -> int:
         return int(self.init_data.number("client_pid"))
 
     def deadline(self) -> float:
-        """Return when the project no longer waits for this task; infinity if that is not known.
+        """Return the time at which the project stops waiting for this task; infinity if unknown.
 
-        The client gives the task an earlier deadline.  It subtracts the time for which it keeps
-        work in stock, at least three minutes, and, before BOINC 7, the time slice of a task.
+        The client reports an earlier deadline, so this adds back what the client subtracted: its
+        work buffer (at least three minutes) and, before BOINC 7, one scheduling time slice.
         """
         computation_deadline = self.init_data.number("computation_deadline")
         if computation_deadline <= 0:
             return float("inf")
-        stock = max(180.0, 86400 * self.init_data.number("work_buf_min_days"))
+        buffer_days = self.init_data.number("work_buf_min_days")
+        work_buffer = max(_MIN_WORK_BUFFER_SECONDS, 86400 * buffer_days)
         is_old = self.init_data.number("major_version") < 7
         time_slice = 60 * self.init_data.number("cpu_scheduling_period_minutes") if is_old else 0.0
-        return computation_deadline + stock + time_slice
+        return computation_deadline + work_buffer + time_slice
 
     def memory_limit_message(self) -> str | None:
-        """Return a message if the job takes more memory than it may.
+        """Return an error message if the job exceeds its memory limit, otherwise None.
 
-        As in the emulator, processes that the slave has started count, too.
+        As in the emulator, the slave's subprocesses count towards the limit.
         """
         limit = self.init_data.number("rsc_memory_bound")
         used = system.memory_used() if limit > 0 else 0
@@ -318,9 +322,9 @@ class Task:
         return f"memory limit {limit / 1e6:.0f} MB reached (it used {used / 1e6:.0f} MB)"
 
     def is_orphan(self) -> bool:
-        """Say whether the client, or the process that started this one, is gone."""
+        """Return whether the client or this process's parent has died."""
         if os.getpid() != self._pid:
-            return False  # it is a child of the slave
+            return False  # this is a subprocess of the slave
         client = self._client_pid()
         return system.parent_pid() != self._parent_pid or (
             client > 0 and not system.is_alive(client)
@@ -329,17 +333,16 @@ class Task:
     # -- checkpoints
 
     def time_to_checkpoint(self) -> bool:
-        """Say whether the volunteer's preferences allow a checkpoint now."""
+        """Return whether the volunteer's preferences allow a checkpoint now."""
         period = self.init_data.number("checkpoint_period")
         if self.init_data["checkpoint_period"] and period <= 0:
             period = DEFAULT_CHECKPOINT_SECONDS
         return time.monotonic() - self._last_checkpoint >= period
 
     def checkpoint(self, save: Callable[[], None]) -> None:
-        """Have *save* write a checkpoint, now or when the volunteer's preferences allow it.
+        """Call *save* to write a checkpoint now, if the volunteer's preferences allow it.
 
-        A checkpoint that waits is written when the client tells the task to quit.  A later one
-        takes its place.
+        Otherwise the checkpoint waits until a later one replaces it or the task is told to quit.
         """
         with self.critical:
             self._waiting_checkpoint = save, self.cpu_time()
@@ -353,32 +356,32 @@ class Task:
             self._waiting_checkpoint = None
             save()
             self._last_checkpoint = time.monotonic()
-            # When this changes, the client knows that the task can be restarted from here.
+            # A change of this value tells the client that the task can restart from this point.
             self.checkpoint_cpu_time = cpu_time
             self.report_status(overwrite=True)
 
-    # -- the end
+    # -- exiting
 
     def finish(self) -> None:
-        """Tell the client that the output is complete; this process must end at once.
+        """Tell the client that the output is complete.  The caller must exit immediately.
 
-        It no longer obeys the client.
+        The critical section is entered and never left, so the client's requests are now ignored.
         """
         self.critical.__enter__()
         self.report_status(overwrite=True)
         self._write_file(FINISHED_FILE, "0\n")
 
     def report_exit(self, status: int) -> int:
-        """Tell the client how the child that has run the slave has ended; return our exit status.
+        """Report the exit of the child that ran the slave; return this process's exit status.
 
-        *status* is the child's, or the number of a signal, below 0.  After errors a client keeps
-        away from the project, for hours after several, and so from everybody's jobs.  So if the
-        slave has failed, the client hears that all is done, only stderr says how, and the project's
-        validator sees that there is no output.  If the project's template says that there must be
-        one, the client itself calls that an error.
+        *status* is the child's exit status, or a negated signal number.  After task errors a client
+        backs off from the whole project, for hours after several, which delays everybody's jobs.
+        A failed slave is therefore reported as finished, with the details only in stderr, and the
+        project's validator detects the missing output.  If the project's template requires an
+        output, the client itself reports an error.
         """
         if status in (0, EXIT_ABORTED):
-            return status  # it has told the client itself, or has obeyed it
+            return status  # the child has already reported success, or aborted on request
         with self.critical:
             try:
                 output = self.resolve("out")
@@ -388,11 +391,11 @@ class Task:
                     os.write(2, f"\n{_describe_exit(status)}\n".encode())
                 self.finish()
             except (OSError, SlaveError):
-                return status & 0xFF  # then the client has to be told
+                return status & 0xFF  # fall back to reporting an error to the client
         return 0
 
     def exit_temporarily(self, seconds: int, reason: str) -> NoReturn:
-        """End this process; the client starts the task again after so many *seconds*."""
+        """Exit, and ask the client to restart the task after *seconds*."""
         self._write_file(TEMPORARY_EXIT_FILE, f"{seconds}\n{reason}\n")
         os._exit(0)
 

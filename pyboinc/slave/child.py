@@ -1,9 +1,9 @@
-"""Lets a new interpreter that a slave has started by ``multiprocessing`` be a part of the slave.
+"""Sets up the ``multiprocessing`` children of a slave (the user's program that computes a job).
 
-With the start methods "spawn" and "forkserver" such a process first imports the main program by
-name.  For a slave that name begins with the name of this module, which is imported first therefore.
-The rest of the name says where the program is (:func:`pyboinc.slave.program.name_for_children`).
-So the process finds the slave's modules, and reads the same input.
+With the start methods "spawn" and "forkserver", a child first imports the main program by name.  A
+slave's name is a submodule of this module, so Python imports this module first.  The rest of the
+name encodes the program's location (:func:`pyboinc.slave.program.name_for_children`), which lets
+the child find the slave's modules and read the same input.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import ModuleType
 
-__path__: list[str] = []  # Python looks for a module in here only if there is one
+__path__: list[str] = []  # makes this module a package, so that Python looks for submodules
 
 
 class Finder:
-    """Finds a slave's main program by its name for children, and lets this process join it."""
+    """An import finder that locates the slave's main program from its encoded module name."""
 
     @staticmethod
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a slave's program; None for all others (import's protocol)."""
+        """Set this process up and return the program's spec; None for any other module."""
         package, _, encoded_path = name.rpartition(".")
         if package != __name__:
             return None
@@ -44,7 +44,7 @@ class Finder:
 
 
 def join(program: Program, slot: str) -> None:
-    """Let this process have the input of the slave in *slot*, which runs *program*."""
+    """Give this process access to the input of the slave that runs *program* in *slot*."""
     task = None
     if os.path.exists(slot + "/init_data.xml"):
         from pyboinc.slave.boinc_api import Task

@@ -1,17 +1,17 @@
-"""Obeys the BOINC client while the slave computes: its orders are suspend, resume, quit and abort.
+"""Handles the BOINC client's orders (suspend, resume, quit, abort) while a job is running.
 
-A thread looks for orders ten times a second.  It needs Python's lock for that, so it sees nothing
-while C code of the slave holds the lock.
+A thread polls for orders ten times a second.  It needs the GIL, so it is blocked while C code in
+the *slave* (the user's program) holds the GIL.
 
-When a task is *suspended*, it must not use the processor at all: neither by threads in C code nor
-by processes that the slave has started.  The client sends a message, and no SIGSTOP.  So the thread
-stops all of them, itself included, for a short nap, and then looks for another order
-(``ProcessGroup`` in :mod:`pyboinc.slave.posix` and :mod:`pyboinc.slave.windows`).
+A *suspended* task must not use the CPU at all, even in native threads or subprocesses.  The client
+only sends a message, not SIGSTOP.  The thread therefore stops all of the task's processes, itself
+included, for a short nap, and then polls again (``ProcessGroup`` in :mod:`pyboinc.slave.posix` and
+:mod:`pyboinc.slave.windows`).
 
-*Quit* means: end now, and go on later from the checkpoint.  *Abort* means: end, the result is not
-wanted any more.  Both wait until files are written
-(:class:`pyboinc.slave.boinc_api.CriticalSection`).  If the client or the process that has started
-this one is gone, nobody waits for the result, and the process ends at once.
+*Quit* means exit now and resume later from the checkpoint.  *Abort* means exit, because the result
+is no longer wanted.  Both wait for file writes to finish
+(:class:`pyboinc.slave.boinc_api.CriticalSection`).  If the client or the parent process has died,
+nobody is waiting for the result, and the process exits immediately.
 """
 
 from __future__ import annotations
@@ -30,27 +30,27 @@ if TYPE_CHECKING:
     from pyboinc.slave.boinc_api import Task
 
 POLL_SECONDS = 0.1
-"""The time between two looks for an order."""
+"""The interval between polls for an order."""
 
 REPORT_SECONDS = 1.0
-"""The time between two reports of CPU time, and between two looks whether the client lives."""
+"""The interval between status reports, and between checks that the client is alive."""
 
 SHORTEST_NAP_SECONDS, LONGEST_NAP_SECONDS = 0.2, 1.6
-"""How long a suspended task sleeps between two looks for an order."""
+"""How long a suspended task sleeps between polls."""
 
 THROTTLE_SECONDS = 5.0
-"""After so long a suspension, each nap is twice as long as the one before.
+"""After a suspension has lasted this long, the naps start to double in length.
 
-Until then it may soon be over: a client that limits the use of the processor suspends tasks for a
-few seconds, again and again.
+A shorter suspension may end soon: a client throttles CPU use by repeatedly suspending tasks for a
+few seconds.
 """
 
 OVERDUE_TASK_SECONDS = 86_400.0
-"""How long a task may take if it begins after its deadline: the clock may be wrong."""
+"""The time allowed for a task that starts after its deadline, as the clock may be wrong."""
 
 
 class Watcher:
-    """The thread that obeys the client of *task*."""
+    """A background thread that carries out the client's orders and enforces *task*'s limits."""
 
     def __init__(self, task: Task) -> None:
         self._task = task
@@ -70,13 +70,13 @@ class Watcher:
             self.poll()
 
     def poll(self) -> None:
-        """Obey an order if there is one; end if the client is gone."""
+        """Handle a pending order; periodically report status and check the client and limits."""
         task = self._task
-        task.receive("heartbeat")  # it only tells that the client is there; see is_orphan
+        task.receive("heartbeat")  # discarded: is_orphan() detects a dead client instead
         order = task.receive("process_control_request")
         if "<reread_app_info/>" in order:
             self._reread_init_data()
-        self._obey(order)
+        self._exit_if_ordered(order)
         if "<suspend/>" in order:
             with task.critical:
                 self._stay_suspended()
@@ -89,9 +89,9 @@ class Watcher:
             self._check_limits(now)
 
     def _check_limits(self, now: float) -> None:
-        """End this process if it takes too much memory, or if it has missed its deadline.
+        """Exit if the task exceeds its memory limit or has missed its deadline.
 
-        A client does not do that for a task that has begun.
+        The client does not do this for a task that has already started.
         """
         reason, status = self._task.memory_limit_message(), EXIT_MEMORY_EXCEEDED
         if reason is None and now > self._deadline:
@@ -102,14 +102,13 @@ class Watcher:
                 sys.stderr.write(f"{reason}\n")
                 self._flush_and_exit(status)
 
-    def _obey(self, order: str) -> None:
-        """End this process if *order* is to quit or to abort."""
+    def _exit_if_ordered(self, order: str) -> None:
         if "<quit/>" in order:
             with self._task.critical:
                 try:
                     self._task.save_waiting_checkpoint()
                 except OSError:
-                    pass  # a full disk: the checkpoint before it is still there
+                    pass  # for example a full disk; the previous checkpoint is still intact
                 self._flush_and_exit(0)
         if "<abort/>" in order:
             with self._task.critical:
@@ -120,11 +119,11 @@ class Watcher:
             try:
                 stream.flush()
             except (AttributeError, OSError, ValueError):
-                pass  # closed, replaced or None: the slave's own affair
+                pass  # the slave closed the stream, replaced it, or set it to None
         self._exit(status)
 
     def _exit(self, status: int) -> NoReturn:
-        """End this process now, and what the slave has started with it."""
+        """Exit immediately, and terminate the slave's subprocesses."""
         self._task.process_group.end()
         os._exit(status)
 
@@ -132,10 +131,10 @@ class Watcher:
         try:
             self._task.read_init_data()
         except OSError:
-            pass  # what was read before still holds
+            pass  # keep the data that was read earlier
 
     def _stay_suspended(self) -> None:
-        """Let no process of this task run until the client sends ``<resume/>``."""
+        """Keep all processes of this task paused until the client sends ``<resume/>``."""
         nap, slept = SHORTEST_NAP_SECONDS, 0.0
         order = ""
         while "<resume/>" not in order:
@@ -147,4 +146,4 @@ class Watcher:
                 self._exit(0)
             self._task.receive("heartbeat")
             order = self._task.receive("process_control_request")
-            self._obey(order)
+            self._exit_if_ordered(order)

@@ -6,7 +6,7 @@ from types import CodeType
 
 
 def names_in(code: CodeType) -> set[str]:
-    """Return the names that *code* and the functions in it use; what it imports is among them."""
+    """Return the global, attribute and import names used by *code* and its nested functions."""
     names = set(code.co_names)
     for constant in code.co_consts:
         if isinstance(constant, CodeType):

@@ -1,7 +1,7 @@
-"""Warns of files that calls have written on a volunteer's computer, because nobody gets them.
+"""Warns about files that a job writes on a volunteer's computer, since they are not sent back.
 
-A function that was written for a pool of processes may write its results into a folder.  When the
-function is tried, the master shows this warning before the first job is sent.
+A function written for a local process pool may save its results to files.  The submitting program
+shows this warning when it tries the function out, before it sends the first job.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MAX_FILES_SHOWN = 3
 
 
 def files_in(directory: str) -> list[str]:
-    """Return the names of the files in *directory*, except hidden ones, caches and logs."""
+    """Return the relative paths of files under *directory*, except hidden, cache and log files."""
     files = []
     for parent, folders, names in os.walk(directory):
         folders[:] = sorted(name for name in folders if name[0] != "." and name != "__pycache__")
@@ -29,7 +29,7 @@ def files_in(directory: str) -> list[str]:
 
 
 def report_new_files(directory: str, files_before: Container[str]) -> None:
-    """Print on stderr which files in *directory* are not among *files_before*."""
+    """Print a warning on stderr about the files in *directory* that are not in *files_before*."""
     new_files = [name for name in files_in(directory) if name not in files_before]
     if new_files:
         not_shown = len(new_files) - _MAX_FILES_SHOWN
@@ -39,4 +39,4 @@ def report_new_files(directory: str, files_before: Container[str]) -> None:
                 f"wrote {', '.join(new_files[:_MAX_FILES_SHOWN])}{more}, {STAYS_THERE}\n"
             )
         except (AttributeError, OSError, ValueError):
-            pass  # closed, replaced or None: the function's own affair
+            pass  # the user's function closed stderr, replaced it, or set it to None

@@ -1,10 +1,10 @@
-"""Lets a slave import its master's file without beginning a master.
+"""Lets a slave (the program that computes a job) import the master (the one that submits jobs).
 
-At home the file runs as a program: it reads its arguments and data files, and calls
-``pyboinc_master``.  In a slave this call fails, and reading may fail, too.  Such an error ends only
-the statement in which it happens, and the next ones run.  Those behind the call of
-``pyboinc_master`` mostly handle results.  So of these only the ones run that define functions,
-classes or constants, or import something.
+The master's file is written to run as a program: it reads its arguments and data files, and calls
+``pyboinc_master``.  In a slave that call fails, and the reading may fail too.  Such an error skips
+only the failing top-level statement, and execution continues with the next.  The statements after
+``pyboinc_master`` mostly process results, so from there on only imports and definitions of
+functions, classes and constants are executed.
 """
 
 from __future__ import annotations
@@ -33,24 +33,26 @@ _FUTURE_FLAGS = sum(
 
 
 def run_rest(module: ModuleType, code: CodeType, error: BaseException) -> None:
-    """Run the rest of *module*, a master's file, after its *code* has ended with *error*."""
+    """Execute the rest of *module*, a master's file, after its *code* raised *error*."""
     path, failed_line = code.co_filename, _line_of(code, error)
-    has_begun_master = _handle_error(module, failed_line, error)
+    is_past_master_call = _handle_error(module, failed_line, error)
     for statement in ast.parse(read(path)).body:
-        if statement.lineno <= failed_line or (has_begun_master and not _is_definition(statement)):
+        if statement.lineno <= failed_line or (
+            is_past_master_call and not _is_definition(statement)
+        ):
             continue
         tree = ast.Module([statement], [])
         compiled = compile(tree, path, "exec", code.co_flags & _FUTURE_FLAGS, dont_inherit=True)
         try:
             exec(compiled, module.__dict__)
-        except (Exception, SystemExit, NoMasterHere) as next_error:  # noqa: BLE001  # as the first
-            has_begun_master = has_begun_master or _handle_error(
+        except (Exception, SystemExit, NoMasterHere) as next_error:  # noqa: BLE001  # any user error
+            is_past_master_call = is_past_master_call or _handle_error(
                 module, statement.lineno, next_error
             )
 
 
 def _handle_error(module: ModuleType, line: int, error: BaseException) -> bool:
-    """Mark *module* as a master if *error* says so, otherwise print the error; return which."""
+    """Mark *module* and return True if it called ``pyboinc_master``; else print *error*."""
     if isinstance(error, NoMasterHere):
         setattr(module, MASTER_MARK, True)
         return True
@@ -70,7 +72,7 @@ def _line_of(code: CodeType, error: BaseException) -> int:
 
 
 def _is_definition(statement: ast.stmt) -> bool:
-    """Say whether *statement* defines a function, a class or a constant, or imports something."""
+    """Return whether *statement* is an import, or defines a function, class or constant."""
     if isinstance(statement, (ast.Assign, ast.AnnAssign)):
         return not any(isinstance(node, (ast.Call, ast.Await)) for node in ast.walk(statement))
     return isinstance(statement, _DEFINING_STATEMENTS)

@@ -1,8 +1,8 @@
-"""Lists the plain variables that the user's modules have in this process.
+"""Records the plain variables of the user's modules, to detect values that slaves do not get.
 
-A slave reads a module from its file, so it does not see what the program has set there.  The first
-slave on this computer writes down what it has, and the master compares that with its own variables
-(``master/module_comparison.py``).  Volunteers' computers write nothing.
+A *slave* (the process that computes a job) imports each module from its file, so it does not see
+what the *master* (the submitting program) assigned at run time.  The first local slave records its
+variables, and ``master/module_comparison.py`` compares them.  Volunteers' computers record nothing.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 
 _PLAIN_TYPES = (bool, int, float, str, list, tuple, dict)
 
-_writer = Repr()
-"""Writes only the beginning of what is large."""
+_short_repr = Repr()
+"""Abbreviates large values."""
 
-_writer.maxlist = _writer.maxtuple = _writer.maxdict = 100
-_writer.maxstring = _writer.maxother = 200
-_BEGINNINGS = ("0", "0.0", "''", "[]", "{}", "()")
-"""Counters and caches begin like this, and slaves have their own."""
+_short_repr.maxlist = _short_repr.maxtuple = _short_repr.maxdict = 100
+_short_repr.maxstring = _short_repr.maxother = 200
+_INITIAL_VALUES = ("0", "0.0", "''", "[]", "{}", "()")
+"""Typical initial values of counters and caches, which are expected to differ in a slave."""
 
 
 def plain_variables(module: ModuleType) -> dict[str, str]:
-    """Return plain variables of *module*, and of its classes and objects, as texts by name."""
+    """Return the reprs of the plain variables of *module*, its classes and instances, by name."""
     texts = {
-        name: _writer.repr(item)
+        name: _short_repr.repr(item)
         for name, item in _variables(module)
         if type(item) in _PLAIN_TYPES and "__" not in name
     }
-    # Objects without a text of their own have their address.
+    # Default reprs contain an address, which differs between processes.
     return {name: text for name, text in texts.items() if " at 0x" not in text}
 
 
@@ -48,44 +48,44 @@ def _variables(module: ModuleType) -> Iterator[tuple[str, Any]]:
         try:
             cls = value if isinstance(value, type) else type(value)
             attributes = dict(vars(value)) if cls.__module__ == module.__name__ else {}
-        except Exception:  # noqa: BLE001  # of the user's class; or it has slots
+        except Exception:  # noqa: BLE001  # user code may raise anything; slots have no __dict__
             continue
         for attribute, item in attributes.items():
             yield f"{name}.{attribute}", item
 
 
 def write_variables(notes: int, master_mark: str) -> None:
-    """Write the variables that the slave may read in its modules into the open file *notes*.
+    """Write the module variables that the slave may read, as JSON, to the descriptor *notes*.
 
-    A master's module has the attribute *master_mark*.
+    The master's own module is recognised by the attribute named *master_mark*.
     """
     main = sys.modules["__main__"]
     path = getattr(main, "__file__", None)
     if path is None:
-        return  # a call of a pool, in a notebook
+        return  # a pool's job that was submitted from a notebook
     folder = os.path.join(os.path.dirname(path), "")
-    found = {}
+    variables_by_module = {}
     for module_name, module in list(sys.modules.items()):
         if module is not main and str(getattr(module, "__file__", "")).startswith(folder):
-            # Of a master a slave uses only what it imports from there.
-            holders = [main] if hasattr(module, master_mark) else [main, module]
-            names = set(vars(main)).union(*map(_names_read, holders))
-            found[module_name] = {
+            # From the master's module, only the names that the slave itself uses are relevant.
+            readers = [main] if hasattr(module, master_mark) else [main, module]
+            names = set(vars(main)).union(*map(_names_read, readers))
+            variables_by_module[module_name] = {
                 name: text
                 for name, text in plain_variables(module).items()
                 if name.rpartition(".")[2] in names
-                and text not in _BEGINNINGS
-                and folder not in f"{text[:-1]}/"  # a path, which is another one in each place
+                and text not in _INITIAL_VALUES
+                and folder not in f"{text[:-1]}/"  # local paths are expected to differ
             }
-    os.write(notes, json.dumps(found).encode() + b"\n")
+    os.write(notes, json.dumps(variables_by_module).encode() + b"\n")
 
 
-def _names_read(holder: Any) -> set[str]:
-    """Return the names that the functions in the module or class *holder* use."""
+def _names_read(namespace: Any) -> set[str]:
+    """Return the names that the functions in the module or class *namespace* use."""
     names: set[str] = set()
-    for value in list(vars(holder).values()):
+    for value in list(vars(namespace).values()):
         if isinstance(value, FunctionType):
             names |= names_in(value.__code__)
-        elif isinstance(value, type) and not isinstance(holder, type):
+        elif isinstance(value, type) and not isinstance(namespace, type):
             names |= _names_read(value)
     return names

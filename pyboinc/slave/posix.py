@@ -1,4 +1,7 @@
-"""What a task needs from Linux and macOS; :mod:`pyboinc.slave.windows` has the same for Windows."""
+"""Process control for a BOINC task on Linux and macOS; `windows` has the same interface.
+
+The *slave* is the user's program, and the *slot* is the directory in which the client runs it.
+"""
 
 from __future__ import annotations
 
@@ -19,19 +22,19 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 def parent_pid() -> int:
-    """Return the number of the process that started this one; it changes if that is gone."""
+    """Return the id of the parent process, which changes when the parent dies."""
     return os.getppid()
 
 
 def run_child() -> int | None:
-    """Start a child of this process, and return None there: it is to run the slave.
+    """Fork a child to run the slave, and return None in the child.
 
-    Here return how the child has ended: its exit status, or the number of a signal, below 0.
-    Nothing of the slave outlives either process.
+    In the parent, wait and return the child's exit status, or its negated signal number.  When
+    either process exits, the slave's remaining processes are killed.
     """
     parent = os.getpid()
     if os.getpgrp() != parent:
-        os.setpgid(0, 0)  # a volunteer may end the client with Ctrl+C, which is not for us
+        os.setpgid(0, 0)  # do not receive a Ctrl+C that is meant for the client
     from_parent, to_child = os.pipe()
     child = os.fork()
     if child == 0:
@@ -42,18 +45,18 @@ def run_child() -> int | None:
     try:
         os.killpg(child, signal.SIGKILL)
     except OSError:
-        pass  # nothing that the slave has started is left
+        pass  # none of the slave's subprocesses is left
     if os.WIFEXITED(status):
         return os.WEXITSTATUS(status)
-    time.sleep(1)  # if all processes of the computer are being ended, this one is, too
+    time.sleep(1)  # during a system shutdown, get killed too instead of reporting a failure
     return -os.WTERMSIG(status)
 
 
 def _die_with_parent(parent: int, from_parent: int) -> None:
-    """Have Linux kill this process and its group when nobody can write to *from_parent* any more.
+    """Have Linux kill this process group when the parent's end of the pipe *from_parent* closes.
 
-    They may be in C code, where nothing else stops them.  On macOS only the thread that obeys the
-    client sees that the parent is gone.
+    This works even while the processes are busy in C code.  On macOS, only the thread in
+    `client_orders` notices that the parent has died.
     """
     os.setpgid(0, 0)
     if sys.platform == "linux":
@@ -65,18 +68,18 @@ def _die_with_parent(parent: int, from_parent: int) -> None:
 
 
 def shared_memory(slot: str, name: str, size: int) -> mmap:
-    """Return the memory that a task in *slot* shares with its client.
+    """Map the file in *slot* that the task shares with its client; *name* is for Windows only.
 
-    It is a file there, and *name* is for Windows.  Raises ``FileNotFoundError`` if there is none.
+    Raises ``FileNotFoundError`` if there is no such file.
     """
-    from mmap import mmap  # each slave of the emulator would carry it along
+    from mmap import mmap  # imported late, because slaves in the emulator do not need it
 
     with open(os.path.join(slot, "boinc_mmap_file"), "r+b") as file:
         return mmap(file.fileno(), size)
 
 
 def lock(path: str) -> None:
-    """Take the lock file *path* until this process ends; ``OSError`` if another process has it."""
+    """Lock the file *path* until this process exits; ``OSError`` if another process holds it."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o666)
     try:
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -91,14 +94,14 @@ def is_alive(process: int) -> bool:
     except ProcessLookupError:
         return False
     except PermissionError:
-        pass  # there it is, and it is another user's
+        pass  # the process exists, but belongs to another user
     return True
 
 
 def memory_used(process: int | None = None) -> int:
-    """Return the bytes of memory that *process*, or this one, and its descendants have now.
+    """Return the resident bytes of *process* (by default this one) and its descendants.
 
-    It is 0 where that can't be told (macOS).
+    Returns 0 on systems without /proc, such as macOS.
     """
     process = os.getpid() if process is None else process
     try:
@@ -122,32 +125,32 @@ def children(process: int) -> list[int]:
 
 
 def children_by_search(process: int) -> Iterator[int]:
-    """As :func:`children`, for kernels without CONFIG_PROC_CHILDREN."""
+    """Like :func:`children`, but scans /proc; for kernels without CONFIG_PROC_CHILDREN."""
     for name in os.listdir("/proc") if os.path.isdir("/proc") else ():
         if name.isdigit():
             try:
                 with open(f"/proc/{name}/stat", "rb") as file:
-                    # The command's name may hold anything, so count from its end.
+                    # The command name may contain anything, so parse from its closing parenthesis.
                     fields = file.read().rpartition(b")")[2].split()
             except OSError:
-                continue  # it has just ended
+                continue  # the process has just exited
             if int(fields[1]) == process:
                 yield int(name)
 
 
 class ProcessGroup:
-    """This process and those that the slave starts: they are paused and ended together."""
+    """This process and the slave's subprocesses, which are paused and terminated together."""
 
     def __init__(self) -> None:
-        self._group = 0
-        self._shells_cpu_time = 0.0  # of the shells that `pause` has started: not the task's
+        self._group = 0  # the process group id, or 0 if this process does not lead a group
+        self._shells_cpu_time = 0.0  # used by the shells of `pause`; not counted for the task
 
     def create(self) -> None:
-        """Make a process group, to which all belong that this process starts from now on."""
+        """Start a new process group, which all future subprocesses inherit."""
         try:
             os.setpgid(0, 0)
         except PermissionError:
-            pass  # it has a group, as the leader of a session
+            pass  # a session leader already has its own group
         if os.getpgrp() == os.getpid():
             self._group = os.getpid()
 
@@ -162,15 +165,14 @@ class ProcessGroup:
         )
 
     def pause(self, seconds: float, name: str, client: int) -> None:
-        """Pause all of them for so many *seconds*; *name* and *client* are for Windows.
+        """Pause the group for *seconds*; *name* and *client* are for Windows only.
 
-        This thread is paused, too.  So a shell stops the whole process group, and wakes it up.  (A
-        fork of this process could not do that: libraries have handlers for a fork, which would run
-        in the middle of their work.)
+        The calling thread is paused too, so a separate shell stops and resumes the group.  A fork
+        would not do, because it would run libraries' fork handlers in the middle of their work.
         """
         target = -self._group if self._group else os.getpid()
-        # The shell does both, one after the other, and has ended when we go on: whenever each
-        # of its signals reaches us, none of them can come too late.
+        # One shell sends both signals in order, and has exited before we continue.  However the
+        # signals are delayed, no stray signal can therefore arrive afterwards.
         shell = self._shell(
             f"exec 2> /dev/null; kill -s STOP -- {target}; sleep {seconds:.1f} || sleep 2; "
             f"kill -s CONT -- {target}"
@@ -179,15 +181,15 @@ class ProcessGroup:
             _, _, usage = os.wait4(shell, 0)
             self._shells_cpu_time += usage.ru_utime + usage.ru_stime
         except ChildProcessError:
-            pass  # the slave waits for any child, and this was one
+            pass  # the slave was waiting for any child, and reaped the shell
 
     def end(self) -> None:
-        """Have the slave's processes killed in a second; this process ends by itself."""
+        """Schedule the group to be killed in one second; the caller exits by itself."""
         if self._group:
             try:
                 self._shell(f"sleep 1; kill -s KILL -- -{self._group} 2> /dev/null")
             except OSError:
-                pass  # the client does the same, if there is one
+                pass  # the client, if there is one, also kills them
 
     def _shell(self, script: str) -> int:
         """Start a shell that runs *script*, outside of this process group."""

@@ -1,9 +1,9 @@
-"""Unpacks, compiles and runs a slave program with its local modules.
+"""Unpacks, compiles and runs a *slave*, the user's program that computes one job.
 
-An archive is a zip of the slave program and of the local modules that it imports.
-:func:`unpack` makes files of it, once, so that ``__file__``, tracebacks, ``inspect`` and data files
-beside a module work as they do at home.  :class:`Program` runs these files.  A process that runs
-the same program in many forks of itself compiles it only once.
+An *archive* is a zip of the slave and the local modules that it imports.  :func:`unpack` extracts
+it once, so that ``__file__``, tracebacks, ``inspect`` and data files next to a module work as they
+do on the author's computer.  :class:`Program` runs the extracted files.  A process that runs the
+same program in many forks compiles it only once.  The *master* is the program that submits jobs.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any, BinaryIO
 
 PACKAGE_FILE = ".package"
-"""The file of an archive with the name of the package that has the slave's modules at home."""
+"""The archive member that names the package containing the slave on the author's computer."""
 
 SEARCH_PATH_FILE = ".searched"
-"""The file of an archive with the other directories in which modules are searched at home."""
+"""The archive member that lists additional directories to search for modules."""
 
 OUTSIDE_FOLDER = ".outside"
-"""The folder of an archive with digests of files that the slave uses at home, but no host has."""
+"""The archive folder with digests of files that the slave uses locally but that are not sent."""
 
 PARTS_FOLDER = ".parts"
-"""The folder of an archive with everything that calls of a pool need."""
+"""The archive folder with everything that the jobs of an ``Executor`` need."""
 
 SLAVE_NAMES = frozenset(
     [
@@ -49,24 +49,23 @@ SLAVE_NAMES = frozenset(
 """The functions that a slave imports from pyboinc."""
 
 _MAX_COPY_BYTES = 1 << 20
-"""A slave gets a copy of a data file up to this size; of a larger one it gets a link."""
+"""Data files up to this size are copied into the working directory; larger ones are linked."""
 
 _ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
-"""Permissions that shared files get on Windows, which can't remove read-only files."""
+"""Unpacked files are made writable on Windows, which can not delete read-only files."""
 
 _TYPES_MODULE = "app_types"
 _READ_ERRORS = (SyntaxError, ValueError, OSError)
 
 
 class _Loader(SourceFileLoader):
-    """Loads a module of the archive; its code may have been compiled before."""
+    """Loads a module of the archive, and caches its compiled code."""
 
     def __init__(self, name: str, path: str) -> None:
         super().__init__(name, path)
         self.compiled: CodeType | None = None
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """Return the compiled module."""
         if self.compiled is None:
             self.compiled = compile_file(self.path)
         return self.compiled
@@ -79,10 +78,10 @@ class _Loader(SourceFileLoader):
 
 
 def _run_module(module: ModuleType, code: CodeType) -> None:
-    """Run the *code* of *module*; if that is a master's file, without beginning a master."""
+    """Execute *code* in *module*.  If the module is a master, skip the statements that fail."""
     try:
         exec(code, module.__dict__)
-    except (Exception, SystemExit, NoMasterHere) as error:  # whatever a master does first
+    except (Exception, SystemExit, NoMasterHere) as error:  # a master's set-up may raise anything
         if not isinstance(error, NoMasterHere) and "pyboinc_master" not in names_in(code):
             raise
         from pyboinc.slave.masters_file import run_rest
@@ -91,22 +90,22 @@ def _run_module(module: ModuleType, code: CodeType) -> None:
 
 
 class _MainSpec(ModuleSpec):
-    """The spec of a slave's ``__main__``; *parent* is its package, which its name does not tell."""
+    """The spec of a slave's ``__main__``, whose *parent* package is not part of its name."""
 
     parent: str | None = None
 
 
 def name_for_children(directory: str, slave: str) -> str:
-    """Return the name by which a new interpreter of ``multiprocessing`` imports the program."""
+    """Return the module name under which ``multiprocessing`` children import the program."""
     return "pyboinc.slave.child." + os.fsencode(f"{directory}//{slave}").hex()
 
 
 class Program:
     """A slave program and its local modules, unpacked in *directory*.
 
-    *slave* is the program's path relative to *directory*.  While the program is installed, Python
-    finds its modules through this object, which has their ``specs`` ready.  Raises
-    ``OSError`` if *directory* can not be listed.
+    *slave* is the program's path relative to *directory*.  While installed, this object is an
+    import finder that serves the modules from ``specs``.  Raises ``OSError`` if *directory* can not
+    be listed.
     """
 
     def __init__(self, directory: str, slave: str) -> None:
@@ -123,7 +122,7 @@ class Program:
             self.specs.update(_specs(folder))
         self._import_path = list(dict.fromkeys([os.path.dirname(self.path), directory, *folders]))
         modules = [name for name, spec in self.specs.items() if spec.origin != self.path]
-        # With the directories: a master that reads the output finds modules in them, too.
+        # The search path is included, because the master needs it to decode the output.
         self.classes = Classes([*modules, *search_path])
         self._main_spec = self._make_main_spec()
         self.data_files = _data_files(self)
@@ -139,7 +138,7 @@ class Program:
         return main
 
     def prepare(self) -> None:
-        """Compile all modules; an error is left for the slave, which shows it."""
+        """Compile all modules in advance.  Errors are ignored here and raised again on import."""
         for name, spec in self.specs.items():
             try:
                 if isinstance(spec.loader, _Loader):
@@ -148,7 +147,7 @@ class Program:
                 pass
 
     def install(self) -> None:
-        """Prepare this process for the program, without running any code of the user's."""
+        """Prepare this process for the program, without running any user code."""
         self.main.__dict__.update(__file__=self.path, __builtins__=builtins, __cached__=None)
         self.main.__spec__ = self._main_spec
         self.main.__package__ = self._main_spec.parent  # for the slave's relative imports
@@ -162,7 +161,7 @@ class Program:
             pass  # execute() raises it again
         sys.modules["__main__"] = self.main
         sys.argv[:] = [self.path]
-        sys.path[:0] = self._import_path  # also for what starts processes in its own way
+        sys.path[:0] = self._import_path  # for libraries that start processes in their own way
         sys.meta_path.insert(0, self)
 
     def uninstall(self) -> None:
@@ -172,7 +171,7 @@ class Program:
         sys.meta_path.remove(self)
 
     def execute(self) -> None:
-        """Run the slave as ``__main__``, and let its exceptions pass."""
+        """Run the slave as ``__main__``; its exceptions propagate."""
         if self.code is None:
             self.code = compile_file(self.path)
         if self.needs_names:
@@ -184,10 +183,9 @@ class Program:
             exec(f"from {_TYPES_MODULE} import *", namespace)
 
     def add_builtins_for_child(self) -> None:
-        """Make the names that the program uses without importing them available in all modules.
+        """Put the names that the program uses without importing them into ``builtins``.
 
-        This is for child processes: ``multiprocessing`` imports the program into a module that it
-        makes itself.
+        A ``multiprocessing`` child needs this, because it creates the program's module itself.
         """
         if "pyboinc" not in names_in(compile_file(self.path)):
             _add_slave_functions(builtins.__dict__)
@@ -196,7 +194,7 @@ class Program:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a module of the archive; None for all others (import's protocol)."""
+        """Return the spec of a module in the archive, or None (the import finder protocol)."""
         return self._main_spec if name == self._main_spec.name else self.specs.get(name)
 
 
@@ -207,12 +205,12 @@ def _add_slave_functions(namespace: dict[str, Any]) -> None:
 
 
 def _raise(error: OSError) -> None:
-    """Raise *error*: ``os.walk`` would take a directory that can not be listed for an empty one."""
+    """Raise *error*; by default ``os.walk`` silently skips a directory that it can not list."""
     raise error
 
 
 def _specs(directory: str, package: Sequence[str] = ()) -> Iterator[tuple[str, ModuleSpec]]:
-    """Yield name and spec of each module in *directory*, which is that of a *package* if given."""
+    """Yield (name, spec) for each module under *directory*, with *package* as the name's prefix."""
     for folder, folders, files in os.walk(directory, onerror=_raise):
         folders[:] = [name for name in folders if name.isidentifier()]
         relative = os.path.relpath(folder, directory)
@@ -231,7 +229,7 @@ def _specs(directory: str, package: Sequence[str] = ()) -> Iterator[tuple[str, M
 
 
 def _specs_in_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]:
-    """Yield the modules of *directory* by their full names, if it is a package at home."""
+    """Yield (qualified name, spec) for each module, if *directory* was originally a package."""
     try:
         package = read(os.path.join(directory, PACKAGE_FILE)).decode().split(".")
     except FileNotFoundError:
@@ -247,7 +245,7 @@ def _specs_in_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]:
 
 
 def _search_path(directory: str) -> list[str]:
-    """Return the folders in *directory* that are searched for modules, too, each with a slash."""
+    """Return the additional module folders in *directory*, each with a trailing slash."""
     try:
         return read(os.path.join(directory, SEARCH_PATH_FILE)).decode().split("\n")
     except FileNotFoundError:
@@ -255,7 +253,7 @@ def _search_path(directory: str) -> list[str]:
 
 
 def _is_installed(name: str) -> bool:
-    """Say whether this computer has the package *name*."""
+    """Return whether the package *name* is installed."""
     from importlib.util import find_spec
 
     try:
@@ -267,8 +265,8 @@ def _is_installed(name: str) -> bool:
 def _data_files(program: Program) -> list[str]:
     """Return the paths of the data files of *program*, relative to its directory, sorted.
 
-    These are all files that are no modules, and modules whose file name is in a source: the program
-    may start one as another program.
+    These are all files other than modules, plus any module whose file name appears in the source
+    code, because the program may run that file as a subprocess.
     """
     modules = {spec.origin for spec in program.specs.values()} | {program.path}
     data: list[str] = []
@@ -289,10 +287,10 @@ def _data_files(program: Program) -> list[str]:
 def place_data(program: Program, directory: str) -> None:
     """Put the data files of *program* into *directory*, the working directory of a slave.
 
-    At home a slave names a file by its path relative to the job directory or to its own folder.
-    So here a file can be found by both names.  Files that are there already stay.  Small files are
-    copies, which the slave may change; larger ones are links to the read-only files that jobs
-    share.  Raises ``OSError`` on a full disk.
+    A slave may refer to a file relative to the archive's root or to the slave's own folder, so the
+    file is placed under both names.  Existing files are kept.  Small files are copied, and the
+    slave may modify them; larger ones are links to read-only files that jobs share.  Raises
+    ``OSError`` if the disk is full.
     """
     parents = [""]
     for folder in program.slave.split("/")[:-1]:
@@ -306,25 +304,25 @@ def place_data(program: Program, directory: str) -> None:
 
 
 def copy_or_link(source: str, target: str) -> None:
-    """Make the file *target* a copy of *source*, or a link to it, unless it is there."""
+    """Copy a small *source* to *target*, or link a large one, unless *target* exists."""
     if os.path.exists(target):
         return
     status = os.stat(source)
     temporary = target + ".pyboinc.tmp"
     try:
         os.makedirs(os.path.dirname(target), exist_ok=True)
-        _discard(temporary)  # of a slave that was killed here
+        _discard(temporary)  # left over if an earlier slave was killed at this point
         if status.st_size > _MAX_COPY_BYTES:
             try:
                 os.symlink(source, temporary)
-            except OSError:  # Windows allows it only to some users
+            except OSError:  # on Windows, only some users may create symlinks
                 pass
         if not os.path.lexists(temporary):
             write(temporary, read(source))
             os.chmod(temporary, status.st_mode | 0o200)
         os.replace(temporary, target)
     except (FileExistsError, NotADirectoryError):
-        pass  # the slave has a file where there would be a folder
+        pass  # the slave created a file in the place of a parent directory
 
 
 def compile_file(path: str) -> CodeType:
@@ -332,12 +330,11 @@ def compile_file(path: str) -> CodeType:
 
 
 def unpack(archive: str | BinaryIO, directory: str) -> None:
-    """Unpack the zip *archive* into *directory*, except files that are already there.
+    """Extract the zip *archive* into *directory*, skipping files that are already up to date.
 
-    Files are read-only, because jobs share them, and executable if they were at home.  Several
-    processes may do this at the same time.  One that is killed leaves a file
-    ``.unpacked.PID.tmp`` beside *directory*.  Raises
-    :class:`~pyboinc.errors.ConfigurationError` if the archive is no archive.
+    Files are read-only, because jobs share them, and keep their executable bit.  Several processes
+    may unpack concurrently.  A killed process may leave ``.unpacked.PID.tmp`` next to *directory*.
+    Raises :class:`~pyboinc.errors.ConfigurationError` if the archive can not be extracted.
     """
     import zipfile
 
@@ -345,7 +342,7 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
         with zipfile.ZipFile(archive) as members:
             for member in members.infolist():
                 if not member.is_dir() and not member.filename.startswith(OUTSIDE_FOLDER + "/"):
-                    executable = member.external_attr >> 16 & 0o100
+                    executable = member.external_attr >> 16 & 0o100  # the high half is st_mode
                     mode = 0o555 if executable else 0o444
                     _unpack_file(
                         directory, member.filename, members.read(member), mode | _ADDED_PERMISSIONS
@@ -362,7 +359,7 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
 
 
 def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
-    """Make the file *name* of an archive in *directory*, unless it is there with this content."""
+    """Write the member *name* atomically into *directory*, unless it already has this content."""
     parts = name.split("/")
     if not all(parts) or {".", ".."} & set(parts) or "\\" in name or "\0" in name:
         raise ValueError(f"a member named {name!r}")
@@ -373,10 +370,10 @@ def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
                 os.chmod(path, mode)
             return
     except OSError:
-        pass  # not there yet, or not as it should be
+        pass  # missing or unreadable: write it
     os.makedirs(os.path.dirname(path), exist_ok=True)
     temporary = os.path.join(os.path.dirname(directory), f".unpacked.{os.getpid()}.tmp")
-    _discard(temporary)  # read-only, if an earlier process with our number was killed here
+    _discard(temporary)  # a killed process with the same pid may have left a read-only file
     try:
         write(temporary, data)
         os.chmod(temporary, mode)
@@ -390,4 +387,4 @@ def _discard(path: str) -> None:
     try:
         os.unlink(path)
     except OSError:
-        pass  # it was not even made, or stays: an earlier error is the one to be shown
+        pass  # best effort; this must not mask an earlier error

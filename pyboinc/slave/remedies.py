@@ -1,4 +1,8 @@
-"""Gives advice for errors that a program has only as a slave, because something is missing."""
+"""Suggests fixes for errors that occur only because a program runs as a slave.
+
+A *slave* computes one job away from the author's files, packages and terminal.  The advice is
+appended to the last line of its traceback.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +17,14 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 _SYSTEM_FOLDERS = tuple(
     f"/{name}/" for name in ("bin", "dev", "etc", "lib", "opt", "proc", "sys", "usr")
 )
-"""Folders of the system and of installed programs: their files are never sent."""
+"""Files in these system folders are never sent with a job, so no advice mentions them."""
 
 
 def remedy(error: BaseException, folders: Sequence[str], is_function: bool = False) -> str | None:
-    """Return advice for *error* if the program has it only as a slave.
+    """Return advice for *error* if running as a slave explains it, otherwise None.
 
-    *folders* are that of the slave's archive, and its first working directory.  *is_function*: an
-    ``Executor`` has called a function.
+    *folders* is (the unpacked archive, the initial working directory).  *is_function* is true if
+    the error comes from a function called by an ``Executor`` rather than from a slave program.
     """
     not_found = _missing_file_error(error)
     if not_found is not None:
@@ -80,7 +84,7 @@ def why_no_input() -> str:
 
 
 def _how_to_send(missing: str, is_function: bool) -> str:
-    """Return how a slave gets the *missing* file; its name is relative if that is possible."""
+    """Return advice on sending the file *missing*, a relative path where possible, with the job."""
     if os.path.isabs(missing) or missing.startswith(os.pardir):
         program = "script" if is_function else "slave"
         advice = (
@@ -90,7 +94,7 @@ def _how_to_send(missing: str, is_function: bool) -> str:
         if os.path.isabs(missing):
             return advice
         return f"{advice}; or give its absolute path, which only slaves on your own computer find"
-    if is_function:  # its other calls mostly name other files of the folder
+    if is_function:  # suggest the whole folder: other calls probably use other files in it
         missing = os.path.dirname(missing) or missing
         include = f"Executor(include=[{missing!r}])"
     else:
@@ -104,16 +108,16 @@ def _how_to_send(missing: str, is_function: bool) -> str:
 
 
 def _missing_file_error(error: BaseException | None) -> FileNotFoundError | None:
-    """Return the error of a missing file that is *error* or has caused it."""
+    """Return *error*, or the nearest of its causes, that is a ``FileNotFoundError``; or None."""
     while error is not None and not isinstance(error, FileNotFoundError):
         error = error.__cause__ or _replaced_error(error)
     return error
 
 
 def _replaced_error(error: BaseException) -> BaseException | None:
-    """Return the error that a function had caught when it raised *error* instead.
+    """Return the exception that was being handled in the frame that raised *error*, or None.
 
-    If *error* comes from another function, which the handler has called, it has its own causes.
+    An error raised deeper down, in a function called by the handler, is considered unrelated.
     """
     caught = None if error.__suppress_context__ else error.__context__
     raised_at = _last_frame(error)
@@ -123,7 +127,7 @@ def _replaced_error(error: BaseException) -> BaseException | None:
 
 
 def _last_frame(error: BaseException) -> TracebackType | None:
-    """Return the part of the traceback where *error* was raised, if it has one."""
+    """Return the innermost traceback entry of *error*, or None if it has no traceback."""
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next
@@ -131,7 +135,7 @@ def _last_frame(error: BaseException) -> TracebackType | None:
 
 
 def _missing_command(error: FileNotFoundError) -> str | None:
-    """Return the program that ``subprocess`` could not start; None if this is another error."""
+    """Return the command that ``subprocess`` could not start; None for any other error."""
     trace = _last_frame(error)
     if trace is None or trace.tb_frame.f_code.co_name not in ("_execute_child", "_posix_spawn"):
         return None
@@ -148,7 +152,7 @@ def _how_to_write(error: FileNotFoundError) -> str | None:
     from traceback import extract_tb
 
     lines = [frame.line or "" for frame in extract_tb(error.__traceback__)]
-    if not re.search(r"""["'][wax][bt+]*["']""", "\n".join(lines)):
+    if not re.search(r"""["'][wax][bt+]*["']""", "\n".join(lines)):  # a write mode, such as "wb"
         return None
     return (
         f"there is no folder {os.path.dirname(name)}: a slave has a directory of its own, which is "
@@ -157,7 +161,7 @@ def _how_to_write(error: FileNotFoundError) -> str | None:
 
 
 def _how_to_call(command: str) -> str | None:
-    """Return advice for starting the program *command*; None if it is a file that was not sent."""
+    """Return advice on starting *command*; None if it is simply a file that was not sent."""
     if os.path.exists(command):
         return (
             f"{command} is there, but not what its first line names: it must be the path of an "
@@ -174,16 +178,16 @@ def _how_to_call(command: str) -> str | None:
 
 
 def _users_file_name(error: FileNotFoundError, folders: Sequence[str]) -> str | None:
-    """Return the name of the missing file if it is one of the user's.
+    """Return the name of the missing file, or None if it is a system file.
 
-    If it is in or beside one of *folders*, the name is relative: programs may make absolute paths
-    of the current directory or their own, as ``Path(__file__).resolve().parent.parent / "data"``.
+    A path in or next to one of *folders* is made relative, because programs often derive absolute
+    paths from these folders, as in ``Path(__file__).resolve().parent.parent / "data"``.
     """
     name = error.filename
     if not isinstance(name, (str, bytes)):
         import re
 
-        # numpy and others have it only in their message
+        # numpy and some other libraries give the name only in the message
         match = re.search(r"^(.+) not found|'(.+?)'", str(error))
         name = (match.group(1) or match.group(2)) if match else "FILE"
     name = os.fsdecode(name)

@@ -1,11 +1,12 @@
-"""Run one slave program of an archive in the current directory, and see it end well.
+"""Runs a *slave*, the user's program that computes one job, from a zip archive of its code.
 
     python -m pyboinc.slave.runner ARCHIVE SLAVE [MAX_OUTPUT]
 
-The exit status is 0 only if the slave returned an output and ended without an error.  Otherwise
-stderr has the reason; a traceback has the slave's own frames, and none of ours.  Threads are
-joined, ``atexit`` handlers run and stdio is flushed.  But the interpreter is not torn down, so
-``__del__`` is not called for objects that still exist.
+The current directory is the job's *slot*, which holds its input and output.  The exit status is 0
+only if the slave returned an output and exited without an error.  Otherwise stderr gives the
+reason, and a traceback shows only the slave's own frames.  Threads are joined, ``atexit`` handlers
+run and stdio is flushed, but the interpreter is not torn down, so ``__del__`` is not called for
+objects that still exist.
 """
 
 from __future__ import annotations
@@ -37,18 +38,18 @@ PROGRAM = "program"
 def run(program: Program) -> int:
     """Run the installed *program* in its slot; return its exit status (0..255).
 
-    0 means that it returned an output and ended well; a BOINC client, if there is one, knows that.
+    0 means that it returned an output without error.  Any BOINC client has then been notified.
     """
     ending = "ended"
     instance = slave.current()
     try:
-        os.makedirs(instance.files, exist_ok=True)  # it is there if this job was begun before
+        os.makedirs(instance.files, exist_ok=True)  # already exists after a restart
         os.chdir(instance.files)
         place_data(program, instance.files)
         try:
             program.execute()
         finally:
-            stdout.send_rest()  # before the message about its end
+            stdout.send_rest()  # so that its output precedes any error message
         status = 0
     except SystemExit as exit_:
         status = _exit_status(exit_)
@@ -69,14 +70,14 @@ def run(program: Program) -> int:
     try:
         sys.stderr.flush()
     except (AttributeError, OSError, ValueError):
-        pass  # closed, replaced or None: the slave's own affair
+        pass  # the slave closed stderr, replaced it, or set it to None
     if instance.task is not None and status == 0:
         instance.task.finish()
     return status
 
 
 def _exit_status(exit_: SystemExit) -> int:
-    """Return the exit status that the interpreter would make of *exit_*."""
+    """Return the exit status that the interpreter would use for *exit_*."""
     code = exit_.code
     if code is None:
         return 0
@@ -87,16 +88,16 @@ def _exit_status(exit_: SystemExit) -> int:
 
 
 def _join_threads() -> None:
-    """Wait for the slave's threads, as the interpreter does at its end."""
+    """Wait for the slave's threads, as the interpreter does at shutdown."""
     threading: Any = sys.modules["threading"]
     threading._shutdown()
 
 
-def _print_error(error: BaseException, directory: str, files: str) -> None:
-    """Print *error* as the interpreter would, without our frames and with short file names.
+def _print_error(error: BaseException, program_directory: str, working_directory: str) -> None:
+    """Print *error* as the interpreter would, but without PyBOINC's frames or long paths.
 
-    If the program has failed because it is a slave, the last line says what to do.  For example, a
-    file that was not found may be beside the slave at home.
+    If the error is due to running as a slave, for example a file that was not sent with the job,
+    advice is appended to the last line.
     """
     error.__traceback__ = _without_our_frames(error.__traceback__)
     if sys.excepthook is not sys.__excepthook__:
@@ -108,8 +109,8 @@ def _print_error(error: BaseException, directory: str, files: str) -> None:
         message = sys.stderr.getvalue()
     finally:
         sys.stderr = stderr
-    message = message.replace(directory + os.sep, "")
-    advice = remedy(error, (directory, files))
+    message = message.replace(program_directory + os.sep, "")
+    advice = remedy(error, (program_directory, working_directory))
     if advice:
         message = f"{message.rstrip()} ({advice})\n"
     stderr.write(message)
@@ -118,12 +119,12 @@ def _print_error(error: BaseException, directory: str, files: str) -> None:
 def _without_our_frames(trace: TracebackType | None) -> TracebackType | None:
     """Return *trace* without the frames of this library and of the import machinery."""
     frames = []
-    # Not by `__file__`: in a self-contained program the code has other names than the files.
+    # Not `__file__`: in a self-contained executable it differs from the names in code objects.
     package = os.path.dirname(os.path.normpath(_print_error.__code__.co_filename))
     library = os.path.dirname(package) + os.sep
     while trace is not None:
         name = trace.tb_frame.f_code.co_filename
-        path = os.path.normpath(name)  # a client starts us as ../../projects/...
+        path = os.path.normpath(name)  # a client starts this program as ../../projects/...
         if not path.startswith(library) and not name.startswith("<frozen importlib"):
             frames.append(trace)
         trace = trace.tb_next

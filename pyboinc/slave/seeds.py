@@ -1,8 +1,8 @@
-"""Notes the seeds of a slave's random numbers, for the first jobs on this computer.
+"""Records the random seeds of the first local jobs, to detect jobs that share a seed.
 
-If a slave seeds its generator with a constant, all jobs draw the same numbers, and no result shows
-that.  So the emulated project has a file for these notes, which the master reads
-(``master/seed_comparison.py``).  Volunteers' computers have no such file.
+If a job seeds its generator with a constant, all jobs draw the same numbers, and nothing in the
+results reveals it.  The emulator therefore provides a file for these records, which
+``master/seed_comparison.py`` reads.  Volunteers' computers have no such file.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 
 
 def note_seeds(notes: int, job_input: bytes) -> None:
-    """Append a line to the open file *notes* for each generator that the slave has now.
+    """Write one line to the file descriptor *notes* for each distinct seed in this process.
 
-    The line also has a checksum of *job_input*, because the same job may be done twice.
+    Each line includes a checksum of *job_input*, because the same job may run twice.
     """
     digests = {_seed_digest(generator) for generator in _generators()}
     checksum = crc32(job_input)
@@ -32,7 +32,7 @@ def note_seeds(notes: int, job_input: bytes) -> None:
 
 
 def _generators() -> list[Any]:
-    """Return the generators of modules, and those in local variables of running functions."""
+    """Return the global generators, and those reachable from locals on the call stack."""
     values = [generator_of_module("random"), generator_of_module("numpy")]
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
@@ -44,12 +44,12 @@ def _generators() -> list[Any]:
 def _seed_digest(generator: Any) -> bytes:
     """Return a digest that is the same for generators with the same seed.
 
-    Older kinds don't keep their seed.  Their state is digested instead, of which most stays the
-    same until some hundred numbers were drawn.
+    Mersenne Twister generators do not keep their seed, so their state is hashed instead.  Apart
+    from the position, that state changes only once every few hundred numbers.
     """
-    if hasattr(generator, "getstate"):  # of the module random
+    if hasattr(generator, "getstate"):  # random.Random; [:-1] drops the position
         seed: Any = generator.getstate()[1][:-1]
-    elif hasattr(generator, "initial_seed"):  # of torch
+    elif hasattr(generator, "initial_seed"):  # torch.Generator
         seed = generator.initial_seed()
     elif hasattr(generator, "get_state"):  # numpy's RandomState
         seed = generator.get_state(legacy=False)["state"]["key"].tolist()

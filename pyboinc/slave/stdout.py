@@ -1,7 +1,7 @@
-"""Sends what a slave prints to stderr, because hosts report only that.
+"""Redirects a job's stdout to stderr, because BOINC clients report only stderr.
 
-A program may print without end, and would fill the volunteer's disk.  So after the first megabyte
-only the end is kept, and written when the slave has ended.
+Endless output would fill the volunteer's disk.  After the first megabyte, therefore, only the tail
+is kept, and it is written when the job ends.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from typing import Any
 
 MAX_FIRST_BYTES = 1 << 20
-"""How much is written to stderr at once."""
+"""How many bytes are passed on to stderr immediately."""
 
 LAST_BYTES = 1 << 14
-"""How much of the end is kept if there is more."""
+"""How many bytes of the tail are kept beyond that."""
 
 
 class _ToStderr(io.RawIOBase):
@@ -30,18 +30,17 @@ class _ToStderr(io.RawIOBase):
         super().__init__()
         self._first_bytes_left = MAX_FIRST_BYTES
         self._last_bytes = b""
-        self._left_out = 0
+        self._dropped_bytes = 0
 
     def writable(self) -> bool:
-        """Return True: ``io`` asks before it writes."""
         return True
 
     def fileno(self) -> int:
-        """Return the descriptor that programs started by the slave get for their stdout."""
+        """Return the descriptor that subprocesses should use as their stdout."""
         return 1
 
     def write(self, data: Any) -> int:
-        """Write the first *data* to stderr, and keep the end of the rest."""
+        """Write *data* to stderr up to the limit, and buffer the tail of the rest."""
         written = bytes(data)
         first, rest = written[: self._first_bytes_left], written[self._first_bytes_left :]
         self._first_bytes_left -= len(first)
@@ -53,18 +52,18 @@ class _ToStderr(io.RawIOBase):
         return len(written)
 
     def _drop_middle(self) -> None:
-        self._left_out += max(0, len(self._last_bytes) - LAST_BYTES)
+        self._dropped_bytes += max(0, len(self._last_bytes) - LAST_BYTES)
         self._last_bytes = self._last_bytes[-LAST_BYTES:]
 
     def send_end(self) -> None:
-        """Write the end that was kept, and how much was left out before it."""
+        """Write the buffered tail, preceded by the number of bytes that were dropped."""
         if not self._last_bytes:
             return
         self._drop_middle()
-        if self._left_out:
-            _write_to_stderr(b"\n[... %d bytes left out ...]\n" % self._left_out)
+        if self._dropped_bytes:
+            _write_to_stderr(b"\n[... %d bytes left out ...]\n" % self._dropped_bytes)
         _write_to_stderr(self._last_bytes)
-        self._last_bytes, self._left_out = b"", 0
+        self._last_bytes, self._dropped_bytes = b"", 0
 
 
 def _write_to_stderr(data: bytes) -> None:
@@ -72,11 +71,11 @@ def _write_to_stderr(data: bytes) -> None:
         while data:
             data = data[os.write(2, data) :]
     except OSError:
-        pass  # a full disk: only texts are lost, and no result
+        pass  # for example a full disk; losing log text must not fail the job
 
 
 def send_to_stderr() -> None:
-    """Let everything that this process prints from now on go to stderr."""
+    """Redirect ``sys.stdout`` to stderr."""
     sys.stdout = io.TextIOWrapper(
         _ToStderr(),
         encoding="utf-8",
@@ -87,11 +86,11 @@ def send_to_stderr() -> None:
 
 
 def send_rest() -> None:
-    """Write what was printed and is still kept: before an error is shown, and at the end."""
+    """Flush stdout and write its buffered tail; called before an error message and at exit."""
     try:
         sys.stdout.flush()
         raw_file = sys.stdout.buffer
     except (AttributeError, OSError, ValueError):
-        return  # closed, replaced or None: the slave's own affair
+        return  # the program closed stdout, replaced it, or set it to None
     if isinstance(raw_file, _ToStderr):
         raw_file.send_end()

@@ -1,19 +1,19 @@
 """Runs a job on a volunteer's computer, if its code was signed with the project's key.
 
-A BOINC client starts this program, the main program of the app version that ``pyboinc build``
-makes, in a slot with two files: ``slave.zip``, the signed archive of the slave's code
-(:mod:`pyboinc.slave.archive`), and ``in``.  Without a client it does the same in any directory
-that has them, and leaves ``out`` there:
+This is the main program of the app version that ``pyboinc build`` creates.  A BOINC client starts
+it in a *slot* directory with two files: the input ``in``, and ``slave.zip``, the signed archive
+(:mod:`pyboinc.slave.archive`) of the user's program, the *slave*.  It also runs without a client,
+in any directory with these files, and writes ``out`` there:
 
     cd somewhere_with_slave.zip_and_in
     pyboinc_1.0_x86_64-pc-linux-gnu
 
-The public key is inside what ``pyboinc build`` made.  A job's command line, its input and the
-names of its files come from the project's server and are signed by nobody.  So the command
-line is not looked at, the input is read by the safe loader, and what is unpacked is cleared
-first: a server may have put files there.
+The public key is built into the executable.  A job's command line, input and file names come from
+the project's server and are not signed.  The command line is therefore ignored, the input is read
+by the safe loader, and the target directory is cleared before unpacking, because a server could
+have planted files there.
 
-In a checkout, and for tests, the key may lie in a file:
+In a source checkout and in tests, the key can be read from a file:
 
     python -m pyboinc.slave.volunteer --public-key FILE
 """
@@ -37,12 +37,12 @@ if TYPE_CHECKING:
     from typing import NoReturn
 
 RETRY_SECONDS = 600
-"""When a client tries the task again if the disk has no room for the slave's code now."""
+"""The delay before the client retries a task whose code could not be unpacked (a full disk)."""
 
 THREAD_COUNT_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 """Environment variables for the number of threads of numerical libraries.
 
-A client starts a task for each core that it may use, so each task is to use one core.
+A client starts one task per available core, so each task should use a single thread.
 """
 
 ARCHIVE = "slave.zip"
@@ -52,8 +52,8 @@ ARCHIVE = "slave.zip"
 def run(public_key: str) -> int:
     """Run the job in the current directory; return the exit status of its slave.
 
-    Raises :class:`~pyboinc.errors.RejectedArchive`, before anything of it is run, unless
-    the holder of *public_key* has signed the slave's code.
+    Raises :class:`~pyboinc.errors.RejectedArchive`, before running any of the slave's code, unless
+    the archive's signature matches *public_key*.
     """
     slot = os.getcwd()
     for name in THREAD_COUNT_VARIABLES:
@@ -70,7 +70,7 @@ def run(public_key: str) -> int:
     except (OSError, ConfigurationError) as error:
         cause = error if isinstance(error, OSError) else error.__cause__
         if task is None or not isinstance(cause, OSError) or cause.errno == errno.EINVAL:
-            raise  # EINVAL: a file has a name that this system will never allow
+            raise  # retrying will not help; EINVAL means a file name that this system forbids
         task.exit_temporarily(RETRY_SECONDS, f"can not unpack the slave's archive: {cause}")
     return slave_runner.start(slot, fields["slave"], task)
 
@@ -89,7 +89,7 @@ def _read_archive(path: str) -> bytes:
 
 
 def _clear(directory: str) -> None:
-    """Remove whatever lies where the archive is to be unpacked."""
+    """Remove *directory*, or the file or link that is in its place."""
     from shutil import rmtree
 
     if os.path.isdir(directory) and not os.path.islink(directory):
@@ -99,10 +99,10 @@ def _clear(directory: str) -> None:
 
 
 def main(public_key: str) -> NoReturn:
-    """Run the job in the current directory, and end this process.
+    """Run the job in the current directory, and exit.
 
-    Under a client a child of this process runs it, and this one tells the client how that has
-    ended, also if it has crashed.  The command line is ignored.
+    Under a client, the job runs in a child process, so that this process can report its outcome
+    even after a crash.  The command line is ignored.
     """
     try:
         if os.path.exists("init_data.xml"):

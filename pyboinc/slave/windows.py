@@ -1,7 +1,7 @@
-"""What a task needs from Windows; :mod:`pyboinc.slave.posix` has the same for Linux and macOS.
+"""Process control for a BOINC task on Windows; `posix` has the same interface.
 
-The launcher that has started this Python (``launcher.c``) holds the slot's lock, and all that the
-slave starts is in one job object with this process.
+The launcher (``launcher.c``) starts this interpreter and locks the *slot*, the task's directory.
+This process and all subprocesses of the *slave*, the user's program, share one Windows job object.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ _QUERY_INFORMATION = 0x1000  # PROCESS_QUERY_LIMITED_INFORMATION
 _SNAP_PROCESSES = 2  # TH32CS_SNAPPROCESS
 _WAIT_TIMEOUT = 0x102
 _ACCESS_DENIED = 5
+_BASIC_ACCOUNTING = 1  # JobObjectBasicAccountingInformation
+_SECONDS_PER_TICK = 1e-7
 
 _kernel = ctypes.WinDLL("kernel32", use_last_error=True)
 _kernel.OpenFileMappingW.restype = ctypes.c_void_p
@@ -34,22 +36,22 @@ _kernel.K32GetProcessMemoryInfo.argtypes = [ctypes.c_void_p, ctypes.c_void_p, ct
 
 
 def parent_pid() -> int:
-    """Return 0: this process ends with the launcher, so it need not look whether that is there."""
+    """Return a constant: this process dies with the launcher, so there is no parent to watch."""
     return 0
 
 
 def run_child() -> int | None:
     """Return None in the process that is to run the slave.
 
-    If that has failed, the launcher starts another one, to tell the client.  There return how the
-    slave has ended: its exit status, or the number of Windows' exception.
+    If the slave fails, the launcher starts a second process to inform the client.  In that process,
+    return the slave's exit status or Windows exception code.
     """
     status = os.environ.get("PYBOINC_SLAVE_ENDED")
     return None if status is None else int(status)
 
 
 def shared_memory(slot: str, name: str, size: int) -> mmap.mmap:
-    """Return the memory that a task in *slot* shares with its client, which calls it *name*.
+    """Map the shared memory that the client created as *name*; *slot* is for POSIX only.
 
     Raises ``FileNotFoundError`` if there is none.
     """
@@ -57,7 +59,7 @@ def shared_memory(slot: str, name: str, size: int) -> mmap.mmap:
 
 
 def _full_memory_name(name: str) -> str:
-    """Return the name by which Windows has the shared memory *name*."""
+    """Return the name of the Windows file mapping for the shared memory *name*."""
     for full_name in (f"Global\\shm_{name}", f"shm_{name}"):  # the first if the client is a service
         handle = _kernel.OpenFileMappingW(_FILE_MAP_READ_WRITE, False, full_name)
         if handle:
@@ -67,13 +69,13 @@ def _full_memory_name(name: str) -> str:
 
 
 def lock(path: str) -> None:
-    """Leave the lock file *path* to the launcher, which took it before it unpacked Python."""
+    """Do nothing: the launcher locked *path* before it unpacked Python."""
 
 
 def is_alive(process: int) -> bool:
     handle = _kernel.OpenProcess(_SYNCHRONIZE, False, process)
     if not handle:
-        return ctypes.get_last_error() == _ACCESS_DENIED  # there it is, and it is another user's
+        return ctypes.get_last_error() == _ACCESS_DENIED  # it exists, but belongs to another user
     try:
         return bool(_kernel.WaitForSingleObject(handle, 0) == _WAIT_TIMEOUT)
     finally:
@@ -81,7 +83,7 @@ def is_alive(process: int) -> bool:
 
 
 class _ProcessEntry(ctypes.Structure):
-    """PROCESSENTRY32: a process in the list of all."""
+    """PROCESSENTRY32: one entry in a snapshot of all processes."""
 
     _fields_ = (
         ("size", ctypes.c_uint32),
@@ -98,74 +100,80 @@ class _ProcessEntry(ctypes.Structure):
 
 
 def memory_used() -> int:
-    """Return the bytes of memory that this process and its descendants have now."""
+    """Return the working set of this process and its descendants, in bytes."""
     children: dict[int, list[int]] = {}
     entry = _ProcessEntry(ctypes.sizeof(_ProcessEntry))
-    processes = _kernel.CreateToolhelp32Snapshot(_SNAP_PROCESSES, 0)
-    more = _kernel.Process32First(processes, ctypes.byref(entry))
+    snapshot = _kernel.CreateToolhelp32Snapshot(_SNAP_PROCESSES, 0)
+    more = _kernel.Process32First(snapshot, ctypes.byref(entry))
     while more:
         children.setdefault(entry.parent, []).append(entry.process)
-        more = _kernel.Process32Next(processes, ctypes.byref(entry))
-    _kernel.CloseHandle(processes)
-    used, family = 0, [os.getpid()]
-    while family:
-        process = family.pop()
+        more = _kernel.Process32Next(snapshot, ctypes.byref(entry))
+    _kernel.CloseHandle(snapshot)
+    used, unvisited = 0, [os.getpid()]
+    while unvisited:
+        process = unvisited.pop()
         used += _memory_of(process)
-        family += children.pop(process, ())  # a number may be that of a parent that is gone
+        unvisited += children.pop(process, ())  # pop() avoids cycles, as parent ids may be reused
     return used
 
 
 def _memory_of(process: int) -> int:
-    # PROCESS_MEMORY_COUNTERS: its own size and the faults, then the most and the present bytes.
+    # PROCESS_MEMORY_COUNTERS: [0] size and page faults, [1] peak and [2] current working set.
     counters = (ctypes.c_size_t * 9)(ctypes.sizeof(ctypes.c_size_t * 9))
     handle = _kernel.OpenProcess(_QUERY_INFORMATION, False, process)
     if not handle:
-        return 0  # it has just ended
+        return 0  # the process has just exited
     _kernel.K32GetProcessMemoryInfo(handle, counters, ctypes.sizeof(counters))
     _kernel.CloseHandle(handle)
     return counters[2]
 
 
 class ProcessGroup:
-    """This process and those that the slave starts: they are paused and ended together."""
+    """This process and the slave's subprocesses, which are paused and terminated together."""
 
     def __init__(self) -> None:
-        self._launcher: tuple[int, int] | None = None
+        self._launcher: tuple[int, int] | None = None  # (request pipe, reply pipe)
 
     def create(self) -> None:
-        """Find the launcher, which can pause all of them."""
+        """Open the pipes to the launcher, which pauses the group on request."""
         import msvcrt
 
         if isinstance(sys.stderr, io.TextIOWrapper):
-            sys.stderr.reconfigure(newline="\n")  # a master tells the same failures by their text
+            sys.stderr.reconfigure(newline="\n")  # failures are grouped by text across systems
         pipes = [int(number) for number in os.environ.get("PYBOINC_SLOT_HOLD", "").split()]
         for pipe in pipes:
             os.set_handle_inheritable(pipe, False)
         if pipes:
-            ask, answer = pipes
-            self._launcher = msvcrt.open_osfhandle(ask, 0), msvcrt.open_osfhandle(answer, 0)
+            request_pipe, reply_pipe = pipes
+            self._launcher = (
+                msvcrt.open_osfhandle(request_pipe, 0),
+                msvcrt.open_osfhandle(reply_pipe, 0),
+            )
 
     def cpu_time(self) -> float:
-        """Return the CPU time of all of them so far."""
-        # JOBOBJECT_BASIC_ACCOUNTING_INFORMATION of their job: user's and kernel's time come first.
+        """Return the CPU time that the group has used so far."""
+        # JOBOBJECT_BASIC_ACCOUNTING_INFORMATION begins with the user time and the kernel time.
         times = (ctypes.c_int64 * 6)()
-        _kernel.QueryInformationJobObject(None, 1, times, ctypes.sizeof(times), None)
-        return max(time.process_time(), (times[0] + times[1]) * 1e-7)
+        _kernel.QueryInformationJobObject(
+            None, _BASIC_ACCOUNTING, times, ctypes.sizeof(times), None
+        )
+        return max(time.process_time(), (times[0] + times[1]) * _SECONDS_PER_TICK)
 
     def pause(self, seconds: float, name: str, client: int) -> None:
-        """Pause all of them until the *client* gives an order, or is gone.
+        """Pause the group until the process *client* sends a request or dies.
 
-        The launcher does it, because a thread that pauses all others would soon wait for one of
-        them.  It looks into the shared memory called *name*; *seconds* are for other systems.
+        The launcher does the pausing, because a thread that suspended all others would deadlock.
+        It watches the shared memory *name*.  *seconds* applies only if there is no launcher.
         """
-        if self._launcher is None:  # a program that somebody has started by hand in a slot
+        if self._launcher is None:  # the program was started by hand in a slot
             time.sleep(seconds)
             return
-        ask, answer = self._launcher
+        request_pipe, reply_pipe = self._launcher
         os.write(
-            ask, client.to_bytes(4, "little") + _full_memory_name(name).encode().ljust(60, b"\0")
+            request_pipe,
+            client.to_bytes(4, "little") + _full_memory_name(name).encode().ljust(60, b"\0"),
         )
-        os.read(answer, 1)
+        os.read(reply_pipe, 1)
 
     def end(self) -> None:
-        """Do nothing: what the slave has started ends with the launcher."""
+        """Do nothing: the slave's subprocesses are terminated when the launcher exits."""

@@ -1,8 +1,8 @@
-"""What a job of a pool does on a volunteer's computer.
+"""Runs the function calls of a ``pyboinc.Executor`` (a *pool*) on a volunteer's computer.
 
-All of this travels in the archive of a function, with the rest of PyBOINC's half for volunteers.
-So a project that was set up with an earlier version can do such jobs, too (``begin.py``).
+This package is shipped in each function's archive, along with the rest of PyBOINC's volunteer-side
+code.  A project set up with an older PyBOINC can therefore run these jobs too (see ``begin.py``).
 """
 
 PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
-"""The types of values that are immutable, and hold no other objects."""
+"""Immutable types whose values contain no other objects."""

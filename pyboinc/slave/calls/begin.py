@@ -1,7 +1,7 @@
-"""The program of a pool's job: it does the calls with the PyBOINC in the archive.
+"""The entry point of an ``Executor`` job: runs its calls with the PyBOINC shipped in the archive.
 
-That is the version which has made the calls.  The volunteer's own may be years older, and only
-reads the input and writes the output.
+That copy is the version that submitted the calls.  The PyBOINC installed on the volunteer's
+computer may be years older, and is used only to read the input and write the output.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Makes the functions, classes and other values that the program at home has pickled.
+"""Rebuilds the functions, classes and other values that an ``Executor`` pickled by value.
 
-The pickles are trusted: they travel with the signature of an archive, or stay at home.  Code is
-named by its place in a source, which each version of Python compiles for itself.
+These pickles are trusted: they are part of a signed archive, or never leave the user's computer.
+Code is identified by its position in the source, so each Python version compiles it for itself.
+Stored pickles refer to the functions in this module by name.
 """
 
 from __future__ import annotations
@@ -24,20 +25,20 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any
 
 SIGNED_BUDGET = codec.Budget(opcodes=1 << 31, unfolded=1 << 31)
-"""The budget for reading what comes from home with a signature."""
+"""Generous decoding limits for data from a signed archive."""
 
 _ALLOW_TOP_LEVEL_AWAIT = 0x2000
 """``ast.PyCF_ALLOW_TOP_LEVEL_AWAIT``, for notebooks; the module ``ast`` takes long to import."""
 
 _function_codes: dict[str | bytes, list[CodeType]] = {}
-"""The code of all functions in a source."""
+"""A cache of the code objects of all functions in a source."""
 
 
 def codes_in_line(source: str | bytes, name: str, line: int) -> list[CodeType]:
-    """Return the code of all functions with this *name* that begin in this *line* of *source*.
+    """Return the code of each function called *name* that starts on this *line* of *source*.
 
-    There may be several lambdas.  The source is the path of a file, or the text of a notebook's
-    cell as bytes.
+    There can be several, if they are lambdas.  *source* is a file's path (str) or the text of a
+    notebook cell (bytes).
     """
     if source not in _function_codes:
         path, text, flags = "<cell>", source, _ALLOW_TOP_LEVEL_AWAIT
@@ -58,14 +59,14 @@ def _codes_within(code: CodeType) -> Iterator[CodeType]:
 
 
 def code_from_source(source: str | bytes, name: str, line: int, number: int) -> CodeType:
-    """Return the code that is *number* among the :func:`codes_in_line`."""
+    """Return the code object at index *number* of :func:`codes_in_line`."""
     return codes_in_line(source, name, line)[number]
 
 
 def code_from_bytes(data: bytes, version: list[int]) -> CodeType:
-    """Return code without a source, such as a dataclass's own.
+    """Unmarshal code that has no source, such as a generated dataclass method.
 
-    Only the same *version* of Python can read it.
+    Raises ``ImportError`` unless this is the Python *version* that marshalled it.
     """
     if version != list(sys.version_info[:2]):
         raise ImportError(
@@ -75,9 +76,9 @@ def code_from_bytes(data: bytes, version: list[int]) -> CodeType:
 
 
 def make_function(code: CodeType, module: str, name: str, is_in_module: bool) -> FunctionType:
-    """Return a function whose closure is still empty.
+    """Create a function with an empty closure, for :func:`fill_function` to complete.
 
-    Its global variables are those of *module* if that *is_in_module*.
+    If *is_in_module*, it shares the globals of *module*; otherwise it gets globals of its own.
     """
     variables: dict[str, Any] = {"__name__": module, "__builtins__": builtins}
     if is_in_module:
@@ -90,9 +91,9 @@ def make_function(code: CodeType, module: str, name: str, is_in_module: bool) ->
 
 
 def function_of_script(name: str, code: CodeType, *defaults: Any) -> Any:
-    """Return the script's function *name*.
+    """Return the function *name* of the user's script.
 
-    One that is defined below ``if __name__`` is not there, and made from its *code*.
+    A function defined under ``if __name__ == "__main__"`` is missing, and is rebuilt from *code*.
     """
     function = loaded("__main__", name)
     if function is None:
@@ -102,7 +103,7 @@ def function_of_script(name: str, code: CodeType, *defaults: Any) -> Any:
 
 
 def fill_function(function: Any, state: Any) -> None:
-    """Give a new *function* its defaults, its attributes and variables, and fill its closure."""
+    """Set the defaults, attributes, globals and closure of a new *function* from *state*."""
     function.__defaults__, function.__kwdefaults__, attributes, variables, closure = state
     vars(function).update(attributes)
     function.__globals__.update(variables)
@@ -114,31 +115,31 @@ def fill_function(function: Any, state: Any) -> None:
 def make_class(
     metaclass: Callable[..., type], name: str, bases: tuple[type, ...], attributes: dict[str, Any]
 ) -> type:
-    """Return a class with only those *attributes* that it needs from the start."""
+    """Create a class with the *attributes* needed at creation; :func:`fill_class` adds the rest."""
     namespace: Any = metaclass.__prepare__(name, bases)  # type: ignore[attr-defined]
-    for key, item in attributes.items():  # one by one: an Enum looks at each
+    for key, item in attributes.items():  # one by one, because an Enum's namespace checks each
         namespace[key] = item
     cls = metaclass(name, bases, namespace)
-    if attributes["__qualname__"] == name:  # results name its module
+    if attributes["__qualname__"] == name:  # results refer to the class through its module
         vars(sys.modules[attributes["__module__"]]).setdefault(name, cls)
     return cls
 
 
 def fill_class(cls: type, attributes: dict[str, Any]) -> None:
-    """Give a new class its other *attributes*, such as methods."""
+    """Set the remaining *attributes* of a new class, such as its methods."""
     for name, item in attributes.items():
         setattr(cls, name, item)
 
 
 def decode_array(data: bytes) -> Any:
-    """Return an array or a table."""
+    """Decode a numpy array or pandas object."""
     return codec.decode(data, codec.Registry({}), SIGNED_BUDGET)
 
 
 class Unpickler(pickle.Unpickler):
-    """Reads a pickle of the program at home.
+    """Loads a trusted pickle from the submitting program, resolving its persistent ids.
 
-    Files in it are named relative to *program_folder*, and random *generators* by their keys.
+    Paths are resolved relative to *program_folder*, and random generators through *generators*.
     """
 
     def __init__(self, data: bytes, program_folder: str, generators: Mapping[Any, Any]) -> None:
@@ -147,7 +148,7 @@ class Unpickler(pickle.Unpickler):
         self._generators = generators
 
     def find_class(self, module: str, name: str) -> Any:
-        """Return the function or class that *module* calls *name*."""
+        """Look up *module*.*name*, adding advice to the error if it is missing."""
         try:
             return super().find_class(module, name)
         except AttributeError as error:
@@ -155,7 +156,7 @@ class Unpickler(pickle.Unpickler):
             raise AttributeError(str(error) + ": " + advice) from None
 
     def persistent_load(self, reference: Any) -> Any:
-        """Return a path, a generator of random numbers, or a module."""
+        """Resolve a path (a string), a module (a 1-tuple) or a generator (a longer tuple)."""
         if type(reference) is str:
             return decode_path(reference, self._program_folder)
         if len(reference) > 1:

@@ -1,11 +1,13 @@
-"""Does the calls of a job, and returns their results and exceptions.
+"""Runs the function calls that an ``Executor`` packed into one job, on a volunteer's computer.
 
-The input of a job has the keys of its calls, the calls, and *attachments*: files, and large values
-that the calls name.  Large values that many calls have are in the archive instead.
+The job's input holds each call's *key* (a hash that identifies it), the calls, and *attachments*:
+files and large values that the calls refer to.  Large values shared by many calls are in the
+signed *archive* instead, together with the user's code.
 
-The output has a list of results, and the exceptions by the numbers of their calls.  When it is
-full, the job ends, and the master puts the other calls into new jobs.  If results hold objects, the
-list is encoded by itself, so that a validator can read the output without having the classes.
+The output holds a list of results, and the exceptions by call index.  If the output fills up, the
+job stops early, and the *master* (the submitting program) puts the remaining calls into new jobs.
+Results that contain objects are encoded separately, so that a validator can read the output
+without the user's classes.
 """
 
 from __future__ import annotations
@@ -40,43 +42,42 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from types import TracebackType
     from typing import Any, Union
 
-    #: plain arguments, or everything about a call, encoded
+    #: a tuple of plain arguments, or a fully encoded call
     Call = Union[tuple[Any, ...], bytes]
-    #: module, qualified name, arguments, attributes and traceback of an exception; if arguments or
-    #: attributes hold objects, the arguments are the bytes of both
+    #: (module, qualified name, arguments, attributes, traceback); if the arguments or attributes
+    #: contain objects, both are encoded together as bytes in the place of the arguments
     EncodedException = tuple[str, str, Union[tuple[Any, ...], bytes], dict[str, Any], str]
 
 _HOST_ERRORS = (ImportError, MemoryError)
-"""Errors of a computer that lacks something: the job fails, and another computer tries it."""
+"""Errors that are the host's fault: they fail the job, so that another host retries it."""
 
 CALLS_BUDGET = codec.Budget(opcodes=1 << 24, integer=1 << 20)
-"""The budget for reading calls and their results: a million numbers or texts, or of digits."""
+"""Decoding limits for calls and results, which allow a million items or digits."""
 
 KEY_BYTES = 16
-"""Bytes of the key of a call."""
 
 FILE_PREFIX = "file "
-"""What the names of attachments begin with that are files."""
+"""The name prefix of attachments that are files."""
 
 
 class NamedClass:
-    """Stands for an argument that is a class, such as ``int``."""
+    """A placeholder for an argument that is a class, such as ``int``."""
 
     def __init__(self, name: str) -> None:
         self.name = name
 
 
 class EncodedNamespace:
-    """Stands for an argument that is a ``types.SimpleNamespace``."""
+    """A placeholder for an argument that is a ``types.SimpleNamespace``."""
 
     def __init__(self, value: dict[str, Any]) -> None:
         self.value = value
 
 
 def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
-    """Return *value* with ``replace(item)`` for each item of its lists and dictionaries.
+    """Apply *replace* to each leaf of the nested lists, tuples and dictionaries in *value*.
 
-    If nothing is replaced, that is the same object.
+    A container in which nothing changes is returned itself, not copied.
     """
     kind = type(value)
     if kind not in (list, tuple, dict):
@@ -89,11 +90,11 @@ def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
 
 
 class CallClasses(slave.Classes):
-    """Knows what calls and results may hold.
+    """The codec registry for calls and their results.
 
-    That is classes of the user's *modules*, classes of *installed* packages, and in calls the
-    *definitions* of the archive: functions and classes, by name.  Paths in *program_folder*, which
-    is within *job_folder*, lead to the same files as at home.
+    It allows the classes of the user's *modules*, the classes in *installed* (from packages) and,
+    for calls only, the archive's *definitions*: functions and classes by name.  Paths are encoded
+    relative to *program_folder*, the copy of the user's job directory inside *job_folder*.
     """
 
     def __init__(
@@ -104,7 +105,7 @@ class CallClasses(slave.Classes):
         program_folder: str = "",
         job_folder: str = "",
     ):
-        is_signed = definitions is not None  # a stranger's result lets no __setstate__ run
+        is_signed = definitions is not None  # results are untrusted and may not run __setstate__
         super().__init__({*modules, "__main__"}, is_signed)
         self._installed = installed
         self._classes = {(cls.__module__, cls.__qualname__): cls for cls in installed}
@@ -119,9 +120,9 @@ class CallClasses(slave.Classes):
                 self.add_function(module, path, definition)
 
     def part(self, name: str) -> Any:
-        """Return the definition, path or large value that a call names.
+        """Return the definition, path or large value that a call refers to as *name*.
 
-        A large value is decoded each time, because a call may change it.
+        A large value is decoded afresh each time, because a call may modify it.
         """
         if name in self._definitions:
             return self._definitions[name]
@@ -135,15 +136,14 @@ class CallClasses(slave.Classes):
         return self.decode(slave.read(os.path.join(folder, name)), SIGNED_BUDGET)
 
     def call(self, encoded_call: Call, key: bytes, function: Callable[..., Any]) -> Any:
-        """Do a call, and return its result.
+        """Run one call and return its result.
 
-        It may bring a function of its own; otherwise it is one of this *function*.  Random numbers
-        depend on its *key*.
+        *function* is used unless the call includes its own.  *key* seeds its random generators.
         """
         if type(encoded_call) is not bytes:
             return function(*encoded_call)
-        own_function, is_replaced, states, *call = self.decode(encoded_call, CALLS_BUDGET)
-        if is_replaced:
+        own_function, has_placeholders, states, *call = self.decode(encoded_call, CALLS_BUDGET)
+        if has_placeholders:
             call = replace_items(call, self._restore)
         for generator, state in zip(generators_in(call) if states else [], states):
             seed_for_call(generator, state, key)
@@ -151,7 +151,7 @@ class CallClasses(slave.Classes):
         return (own_function or function)(*arguments, **keywords)
 
     def _restore(self, value: Any) -> Any:
-        """Return the argument that *value* stands for, or *value* itself."""
+        """Return the argument that the placeholder *value* stands for, or else *value* itself."""
         if type(value) is EncodedNamespace:
             from types import SimpleNamespace
 
@@ -159,7 +159,7 @@ class CallClasses(slave.Classes):
         return self._definitions[value.name] if type(value) is NamedClass else value
 
     def for_objects(self) -> CallClasses:
-        """Return a registry for results that hold objects: it has what the master accepts."""
+        """Return a registry for results with objects, limited to what the master accepts."""
         registry = CallClasses(self.modules, self._installed, None, self.program_folder)
         registry.part_name = self._encode_path
         return registry
@@ -167,7 +167,7 @@ class CallClasses(slave.Classes):
     def for_plain_values(self) -> codec.Registry:
         """Return a registry for results without objects.
 
-        It refuses paths, too: they differ between jobs, and have to be encoded.
+        It also rejects paths inside the job's folder, which vary between jobs and must be encoded.
         """
         registry = codec.Registry({})
         registry.part_name = self._refuse_path
@@ -185,10 +185,10 @@ class CallClasses(slave.Classes):
 
 
 class CallInstance(slave.Instance):
-    """The instance that ``pyboinc_fraction_done`` and the like use while a function is called.
+    """Backs ``pyboinc_fraction_done`` and the other slave functions during one call.
 
-    The call has this *number* among the *total* calls of the job, and its progress is a part of the
-    job's.  If there are several, none has checkpoints: it would find those of the call before.
+    The call has index *number* among the job's *total* calls, and its progress is scaled to match.
+    Checkpoints are disabled in a job with several calls, as one call would load another's state.
     """
 
     def __init__(
@@ -198,47 +198,42 @@ class CallInstance(slave.Instance):
         self._job, self._number, self._total = job, number, total
 
     def send_trickle_up(self, text: str) -> None:
-        """Send *text* as the job does."""
         self._job.send_trickle_up(text)
 
     def get_input(self) -> Any:
-        """Refuse: a function has its arguments."""
         raise SlaveError("a function that an Executor calls has its arguments for an input")
 
     def return_output(self, output: Any) -> None:
-        """Refuse: a function returns its result."""
         raise SlaveError("a function that an Executor calls returns its result by `return`")
 
     def fraction_done(self, fraction: float) -> None:
-        if fraction >= 0.0:  # others are refused as they are
+        if fraction >= 0.0:  # an invalid value is passed on unchanged, for the job to reject
             fraction = (self._number + min(fraction, 1.0)) / self._total
         self._job.fraction_done(fraction)
 
     def save_checkpoint(self, state: Any) -> None:
-        """Save *state*, if the job is this call alone."""
         if self._total == 1:
             super().save_checkpoint(state)
 
     def load_checkpoint(self) -> Any:
-        """Return what was saved, if the job is this call alone."""
         return super().load_checkpoint() if self._total == 1 else None
 
 
 def split_keys(keys: bytes) -> list[bytes]:
-    """Return the key of each call; the input of a job has them in one string."""
+    """Split the concatenated *keys* of a job's input into one key per call."""
     return [keys[start : start + KEY_BYTES] for start in range(0, len(keys), KEY_BYTES)]
 
 
 def calls_and_attachments(value: Any) -> tuple[Sequence[Call], Mapping[str, bytes]]:
     """Return the calls in *value*, the input of a job, and its attachments by name.
 
-    If all calls have equally many plain arguments, the input has a list for each argument.
+    If all calls have the same number of plain arguments, *value* holds one list per argument.
     """
     return (list(zip(*value)), {}) if type(value) is list else value
 
 
 def _write_files(attachments: Mapping[str, bytes], program_folder: str, job_folder: str) -> None:
-    """Write the files among the *attachments* to where calls look for them, in *job_folder*."""
+    """Write the file *attachments* to the paths in *job_folder* where the calls expect them."""
     for name in [name for name in attachments if name.startswith(FILE_PREFIX)]:
         path = portable_paths.absolute_path(name[len(FILE_PREFIX) :], program_folder)
         if not path.startswith(os.path.join(job_folder, "")):
@@ -250,10 +245,10 @@ def _write_files(attachments: Mapping[str, bytes], program_folder: str, job_fold
 def do_calls(
     job: Any, job_input: tuple[bytes, Any], archive: str
 ) -> tuple[Any, dict[int, EncodedException]]:
-    """Do the calls in *job_input*; return the output of the *job*.
+    """Run the calls in *job_input*, and return the job's output: (results, exceptions by index).
 
-    The *job* is a ``slave.Instance``, but of the PyBOINC that the volunteer has, which may be years
-    older.  The folder *archive* has everything else.
+    *job* is a ``slave.Instance`` from the volunteer's own PyBOINC, which may be years older than
+    this code.  *archive* is the folder of the unpacked archive.
     """
     os.environ.setdefault(IN_SLOT, job.slot)
     job_folder = os.path.join(os.path.abspath(job.slot), slave.FILES_FOLDER)
@@ -272,7 +267,7 @@ def do_calls(
     files_before = files_in(working_directory)
     if initializer is not None:
         initializer()
-    sys.audit("pyboinc.function", function, initializer)  # a trial at home compares it
+    sys.audit("pyboinc.function", function, initializer)  # lets a local trial run compare them
     results: list[Any] = []
     raised: dict[int, EncodedException] = {}
     for number, (key, call) in enumerate(zip(split_keys(keys), calls)):
@@ -283,32 +278,32 @@ def do_calls(
             results.append(_copy_if_mutable(result))
         except _HOST_ERRORS:
             raise
-        except BaseException as error:  # noqa: BLE001  # as a pool's worker does: it is the answer
+        except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
             results.append(None)
             raised[number] = _encode_exception(error, classes)
         if len(calls) > 1:
             job.fraction_done((number + 1) / len(calls))
             is_power_of_two = not number & (number + 1)
-            if is_power_of_two and _fill_half_the_output(results, classes, job.max_output):
+            if is_power_of_two and _exceed_half_the_output(results, classes, job.max_output):
                 break
     report_new_files(working_directory, files_before)
     try:
         return _encode_results(results, classes), raised
     except EncodeError:
-        _refuse_unsendable(manifest["name"], results, raised, classes)
+        _replace_unsendable(manifest["name"], results, raised, classes)
         return _encode_results(results, classes), raised
 
 
-def _fill_half_the_output(results: list[Any], classes: CallClasses, max_bytes: int) -> bool:
-    """Whether *results* fill half of an output, which may have *max_bytes*.
+def _exceed_half_the_output(results: list[Any], classes: CallClasses, max_bytes: int) -> bool:
+    """Return whether *results* take up more than half of the output limit *max_bytes*.
 
-    That is checked after 1, 2, 4, 8 calls and so on, because as many again might then be too much.
+    This is checked after 1, 2, 4, 8, ... calls, because doubling them might then exceed the limit.
     """
     accepted = classes.for_objects()
     half = codec.Budget(bytes=max_bytes // 2, opcodes=codec.DEFAULT.opcodes // 2)
     try:
         codec.decode(codec.encode(results, "the results", accepted, SIGNED_BUDGET), accepted, half)
-    except EncodeError:  # one that can't travel, whatever its size
+    except EncodeError:  # a result is unsendable regardless of size; that is reported later
         return False
     except RejectedResult:
         return True
@@ -321,19 +316,19 @@ def _copy_if_mutable(result: Any) -> Any:
     if kind in PLAIN_TYPES:
         return result
     if kind in (list, tuple) and PLAIN_TYPES.issuperset(map(type, result)):
-        return kind(result)  # in a hundredth of the time
+        return kind(result)  # about 100 times faster than deepcopy
     from copy import deepcopy
 
     try:
         return deepcopy(result)
     except MemoryError:
         raise
-    except Exception:  # noqa: BLE001  # of the user's class; most likely it can't be sent either
+    except Exception:  # noqa: BLE001  # user code may raise anything; encoding will likely fail too
         return result
 
 
 def _encode_results(results: list[Any], classes: CallClasses) -> list[Any] | bytes:
-    """Return *results* as they are if they hold plain values, otherwise encoded."""
+    """Return *results* unchanged if they are all plain values, otherwise encoded."""
     try:
         codec.encode(results, "the results", classes.for_plain_values())
     except EncodeError:
@@ -343,10 +338,10 @@ def _encode_results(results: list[Any], classes: CallClasses) -> list[Any] | byt
     return results
 
 
-def _refuse_unsendable(
+def _replace_unsendable(
     name: str, results: list[Any], raised: dict[int, EncodedException], classes: CallClasses
 ) -> None:
-    """Put an ``EncodeError`` in the place of each result that can't be sent."""
+    """Replace each result that can not be encoded with None, and record its ``EncodeError``."""
     accepted = classes.for_objects()
     for number, result in enumerate(results):
         try:
@@ -356,7 +351,7 @@ def _refuse_unsendable(
 
 
 def _encode_exception(error: BaseException, classes: CallClasses) -> EncodedException:
-    """Return what the master needs to raise *error*, with advice in the traceback's last line."""
+    """Encode *error* for the master to re-raise, with any advice appended to the traceback."""
     import traceback
 
     trace = None if isinstance(error, EncodeError) else _without_our_frames(error.__traceback__)
@@ -369,21 +364,21 @@ def _encode_exception(error: BaseException, classes: CallClasses) -> EncodedExce
         traceback_text = f"{traceback_text.rstrip()} ({advice})\n"
     cls = type(error)
     args: Any = error.args
-    if isinstance(error, OSError):  # its `args` lack the name of the file
+    if isinstance(error, OSError):  # its `args` omit the file name
         args = OSError.__reduce__(error)[1]
     if isinstance(error, loaded("builtins", "BaseExceptionGroup") or ()):  # since Python 3.11
         inner: Any = error
         args = inner.message, *[_encode_exception(item, classes) for item in inner.exceptions]
     accepted = classes.for_objects()
-    arguments = tuple(args) if _can_travel(args, accepted) else (str(error),)
-    attributes = {name: item for name, item in vars(error).items() if _can_travel(item, accepted)}
-    if _can_travel((arguments, attributes), classes.for_plain_values()):
+    arguments = tuple(args) if _can_encode(args, accepted) else (str(error),)
+    attributes = {name: item for name, item in vars(error).items() if _can_encode(item, accepted)}
+    if _can_encode((arguments, attributes), classes.for_plain_values()):
         return cls.__module__, cls.__qualname__, arguments, attributes, traceback_text
     data = codec.encode((arguments, attributes), "the exception", accepted, in_order=True)
     return cls.__module__, cls.__qualname__, data, {}, traceback_text
 
 
-def _can_travel(value: Any, registry: codec.Registry) -> bool:
+def _can_encode(value: Any, registry: codec.Registry) -> bool:
     try:
         codec.encode(value, "the exception", registry)
     except EncodeError:
@@ -392,12 +387,12 @@ def _can_travel(value: Any, registry: codec.Registry) -> bool:
 
 
 def _without_our_frames(trace: TracebackType | None) -> TracebackType | None:
-    """Return *trace* from the first frame on that is not of this file."""
+    """Return *trace* without the leading frames that belong to this module."""
     while trace is not None and trace.tb_frame.f_globals.get("__name__") == __name__:
         trace = trace.tb_next
     return trace
 
 
 def _call_first_argument(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
-    """Call the first argument: it is an object that a library has wrapped around a function."""
+    """Call the first argument, which is a library's wrapper object around a function."""
     return function(*arguments, **keywords)

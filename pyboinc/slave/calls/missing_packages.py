@@ -1,8 +1,8 @@
-"""Lets a script be imported although packages are missing that its function does not need.
+"""Lets a script be imported even if it imports missing packages that its function does not use.
 
-For example a script imports matplotlib to show results, and volunteers don't have it.  Then it gets
-an object that accepts whatever is done with it while the script is imported.  If a call uses it
-later, that raises ``ModuleNotFoundError``.
+For example, a script imports matplotlib to plot results, but volunteers do not have matplotlib.
+The script then gets a stand-in module that tolerates any use during the import.  Using the stand-in
+later, from a function call, raises ``ModuleNotFoundError``.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 
 
 class _StandIn(ModuleType):
-    """Stands for a missing module, and for everything in it."""
+    """Stands in for a missing module, and for any attribute of it."""
 
     __path__: list[str] = []  # noqa: RUF012  # it may be a package
     _is_script_imported = False
-    """Whether the script was imported: any later use is an error of a call."""
+    """True once the script's import has finished; any later use of a stand-in is an error."""
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__") and name.endswith("__"):
@@ -42,7 +42,7 @@ class _StandIn(ModuleType):
             raise ModuleNotFoundError(f"No module named {package!r}", name=package)
 
     def __mro_entries__(self, _: object) -> tuple[type, ...]:
-        return ()  # a class of the script's may be made of one of the package's
+        return ()  # allows the script to subclass a class of the missing package
 
     def __enter__(self) -> Any:
         return self
@@ -56,7 +56,7 @@ class _StandIn(ModuleType):
 
 
 class _Finder:
-    """Finds stand-ins for the modules of *packages* that nobody else finds."""
+    """A last-resort import finder and loader that supplies stand-ins for *packages*."""
 
     def __init__(self, packages: Collection[str]) -> None:
         self._packages = packages
@@ -64,7 +64,6 @@ class _Finder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of a stand-in (import's protocol)."""
         return ModuleSpec(name, self) if name.partition(".")[0] in self._packages else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
@@ -76,7 +75,7 @@ class _Finder:
 
 @contextmanager
 def stand_in_for(packages: Collection[str]) -> Iterator[None]:
-    """Import an object that does nothing for each missing package of *packages* in this context."""
+    """Within this context, importing a missing package among *packages* yields a stand-in."""
     finder: Any = _Finder(packages)
     sys.meta_path.append(finder)
     try:

@@ -1,8 +1,8 @@
-"""Writes paths so that they lead to the same files at home and in the folder of a job.
+"""Encodes paths so that they refer to the same files on the user's and a volunteer's computer.
 
-What travels names a file by its path relative to the program's folder: ``data/a.csv``,
-``../tools``.  The program's folder within that of a job has as many folders above it, so each such
-name leads somewhere there, too.
+A path is encoded relative to the program's folder: ``data/a.csv``, ``../tools``.  Within a job's
+folder, the copy of the program's folder is nested deeply enough that every such path, including one
+with ``..``, can be resolved.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any
 
 _STR_PREFIX, _PATH_PREFIX = "path ", "Path "
-"""What encoded paths begin with: those that are a ``str``, and those that are a ``Path``."""
+"""The prefixes of an encoded ``str`` and an encoded ``Path``; both have the same length."""
 
 
 def relative_name(path: str, folder: str) -> str:
-    """Return the name of the file *path* relative to *folder*, the same on every system."""
+    """Return *path* relative to *folder*, with forward slashes on every system."""
     return os.path.relpath(path, folder).replace(os.sep, "/")
 
 
 def absolute_path(name: str, folder: str) -> str:
-    """Return the path of the file whose name relative to *folder* is *name*."""
+    """Resolve *name* against *folder*; the inverse of :func:`relative_name`."""
     return os.path.normpath(os.path.join(folder, name))
 
 
 def encode_path(value: Any, folder: str, travels: Callable[[str], bool]) -> str | None:
-    """Return the text that stands for *value* if it is an absolute path that *travels*; else None.
+    """Encode *value* relative to *folder* if it is an absolute path; otherwise return None.
 
-    The text has the path relative to *folder*.
+    *travels* decides whether the path belongs to the job's files, and so should be encoded.
     """
     if type(value) is not str and not isinstance(value, Path):
         return None
@@ -43,11 +43,11 @@ def encode_path(value: Any, folder: str, travels: Callable[[str], bool]) -> str 
 
 
 def is_encoded_path(text: str) -> bool:
-    """Whether *text* comes from :func:`encode_path`."""
+    """Return whether *text* was produced by :func:`encode_path`."""
     return text.startswith((_STR_PREFIX, _PATH_PREFIX))
 
 
 def decode_path(text: str, folder: str) -> str | Path:
-    """Return the path for which :func:`encode_path` has returned *text*, as it is here."""
+    """Return the local path for *text*, a result of :func:`encode_path`."""
     path = absolute_path(text[len(_STR_PREFIX) :], folder)
     return path if text.startswith(_STR_PREFIX) else Path(path)

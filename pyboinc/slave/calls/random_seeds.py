@@ -1,19 +1,18 @@
-"""Finds out whether the program has chosen the seed of a generator, or the system.
+"""Detects whether a random generator was seeded by the program ("chosen") or by the system.
 
-If the program has chosen it, results hold only for this seed.  If the system has, the seed is
-another one in each run, and earlier results hold all the same: otherwise a program that was killed
-could not go on.
+Stored results that used a chosen seed are valid only for that seed.  A system seed differs on every
+run, so stored results must stay valid regardless, or a killed program could never resume.
 
-The system's seeds are longer than those that people choose, and the state of a generator shows the
-length.  In these cases it does not, so the seed counts as chosen, and calls are computed again:
+System seeds are longer than those that people choose, and a generator's state reveals the length.
+Detection fails in these cases, so the seed counts as chosen and results are recomputed:
 
-* more than 100,000 numbers were drawn since;
+* more than 100,000 numbers were drawn since seeding;
 * the program drew from `random` or numba before this module was imported;
-* the program drew from a `random.Random()`, or numpy's generator was spawned from another one;
-* `np.random.seed()` was called without a number.
+* the program drew from a `random.Random()`, or a numpy generator was spawned from another one;
+* `np.random.seed()` was called without an argument.
 
-There is also an error the other way round.  A seed of 128 bits, as numpy advises, counts as the
-system's if the line with the number was in an imported module or a notebook.
+The opposite mistake is also possible.  A 128-bit seed, as numpy recommends, is taken for a system
+seed if the literal was in an imported module or a notebook.
 """
 
 from __future__ import annotations
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 _MAX_NUMBERS_DRAWN = 100_000
+_STATE_WORDS = 624  # of a Mersenne Twister; the position follows them
 
 
 def numba_state(address: int) -> Any:
@@ -53,7 +53,7 @@ _STATES_AT_IMPORT = [
 
 
 def is_python_seed_chosen(state: Any) -> bool:
-    """Whether the seed of a ``random.Random`` with this *state* was chosen."""
+    """Return whether the program chose the seed of a ``random.Random`` with this *state*."""
     copy = random.Random()
     copy.setstate(state)
     next_numbers = copy.getrandbits(128).to_bytes(16, "little")
@@ -62,7 +62,7 @@ def is_python_seed_chosen(state: Any) -> bool:
 
 @lru_cache(maxsize=4)
 def _numbers_since(state: Any) -> bytes:
-    """Return the numbers that follow *state* if the system has just seeded it; otherwise none."""
+    """Return the output that follows *state* if it is fresh from a system seed; otherwise b""."""
     if not _was_just_seeded_with_many_words(state[1]):
         return b""
     copy = random.Random()
@@ -71,41 +71,42 @@ def _numbers_since(state: Any) -> bytes:
 
 
 def is_numpy_seed_chosen(bit_generator: Any) -> bool:
-    """Whether the seed of a bit generator of numpy was chosen."""
+    """Return whether the program chose the seed of a numpy bit generator."""
     sequence = numpy_seed_sequence(bit_generator)
     if type(getattr(sequence, "entropy", None)) is not int or sequence.entropy < 1 << 64:
         return True
     system_sequence = sys.modules["numpy"].random.SeedSequence()
     if sys.getrefcount(sequence.entropy) > sys.getrefcount(system_sequence.entropy):
-        return True  # the program has this number somewhere else as well
+        return True  # the program holds another reference to this integer, so it supplied it
     copy = type(bit_generator)(sequence)
     numbers = copy.random_raw(_MAX_NUMBERS_DRAWN).tobytes()
     copy.state = bit_generator.state
-    return copy.random_raw(4).tobytes() not in numbers  # the program has set the state itself
+    return copy.random_raw(4).tobytes() not in numbers  # True if the state was set directly
 
 
 def is_torch_seed_chosen(seed: int) -> bool:
-    """Whether this *seed* of a ``torch.Generator`` was chosen; -1 has become 2**64 - 1."""
+    """Return whether a ``torch.Generator`` *seed* looks chosen; torch stores -1 as 2**64 - 1."""
     return min(seed, (1 << 64) - seed) < 1 << 48
 
 
 def numpy_seed_sequence(bit_generator: Any) -> Any:
-    """Return the ``SeedSequence`` that a bit generator of numpy was made of, or None."""
+    """Return the ``SeedSequence`` of a numpy bit generator, or None."""
     return getattr(bit_generator, "seed_seq", None) or getattr(bit_generator, "_seed_seq", None)
 
 
 def _was_just_seeded_with_many_words(state: Any) -> bool:
-    """Whether a Mersenne Twister with this *state* has just been seeded with hundreds of words.
+    """Return whether a Mersenne Twister *state* is fresh from a very long seed.
 
-    Seeding adds the words of a seed to 624 fixed ones, those of a short seed again and again, and
-    mixes them in two rounds.  Here both are taken back, and the different words are counted.
+    Seeding (``init_by_array``, whose constants appear below) adds the seed's words to 624 fixed
+    words, repeating a short seed, and mixes them in two rounds.  This undoes both rounds and counts
+    the distinct words.
     """
-    if state[0] != 1 << 31 or state[624] != 624:
-        return False  # it has drawn, or was seeded in another way
-    fixed, mixed, seed = 19650218, 0, set()
-    for i in range(1, 624):
+    if state[0] != 1 << 31 or state[_STATE_WORDS] != _STATE_WORDS:
+        return False  # numbers were drawn, or it was seeded in another way
+    fixed, mixed, seed_words = 19650218, 0, set()
+    for i in range(1, _STATE_WORDS):
         fixed = 1812433253 * (fixed ^ fixed >> 30) + i & 0xFFFFFFFF
         before, last = mixed, state[i - 1]
         mixed = (state[i] + i ^ (last ^ last >> 30) * 1566083941) & 0xFFFFFFFF
-        seed.add(mixed - (fixed ^ (before ^ before >> 30) * 1664525) & 0xFFFFFFFF)
-    return len(seed) > 600
+        seed_words.add(mixed - (fixed ^ (before ^ before >> 30) * 1664525) & 0xFFFFFFFF)
+    return len(seed_words) > 600

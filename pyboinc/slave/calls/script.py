@@ -1,8 +1,9 @@
-"""Imports the user's whole script on a volunteer's computer, for a function that is in it.
+"""Imports the user's script on a volunteer's computer, so that a job can call its functions.
 
-As Python's own pools do it where they start processes anew, ``__name__`` is not ``__main__`` while
-the script is imported.  Then its variables, and those of the user's other modules, get the values
-that they have in the program at home (:mod:`pyboinc.slave.calls.by_value`).
+As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``__main__`` during the
+import.  Afterwards, the variables of the script and the user's other modules are set to their
+values in the submitting program (:mod:`pyboinc.slave.calls.by_value`).  The constants below are
+paths inside the *archive*, the zip of code and data that an ``Executor`` sends with its jobs.
 """
 
 from __future__ import annotations
@@ -34,35 +35,35 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any
 
 MANIFEST_FILE = f"{PARTS_FOLDER}/about"
-"""The file of an archive that says how the script is imported: in which folder, for example."""
+"""Describes how to import the script: folders, arguments, environment and modules."""
 
 VARIABLES_FILE = f"{PARTS_FOLDER}/state"
-"""The file of an archive with the function, and the variables that the program has set."""
+"""The pickled function, and the variables that the program has set."""
 
 DEFINITIONS_FILE = f"{PARTS_FOLDER}/things"
-"""The file of an archive with the functions and classes that calls hold."""
+"""The pickled functions and classes that the calls refer to."""
 
 FILES_FOLDER = f"{PARTS_FOLDER}/files"
-"""The folder of an archive with the script, its modules, and the files that it reads."""
+"""The script, its modules, and the files that it reads."""
 
 SUMMARY_FILE = f"{PARTS_FOLDER}/told"
-"""The file of an archive with what the user was told about its content."""
+"""The summary of the archive's content that was shown to the user."""
 
 SHARED_VALUES_FOLDER = f"{PARTS_FOLDER}/shared"
-"""The folder of an archive with large values that many calls have."""
+"""Large values that many calls share."""
 
 LIBRARY_FOLDER = f"{PARTS_FOLDER}/library"
-"""The folder of an archive with the half of PyBOINC that does its calls."""
+"""The copy of PyBOINC's volunteer-side code that runs the calls."""
 
 EDITION_FILE = f"{PARTS_FOLDER}/edition"
-"""The file of an archive with the keys of all that the function reaches: its *edition*."""
+"""Hashes of everything that the function depends on, which identify its version (*edition*)."""
 
 
 def import_program(archive: str, job_folder: str) -> tuple[dict[str, Any], str]:
     """Import the user's script and modules from the unpacked *archive*.
 
-    Their files are first copied into *job_folder*.  Return the archive's manifest, and
-    the program's folder, which is the job directory at home.
+    Their files are first copied into *job_folder*.  Returns the archive's manifest and the
+    program's folder, which corresponds to the job directory on the user's computer.
     """
     manifest = codec.decode(read(os.path.join(archive, MANIFEST_FILE)), codec.Registry({}))
     _copy_files(os.path.join(archive, FILES_FOLDER), job_folder, manifest["executable"])
@@ -103,22 +104,20 @@ def _copy_files(source: str, target: str, executable: Sequence[str]) -> None:
 
 
 class _Finder:
-    """Finds the user's modules by the *paths* of their files, however they were found at home."""
+    """An import finder for the user's modules, given the *paths* of their files by module name."""
 
     def __init__(self, paths: Mapping[str, str]) -> None:
         self._paths = paths
 
     def find_spec(self, name: str, _: object = None, __: object = None) -> ModuleSpec | None:
-        """Return the spec of a module of the user's (import's protocol)."""
         path = self._paths.get(name)
         return spec_from_file_location(name, path, loader=_Loader(name, path)) if path else None
 
 
 class _Loader(SourceFileLoader):
-    """Loads a module, and skips the lines that fail here."""
+    """Loads a module, skipping the top-level statements that fail on this computer."""
 
     def exec_module(self, module: ModuleType) -> None:
-        """Run the module."""
         run_statements(module, self.path)
 
 
@@ -127,14 +126,14 @@ _FUTURE_FLAGS = sum(
 )
 
 skipped_lines: list[str] = []
-"""The lines of the user's modules that failed here, and why."""
+"""The location and error of each statement that `run_statements` skipped."""
 
 
 def run_statements(module: ModuleType, path: str) -> None:
-    """Run the file *path* as *module*, up to the line that makes an executor.
+    """Execute the file *path* in *module*, up to the statement that creates an executor.
 
-    A line that fails here, for example because it reads a file that is only at home, is skipped:
-    the variables that it has set there come with the archive.
+    A statement that fails, for example by reading a file that only the user's computer has, is
+    skipped.  The variables that it would have set are supplied by the archive.
     """
     flags = compile_file(path).co_flags & _FUTURE_FLAGS
     for statement in ast.parse(read(path)).body:
@@ -142,8 +141,8 @@ def run_statements(module: ModuleType, path: str) -> None:
         try:
             exec(code, module.__dict__)
         except NoMasterHere:
-            break  # what follows is for the results
-        except (Exception, SystemExit) as error:  # noqa: BLE001  # whatever is missing
+            break  # the rest of the script processes results
+        except (Exception, SystemExit) as error:  # noqa: BLE001  # user code may raise anything
             location = f"{os.path.basename(path)}, line {statement.lineno}"
             skipped_lines.append(f"{location}: {type(error).__name__}: {error}")
 
@@ -160,7 +159,7 @@ def import_script(path: str, package: str = "") -> None:
 
 
 def _move_to_main(owner: Any, seen: set[int]) -> None:
-    """Let what the module or class *owner* defines say that it is of ``__main__``, as at home."""
+    """Change ``__module__`` to ``__main__`` for everything that *owner* defines, recursively."""
     if isinstance(owner, ModuleType):
         owner.__name__ = "__main__"
     for item in list(vars(owner).values()):
@@ -168,18 +167,18 @@ def _move_to_main(owner: Any, seen: set[int]) -> None:
             seen.add(id(item))
             try:
                 item.__module__ = "__main__"
-            except (AttributeError, TypeError):  # an object, which has it from its class
+            except (AttributeError, TypeError):  # an instance, which inherits it from its class
                 continue
             if isinstance(item, type):
                 _move_to_main(item, seen)
 
 
 class VariableReader:
-    """Reads values that the program at home has written, and sets its variables here.
+    """Loads pickles from the submitting program, and applies the variable assignments in them.
 
-    *program_folder* is here what the job directory is at home.  ``generators`` are those of random
-    numbers that the values hold.  A variable keeps the value that its module has given it if
-    *is_same* finds both equal, because other objects may hold the same value.
+    *program_folder* is the local copy of the user's job directory.  ``generators`` collects the
+    random generators in the loaded values.  A variable is left alone if *is_same* says that it
+    already has the right value, because other objects may refer to that existing value.
     """
 
     def __init__(
@@ -202,16 +201,16 @@ class VariableReader:
         return value
 
     def streams(self, states: Mapping[str, str]) -> Streams:
-        """Return streams of random numbers as at home, where the generators had these *states*."""
+        """Return the `Streams` of the loaded generators, with the submitter's *states*."""
         streams = Streams({name: item for (name, *_), item in self.generators.items()})
         streams.states.update(states)
         return streams
 
 
-class _Generators(dict):  # type: ignore[type-arg]  # of Python 3.8
-    """Generators of random numbers, each made when it is first asked for.
+class _Generators(dict):  # type: ignore[type-arg]  # dict is not subscriptable in Python 3.8
+    """Random generators that are created on first access.
 
-    A key has the generator's name, its class, and that of its bit generator.
+    A key is (name, class name, class name of the bit generator).
     """
 
     def __missing__(self, key: tuple[str, str, str]) -> Any:
