@@ -104,7 +104,7 @@ def _connect() -> Channel:
     number = os.environ.get(SOCKET_VARIABLE, "")
     if not number.isdecimal():
         raise ConfigurationError(
-            "the backend simulated is there within pyboinc simulate only; run: "
+            "the backend simulated works only within pyboinc simulate; run: "
             "pyboinc simulate app_master.py"
         )
     try:

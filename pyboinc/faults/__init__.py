@@ -130,7 +130,7 @@ class FaultPlan:
         if missing:
             raise ConfigurationError(
                 f"the backend {backend} can not inject {', '.join(missing)}; leave that out:"
-                " a fault that is silently not injected would look like a program that stands it"
+                " silently skipping a fault would make the program seem to survive it"
             )
 
     def draw(self, sequence: int, attempt: int) -> tuple[FaultKind, ...]:

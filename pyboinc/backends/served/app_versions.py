@@ -57,8 +57,8 @@ def built_versions(directory: Path, app: str) -> dict[Path, AppVersion]:
 def _read_version(app: str, version: Version, folder: Path) -> AppVersion:
     if not _PLATFORM.fullmatch(version.platform) or "__" in version.platform:
         raise ConfigurationError(
-            f"{folder} is called like no platform; plan classes are not served: move it out of "
-            "apps/"
+            f"{folder} is not named after a platform; plan classes are not served: move it out "
+            "of apps/"
         )
     root = _read_version_xml(folder)
     file_elements = root.findall("file")

@@ -15,8 +15,8 @@ def certificate_files(certificate: Path | None, key: Path | None) -> tuple[Path,
         return certificate, key or certificate
     if key is not None:
         raise ConfigurationError(
-            f"{key} is a private key for HTTPS, and without a certificate this is HTTP; give that, "
-            "too, with --tls-certificate"
+            f"{key} is a private key for HTTPS, but there is no certificate; give that, too, "
+            "with --tls-certificate"
         )
     return ()
 

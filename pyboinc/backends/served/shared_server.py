@@ -211,8 +211,8 @@ class SharedServer:
                 return ConfigurationError(
                     f"{BY_NAME[name].flag} is {masters_value} for this master and "
                     f"{own_value or 'not given'} for the server that stands here (pyboinc serve, "
-                    f"process {os.getpid()}), whose setting it is: give it there, or leave it out "
-                    "here"
+                    f"process {os.getpid()}); the server decides this setting: give it there, or "
+                    "leave it out here"
                 )
         return None
 
