@@ -31,9 +31,7 @@ from pyboinc.errors import ConfigurationError
 LAUNCHER = Path(__file__).with_name("launcher.exe")
 
 _PYTHON_DLL = re.compile(r"python3[0-9]+\.dll")
-_BESIDE_PYTHON = re.compile(
-    r"python\.exe|python[0-9]+\.dll|vcruntime[0-9_]+\.dll|LICENSE\.txt", re.I
-)
+_BESIDE_PYTHON = re.compile(r"python\.exe|.+\.dll|LICENSE\.txt", re.I)
 _NOT_FOR_SLAVES = re.compile(r"_test|_ctypes_test|_tkinter|tcl|tk|winsound|zlib1", re.I)
 """Name prefixes of the files in ``DLLs`` that only tests and user interfaces need."""
 
