@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 from urllib.error import URLError
+from urllib.parse import urljoin
 
 import pytest
 from cli_apps import verb
@@ -85,6 +89,38 @@ def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> Non
         finally:
             lab.kill(signal.SIGTERM)
     assert sum(computer.done.total() for computer in computers) == 16
+
+
+@pytest.mark.parametrize("passed_on", ["/", "/science/"])
+def test_a_proxy_with_a_path_of_its_own(tmp_path: Path, passed_on: str) -> None:
+    """Proxy: it may remove its path or pass it on; no link, cookie or redirect leads outside."""
+    port = free_port()
+    lab = LabSite(tmp_path, f"--serve=127.0.0.1:{port}", "--public-url=https://a.test/science/")
+    direct = Address(f"http://127.0.0.1:{port}{passed_on}", ())
+    computer = OfficeComputer(direct, lab.word, 1)
+    try:
+        links = re.findall('(?:href|action)="(?!data:)(.*?)"', direct.get("")[1].decode())
+        assert links == ["/science/page.css", "/science/login"]
+        assert direct.get("page.css")[0] == 200
+        with closing(HTTPConnection("127.0.0.1", port)) as browser:
+            browser.request("POST", f"{passed_on}login", f"key={lab.key}")
+            headers = browser.getresponse().headers
+        assert headers["Location"] == "/science/"
+        assert "Path=/science/" in headers["Set-Cookie"].split("; ")
+        assert "Lab at" in computer.ask_lab()
+        door = DoorClient(JoinedLab(direct.url, key_of(lab.invite("ann"))), "ann")
+        assert "platforms" in door.request_or_fail("/", {})[0]
+
+        lab.kill()
+        assert "<repeat_sec>" in computer.ask_lab()
+        with closing(HTTPConnection("127.0.0.1", port)) as client:
+            client.request("GET", f"{passed_on}x/download/file")
+            lab.start()
+            location = client.getresponse().headers["Location"]
+        transfer = f"{lab.address.url}x/download/file"
+        assert urljoin(transfer, location) == transfer
+    finally:
+        lab.kill(signal.SIGTERM)
 
 
 def test_a_laptop_that_is_away(lab: LabSite, tmp_path: Path) -> None:
@@ -210,6 +246,7 @@ def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     ann, place = {"XDG_CONFIG_HOME": str(tmp_path / "ann")}, program(tmp_path / "job", 4)
     monkeypatch.setenv("XDG_CONFIG_HOME", ann["XDG_CONFIG_HOME"])
     join = verb("lab", lab.place.path, "--invite", "ann").stdout.split("pyboinc ")[-1].split()
+    join[1] = join[1].replace("127.0.0.1", "localhost")  # only BOINC's projects need a dot
     assert verb(*join).exit_code == 0
     stranger = finish(begin(place, {"XDG_CONFIG_HOME": str(tmp_path)}))
     assert "you have not joined a lab yet: type the line" in stranger.stderr
@@ -226,6 +263,7 @@ def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     ("words", "message"),
     [
         (["join", "lab", "KEY"], "URL: 'lab' is no URL"),
+        (["lab", ".", "--public-url=http://lab:8080/"], "its name needs a dot"),
         (["lab", ".", "--hours=night"], "--hours: 'night' is no part of a day"),
         (["lab", ".", f"--tls-key={__file__}"], "give that, too, with --tls-certificate"),
         (["lab", ".", "--invite=ann"], "has no address yet"),

@@ -9,7 +9,7 @@ from pyboinc.backends.lab.door_client import DoorClient
 from pyboinc.backends.lab.membership import JoinedLab, join
 from pyboinc.cli.lab import read_argument
 from pyboinc.cli.options import echo
-from pyboinc.config.readers import url as read_url
+from pyboinc.config.readers import lab_url
 
 
 @click.command(short_help="Join a lab, whose computers do your jobs.")
@@ -20,7 +20,7 @@ def command(url: str, key: str) -> None:
 
     Programs then send their jobs there with --lab: python app_master.py --lab
     """
-    lab = JoinedLab(read_argument("URL", read_url, url), key)
+    lab = JoinedLab(read_argument("URL", lab_url, url), key)
     DoorClient(lab, "join").request_or_fail("/", {"protocol": PROTOCOL})
     path = join(lab)
     echo(f"You have joined the lab at {lab.url} (that stands in {path}).")

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_address
 from pathlib import Path, PurePath
 from typing import Any
+from urllib.parse import urlsplit
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, check_probabilities, kind_named, parse_faults
@@ -151,7 +152,7 @@ def address(value: object) -> str:
 
 
 _URL = re.compile(
-    r"(https?)://([a-z0-9-]+(?:\.[a-z0-9-]+)+)(?::([0-9]{1,5}))?((?:/[a-z0-9._~-]+)*)/*",
+    r"(https?)://([a-z0-9-]+(?:\.[a-z0-9-]+)*)(?::([0-9]{1,5}))?((?:/[a-z0-9._~-]+)*)/*",
     re.ASCII | re.IGNORECASE,
 )
 _MAX_URL_CHARACTERS = 150
@@ -160,12 +161,27 @@ _MAX_URL_CHARACTERS = 150
 
 def url(value: object) -> str:
     """Read a project's URL, and normalise it to end with a slash: https://boinc.example.org/."""
-    match = _URL.fullmatch(str(value).strip())
-    if match is None or len(match[0]) > _MAX_URL_CHARACTERS or int(match[3] or 1) >= 2**16:
+    text = _normalised_url(value)
+    if text is None or len(text) > _MAX_URL_CHARACTERS or "." not in urlsplit(text).netloc:
         raise ValueError(
             "is no URL that BOINC's clients take; give one like https://boinc.example.org/ "
             f"(its name needs a dot, and it may have {_MAX_URL_CHARACTERS} characters)"
         )
+    return text
+
+
+def lab_url(value: object) -> str:
+    """Read the URL by which a master reaches a lab.  Its name needs no dot: http://lab:8080/."""
+    text = _normalised_url(value)
+    if text is None:
+        raise ValueError("is no URL; give one like http://lab:8080/")
+    return text
+
+
+def _normalised_url(value: object) -> str | None:
+    match = _URL.fullmatch(str(value).strip())
+    if match is None or int(match[3] or 1) >= 2**16:
+        return None
     scheme, host, port, path = match.groups()
     default_port = {"http": 80, "https": 443}[scheme.lower()]
     shown_port = f":{int(port)}" if port and int(port) != default_port else ""

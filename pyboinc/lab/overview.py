@@ -37,7 +37,7 @@ _PAGE = """\
 <meta name="viewport" content="width=device-width, initial-scale=1">
 {refresh}<title>Lab</title>
 <link rel="icon" href="data:,">
-<link rel="stylesheet" href="/page.css">
+<link rel="stylesheet" href="{path}page.css">
 </head>
 <body>
 {body}
@@ -47,7 +47,7 @@ _PAGE = """\
 
 _LOGIN = """\
 <header><h1>PyBOINC lab</h1><p id="summary">{message}</p></header>
-<form method="post" action="/login">
+<form method="post" action="{path}login">
 <label>Your key <input name="key" type="password" autocomplete="current-password" required></label>
 <button>Look</button>
 </form>
@@ -55,19 +55,22 @@ _LOGIN = """\
 
 
 class Overview:
-    """Serves the status page and its login form."""
+    """Serves the status page and its login form.  Browsers find them at *public_path*."""
 
-    def __init__(self, keys: AccessKeys, batches: BatchManager, share: FairShare) -> None:
+    def __init__(
+        self, keys: AccessKeys, batches: BatchManager, share: FairShare, public_path: str
+    ) -> None:
+        self._public_path = public_path
         self._keys = keys
         self._batches = batches
         self._share = share
         self._style = (files("pyboinc.backends.served") / "static" / "page.css").read_bytes()
 
-    def add_routes(self, app: web.Application) -> None:
-        """Register the page's routes with *app*."""
-        app.router.add_get("/", self._page)
-        app.router.add_get("/page.css", self._send_style)
-        app.router.add_post("/login", self._log_in)
+    def add_routes(self, app: web.Application, path: str) -> None:
+        """Register the page's routes with *app*, below *path*."""
+        app.router.add_get(path, self._page)
+        app.router.add_get(f"{path}page.css", self._send_style)
+        app.router.add_post(f"{path}login", self._log_in)
 
     def reader(self, request: web.Request) -> str | None:
         """Return the sender of *request*: a person's name, :data:`ADMINISTRATOR`, or None."""
@@ -79,17 +82,27 @@ class Overview:
     async def _log_in(self, request: web.Request) -> web.Response:
         (key, *_) = parse_qs((await request.read()).decode(errors="replace")).get("key", [""])
         if self._keys.name_of(key) is None:
-            return _html(_LOGIN.format(message="This is no key of this lab."), status=403)
-        response = web.Response(status=303, headers={"Location": "/"})
-        set_key_cookie(request, response, _COOKIE, key)
+            return self._login_form("This is no key of this lab.", status=403)
+        response = web.Response(status=303, headers={"Location": self._public_path})
+        set_key_cookie(request, response, _COOKIE, key, self._public_path)
         return response
 
     async def _page(self, request: web.Request) -> web.Response:
         reader = self.reader(request)
         if reader is None:
-            return _html(_LOGIN.format(message="Who has a key sees what the lab does."))
+            return self._login_form("Who has a key sees what the lab does.")
         refresh = f'<meta http-equiv="refresh" content="{_REFRESH_SECONDS}">\n'
-        return _html(self._body(reader), refresh=refresh)
+        return self._html(self._body(reader), refresh=refresh)
+
+    def _login_form(self, message: str, status: int = 200) -> web.Response:
+        form = _LOGIN.format(message=message, path=escape(self._public_path))
+        return self._html(form, status=status)
+
+    def _html(self, body: str, refresh: str = "", status: int = 200) -> web.Response:
+        text = _PAGE.format(refresh=refresh, body=body, path=escape(self._public_path))
+        return web.Response(
+            text=text, content_type="text/html", headers=SECURITY_HEADERS, status=status
+        )
 
     def _body(self, reader: str) -> str:
         batches = self._batches.open_batches()
@@ -164,10 +177,3 @@ def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     body = "".join(f"<tr>{line}</tr>" for line in lines)
     table = f"<table><thead><tr>{cells}</tr></thead><tbody>{body}</tbody></table>"
     return f"<div class='wide'>{table}</div>"
-
-
-def _html(body: str, refresh: str = "", status: int = 200) -> web.Response:
-    text = _PAGE.format(refresh=refresh, body=body)
-    return web.Response(
-        text=text, content_type="text/html", headers=SECURITY_HEADERS, status=status
-    )

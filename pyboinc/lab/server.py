@@ -14,6 +14,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from aiohttp import web
 
@@ -85,6 +86,7 @@ class Lab:
         self._listener = listen_for_clients(path / "address", host, port)
         port = self._listener.getsockname()[1]
         self.url = Address(host, port, options.public_url or "", bool(self._certificate)).url
+        self._public_path = urlsplit(self.url).path
 
         real_project = None
         if options.project is not None:
@@ -94,7 +96,7 @@ class Lab:
         self._real_account = real_project.account(path) if real_project else None
         self._batches = BatchManager(path, self.url, real_project)
         self._share = FairShare()
-        self._overview = Overview(self.keys, self._batches, self._share)
+        self._overview = Overview(self.keys, self._batches, self._share, self._public_path)
 
         # The lab's own projects ration work, so a large buffer is safe, and it keeps clients asking
         # while they still hold other projects' jobs.  A real project sends all that is requested.
@@ -125,11 +127,13 @@ class Lab:
         app = web.Application(client_max_size=_MAX_BODY)
         add_package = shell_quote("pyboinc", "lab", self._path, "--with")
         door = Door(self.keys, self._batches, add_package)
-        app.router.add_post("/door/", door.handle)
-        app.router.add_post("/door/{token}/{action}", door.handle)
-        app.router.add_post("/rpc.php", self._answer_client)
-        self._overview.add_routes(app)
-        app.router.add_route("*", "/{project:pyboinc_[0-9a-f]+}/{rest:.*}", self._forward)
+        # A proxy may pass on the whole path, or remove its own part of it.
+        for path in sorted({"/", self._public_path}):
+            app.router.add_post(path + "door/", door.handle)
+            app.router.add_post(path + "door/{token}/{action}", door.handle)
+            app.router.add_post(path + "rpc.php", self._answer_client)
+            self._overview.add_routes(app, path)
+            app.router.add_route("*", path + "{project:pyboinc_[0-9a-f]+}/{rest:.*}", self._forward)
         return app
 
     async def _answer_client(self, http_request: web.Request) -> web.Response:

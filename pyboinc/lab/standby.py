@@ -92,7 +92,8 @@ async def _serve(
         with suppress(TimeoutError):
             async with asyncio.timeout(_HOLD_SECONDS):
                 await lab_is_back.wait()
-        raise web.HTTPTemporaryRedirect(request.raw_path)
+        # Relative, because a proxy may have removed the beginning of the path.
+        raise web.HTTPTemporaryRedirect(f"./{request.rel_url.raw_name}")
 
     async def refuse(request: web.Request) -> web.Response:
         raise service_unavailable()
@@ -111,9 +112,9 @@ async def _serve(
         lab_is_back.set()
 
     app = web.Application()
-    app.router.add_post("/rpc.php", answer_account_manager)
+    app.router.add_post("/{proxy_path:(?:.*/)?}rpc.php", answer_account_manager)
     for path in ("download", "file_upload_handler"):
-        app.router.add_route("*", f"/{{project}}/{path}{{rest:.*}}", hold_transfer)
+        app.router.add_route("*", f"/{{project:.+}}/{path}{{rest:.*}}", hold_transfer)
     app.router.add_route("*", "/{path:.*}", refuse)
     async with Connections(certificate).serve(app, listener):
         await hand_over()
