@@ -63,6 +63,7 @@ class OfficeComputer:
     works_for: str = ""
     done: Counter[str] = field(default_factory=Counter)
     answer: Callable[[int], bytes] = square
+    platform: str = "x86_64-pc-linux-gnu"
 
     def ask_lab(self) -> str:
         """Ask for which projects to work, and take the answer to heart."""
@@ -83,7 +84,9 @@ class OfficeComputer:
             if url not in self.projects:
                 post = Address(url, ()).post
                 key = one(account, "authenticator")
-                self.projects[url] = FakeClient(key, post, f"{self.number:032x}", cpus=2)
+                self.projects[url] = FakeClient(
+                    key, post, f"{self.number:032x}", cpus=2, platforms=(self.platform,)
+                )
                 with suppress(URLError):  # nobody answers for a stand-in of a BOINC project
                     self.projects[url].ask(seconds=0.0)  # as each client does with a new project
             if "<resource_share>100<" in account:
@@ -102,12 +105,16 @@ class OfficeComputer:
 
 
 class LabSite:
-    """The lab in the folder *path*, which may be killed and started again."""
+    """The lab in the folder *path*, which may be killed and started again.
+
+    It takes Pythons from *path*/mirror.  Without that folder, computers use their own.
+    """
 
     def __init__(self, path: Path, *flags: str) -> None:
         self.place = Place(path / "lab")
         self.flags = flags
         self.homes = path / "homes"
+        self.mirror = path / "mirror"
         self.start()
 
     def start(self) -> None:
@@ -123,9 +130,8 @@ class LabSite:
 
     def type(self, *words: str) -> Process:
         """Type a command of the administrator's."""
-        # Without a Python to bring along, computers run slaves with their own.
-        nowhere = {"UV_PYTHON_INSTALL_MIRROR": str(self.place / "no-mirror")}
-        return self.place.start(".", *words, environ=nowhere, command=LAB)
+        environ = {"UV_PYTHON_INSTALL_MIRROR": str(self.mirror)}
+        return self.place.start(".", *words, environ=environ, command=LAB)
 
     def kill(self, number: int = signal.SIGKILL) -> Run:
         """End the lab."""

@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import click
 
 from pyboinc import disk
-from pyboinc.app.versions import app_version, versions_in
-from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
+from pyboinc.app.versions import app_version, built_for, system_of, versions_in
+from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed, Runtimes
 from pyboinc.backends.served import check_installed
 from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.cli.build import MIRROR_VARIABLE, build
@@ -27,6 +28,7 @@ from pyboinc.printed import shell_quote
 
 APP = "pyboinc"
 
+_MIRROR_ADVICE = f"name a mirror or a folder with the Pythons in the variable {MIRROR_VARIABLE}"
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
@@ -62,7 +64,7 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     type=_FILE,
     help="With --project: the private key that signs slaves there.",
 )
-@click.option("--public-url", metavar="URL", help="The lab's address, if a proxy is earlier it.")
+@click.option("--public-url", metavar="URL", help="The lab's address, if it is behind a proxy.")
 @click.option(
     "--tls-certificate",
     metavar="FILE",
@@ -103,8 +105,8 @@ def command(
         if flags[name] is not None:
             flags[name] = read_argument(f"--{name.replace('_', '-')}", reader, flags[name])
     lab = Lab(folder, LabOptions(**flags))
-    if flags["project"] is None and not versions_in(folder / "apps" / APP):
-        _build_first(folder)
+    if flags["project"] is None:
+        _build_at_start(folder)
     _print_instructions(folder, lab.url, lab.keys)
     asyncio.run(lab.serve())
 
@@ -125,7 +127,48 @@ def _read_hours(text: str) -> tuple[int, int]:
 
 
 def _build(folder: Path, packages: Sequence[str]) -> None:
-    """Build a new app version for every platform, adding *packages* to those built in before."""
+    """Give each platform whose Python can be had an app version, and name the other platforms.
+
+    A platform that has a version is never left out: it would keep one that lacks the *packages*.
+    """
+    existing = versions_in(folder / "apps" / APP)
+    left_out = _fetch_pythons(TARGETS.keys() - {version.platform for version in existing})
+    platforms = [platform for platform in TARGETS if platform not in left_out]
+    if not platforms:
+        raise ConfigurationError(f"{left_out[min(left_out)]}; {_MIRROR_ADVICE}")
+    # BOINC numbers version 1.00 as 100, so the default makes 1.00 the first version.
+    newest = max((version.number for version in existing), default=99)
+    up_to_date = {version.platform for version in existing if version.number == newest}
+    if packages or not up_to_date.issuperset(platforms):
+        _build_version(folder, f"{(newest + 1) // 100}.{(newest + 1) % 100}", platforms, packages)
+    for platform, reason in left_out.items():
+        say(f"pyboinc: computers with {system_of(platform)} ({platform}) get no jobs: {reason}")
+    if left_out:
+        say(f"pyboinc: the lab's next start tries again; {_MIRROR_ADVICE}")
+
+
+def _fetch_pythons(platforms: Iterable[str]) -> dict[str, str]:
+    """Fetch the Pythons of *platforms*; return the reason for each platform that has none."""
+
+    def fetch(platform: str) -> str | None:
+        try:
+            runtimes = Runtimes(os.environ.get(MIRROR_VARIABLE, ""))
+            runtimes.fetch(runtimes.archive(platform))
+        except ConfigurationError as error:
+            return str(error)
+        return None
+
+    # All at once, so that a silent firewall delays the lab's start by one timeout only.
+    with ThreadPoolExecutor(len(TARGETS)) as threads:
+        attempts = {platform: threads.submit(fetch, platform) for platform in sorted(platforms)}
+    return {name: reason for name, attempt in attempts.items() if (reason := attempt.result())}
+
+
+def _build_version(
+    folder: Path, version: str, platforms: Sequence[str], packages: Sequence[str]
+) -> None:
+    """Build *version* for *platforms*, adding *packages* to those built in before."""
+    echo("Building what computers run; that takes a minute ...")
     package_list = folder / "packages"
     earlier = package_list.read_text().split() if package_list.exists() else []
     # Keyed by package name, so that a new requirement ("scipy==1.15") replaces an earlier one.
@@ -133,30 +176,25 @@ def _build(folder: Path, packages: Sequence[str]) -> None:
         re.split("[^A-Za-z0-9_.-]", package)[0]: package for package in [*earlier, *packages]
     }
     public_key = ArchiveSigner(folder / "bundles", folder / "keys", None).public_key
-    # BOINC numbers version 1.00 as 100, so the default makes 1.00 the first version.
-    newest = max((version.number for version in versions_in(folder / "apps" / APP)), default=99)
-    version = f"{(newest + 1) // 100}.{(newest + 1) % 100}"
-    app_versions = [app_version(APP, version, platform, public_key) for platform in TARGETS]
+    app_versions = [app_version(APP, version, platform, public_key) for platform in platforms]
     try:
         build(app_versions, folder, [*by_name.values()], os.environ.get(MIRROR_VARIABLE, ""))
     except DownloadFailed as error:
-        raise ConfigurationError(
-            f"{error}: name a mirror or a folder that has it in the variable {MIRROR_VARIABLE}"
-        ) from None
+        raise ConfigurationError(f"{error}; {_MIRROR_ADVICE}") from None
     disk.publish(package_list, "".join(f"{package}\n" for package in by_name.values()).encode())
-    echo(f"All computers get version {version}, with {' '.join(by_name) or 'no package'}.")
+    echo(f"Computers get version {version}, with {' '.join(by_name) or 'no package'}.")
 
 
-def _build_first(folder: Path) -> None:
-    """Build the first app version.  If that fails, computers fall back on their own Python."""
-    echo("Building what computers run; that takes a minute ...")
+def _build_at_start(folder: Path) -> None:
+    """Build the app versions that are missing.  The lab starts even if that fails."""
     try:
         _build(folder, [])
     except ConfigurationError as error:
-        say(
-            f"pyboinc: {error}; until then only computers with Linux or macOS work, with the "
-            "python3 and the packages that they have"
-        )
+        if platforms := built_for(folder, APP):
+            working = f"{', '.join(platforms)} work"
+        else:
+            working = "Linux or macOS work, with the python3 and the packages that they have"
+        say(f"pyboinc: {error}; until then only computers with {working}")
 
 
 def _print_instructions(folder: Path, url: str, keys: AccessKeys) -> None:

@@ -134,10 +134,11 @@ class Runtimes:
 
     def fetch(self, archive: Archive) -> None:
         """Download *archive* unless it is available locally; may raise :class:`DownloadFailed`."""
+        if self._folder is not None:
+            self._read(archive)  # to learn now, not in the middle of a build, that it is missing
+            return
         cached = self._local_path(archive)
-        if self._folder is not None or (
-            cached.is_file() and _file_digest(cached) == archive.digest
-        ):
+        if cached.is_file() and _file_digest(cached) == archive.digest:
             return
         say(f"fetching {archive.name}")
         url = f"{self._base_url}/{archive.release}/{quote(archive.name)}"
@@ -152,6 +153,9 @@ class Runtimes:
 
     def files(self, archive: Archive) -> dict[str, bytes]:
         """Return the contents of a fetched *archive*, keyed by path without the top folder."""
+        return dict(_members(self._read(archive)))
+
+    def _read(self, archive: Archive) -> bytes:
         path = self._local_path(archive)
         try:
             data = path.read_bytes()
@@ -161,7 +165,7 @@ class Runtimes:
                 f"{archive.release} has this file"
             ) from None
         _check_digest(archive, data, path)
-        return dict(_members(data))
+        return data
 
     def _local_path(self, archive: Archive) -> Path:
         """Return the path of *archive* in the cache or in the mirror folder; it need not exist.

@@ -1,0 +1,77 @@
+"""A lab builds a version of the slave for each platform, and each computer gets its own."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pythons
+from lab_site import LabSite, OfficeComputer, begin, program
+from masters import Run, finish
+from served_masters import Address, pause
+
+from pyboinc.app.versions import WINDOWS, versions_in
+from pyboinc.app.versions.runtimes import TARGETS
+
+MAC = "arm64-apple-darwin"
+
+
+def built(lab: LabSite) -> set[str]:
+    """The lab's app versions, as VERSION/PLATFORM."""
+    return set(map(str, versions_in(lab.place / "apps" / "pyboinc")))
+
+
+def stop_when_serving(lab: LabSite) -> Run:
+    """Stop the lab when it has built what it can."""
+    assert lab.address.get("")[0] == 200
+    return lab.kill(signal.SIGTERM)
+
+
+def test_each_platform_gets_its_version(tmp_path: Path) -> None:
+    """Platforms: nobody asks for a build, and a new program's jobs go to all kinds of computers."""
+    pythons.mirror(tmp_path / "mirror", runs=False)
+    lab = LabSite(tmp_path)
+    master = begin(program(tmp_path / "job", 40), lab.invite("ann"))
+    try:
+        for number, platform in enumerate(TARGETS):
+            computer = OfficeComputer(lab.address, lab.word, number, platform=platform)
+            while not computer.works_for:
+                assert pause(master), master.communicate()
+                computer.ask_lab()
+            client = computer.projects[computer.works_for]
+            client.ask()
+            folder = lab.place / "apps" / "pyboinc" / "1.0" / platform
+            url = next(iter(client.tasks.values())).files[""]
+            expected = (folder / url.rpartition("/")[2]).read_bytes()
+            assert Address(url, ()).get("") == (200, expected)
+    finally:
+        master.kill()
+        master.communicate()
+        lab.kill(signal.SIGTERM)
+
+
+def test_pythons_that_come_later(tmp_path: Path) -> None:
+    """Platforms: each start builds for those that have a Python, and names the others."""
+    lab = LabSite(tmp_path)
+    assert "only computers with Linux or macOS work" in stop_when_serving(lab).stderr
+
+    pythons.mirror(lab.mirror, runs=False)
+    archive = lab.mirror / pythons.name_of(WINDOWS)
+    hidden = archive.rename(tmp_path / "hidden")
+    first = {f"1.0/{platform}" for platform in TARGETS if platform != WINDOWS}
+    for _ in range(2):
+        lab.start()
+        assert f"computers with Windows ({WINDOWS}) get no jobs" in stop_when_serving(lab).stderr
+        assert built(lab) == first
+
+    hidden.rename(archive)
+    lab.start()
+    assert stop_when_serving(lab).stderr == ""
+    everything = first | {f"1.1/{platform}" for platform in TARGETS}
+    assert built(lab) == everything
+
+    # Macs would keep a version without the package, and fail every job that imports it.
+    (lab.mirror / pythons.name_of(MAC)).unlink()
+    refused = finish(lab.type("--with", "numpy"))
+    assert (refused.code, pythons.name_of(MAC) in refused.stderr) == (2, True), refused
+    assert built(lab) == everything
