@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import site
 import stat
 import sys
@@ -19,9 +18,6 @@ _SYSTEM_FOLDERS = (
 
 _SHARED_MEMORY = "/dev/shm/"
 """An exception to _SYSTEM_FOLDERS: users may keep files in this part of /dev."""
-
-LOG_FILE_NAME = re.compile(r"(?<![^\W_])logs?(/|[\W\d_]*(\.[a-z]+)?$)", re.IGNORECASE)
-"""Matches log names (run.log, log.txt, train_log2.txt, logs/1.txt), but not log_likelihood.csv."""
 
 _FOLDERS_OF_PYTHON = ("bin", "lib", "lib64", "include", "share", "etc")
 

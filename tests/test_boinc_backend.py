@@ -29,7 +29,7 @@ from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import user_name, why_no_access
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.queries import ABORTED, IN_PROGRESS, INIT, RETIRED, BatchTable
 from pyboinc.backends.boinc.setup import validate
 from pyboinc.backends.boinc.templates import input_template, template_name

@@ -21,7 +21,7 @@ from project_directory import cached_key
 from pyboinc.app.versions import app_version, place, version_xml
 from pyboinc.backends.boinc import queries, standstill, watch
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 
 Make = Callable[..., BoincSide]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import socket
 import sys
@@ -14,6 +15,8 @@ from pathlib import Path
 import pytest
 from masters import Place, Run
 
+import pyboinc
+from pyboinc.slave.files_left import files_in
 from pyboinc.worker import program_copy
 from pyboinc.worker.program_copy import ProgramCopy, copy_address
 
@@ -363,3 +366,35 @@ def test_the_copy_ends_with_its_pool() -> None:
     copy.end()
     with pytest.raises(ProcessLookupError):
         os.kill(process, 0)
+
+
+IMPORTS_LATE = """
+from pyboinc import Executor
+
+def size(number):
+    import pyboinc.slave.child  # which has no bytecode yet
+    return abs(number)
+
+with Executor(1) as pool:
+    print(*pool.map(size, [-3]))
+"""
+
+
+def test_pyboinc_is_installed_in_the_programs_folder(on_disk: Path) -> None:
+    """Python writes its bytecode there, as a file of the job; the job still returns its result."""
+    place = Place(on_disk, {"fit.py": IMPORTS_LATE})
+    packages = on_disk / "environment/site-packages"
+    no_bytecode = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(Path(pyboinc.__file__).parent, packages / "pyboinc", ignore=no_bytecode)
+    environ = {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": ""}
+    ran = place.run(command=[sys.executable, "fit.py"], environ=environ)
+    assert (ran.stdout, ran.code) == ("3\n", 0), ran
+
+
+def test_logs_are_the_only_files_that_may_stay_without_a_word(tmp_path: Path) -> None:
+    """A catalogue is no log, nor is everything in the folder of a biologist."""
+    folder = tmp_path / "biology"
+    (folder / "logs").mkdir(parents=True)
+    for name in ("catalog.csv", "log_likelihood.csv", "run.log", "logs/1.txt"):
+        (folder / name).touch()
+    assert files_in(str(folder)) == ["catalog.csv", "log_likelihood.csv"]

@@ -12,7 +12,7 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 
 from pyboinc.app.versions import Version
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.cli import doctor_project
 from pyboinc.cli.doctor_checks import Status

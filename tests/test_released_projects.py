@@ -29,7 +29,7 @@ from pyboinc import codec
 from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.daemon_config import VALIDATOR_COMMANDS
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory

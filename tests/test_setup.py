@@ -34,7 +34,7 @@ from source import ROOT
 from pyboinc import disk
 from pyboinc.app.versions import app_version, place, version_xml
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.project_config import DatabaseLogin
+from pyboinc.backends.boinc.project import DatabaseLogin
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 

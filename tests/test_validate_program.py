@@ -21,7 +21,7 @@ from project_directory import make_project
 from scipy import stats
 
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.backends.boinc.setup import validate
 from pyboinc.backends.boinc.setup.validate import BROKEN, LATER, NO, YES, RulesUnavailable

@@ -15,7 +15,7 @@ from pyboinc.app import signing, versions
 from pyboinc.app.versions import python_form
 from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
 from pyboinc.app.versions.self_contained import Builder
-from pyboinc.backends.boinc.project_config import setup_command
+from pyboinc.backends.boinc.project import setup_command
 from pyboinc.cli.keygen import PUBLIC_KEY_FILE
 from pyboinc.cli.options import echo
 from pyboinc.errors import ConfigurationError

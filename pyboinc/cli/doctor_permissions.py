@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from pyboinc.backends.boinc.permissions import current_user, find_user, group_name
-from pyboinc.backends.boinc.project_config import cron_line
+from pyboinc.backends.boinc.project import cron_line
 from pyboinc.backends.boinc.quorum_check import (
     FILES_READ_BY_VALIDATOR,
     RefusedForNewBatches,

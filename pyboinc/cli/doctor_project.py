@@ -18,7 +18,7 @@ from pathlib import Path
 from pyboinc.app import signing
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import user_name, why_no_access
-from pyboinc.backends.boinc.project_config import CONFIG_XML, Project
+from pyboinc.backends.boinc.project import CONFIG_XML, Project
 from pyboinc.backends.boinc.queries import BatchTable
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.daemon_processes import find_process, host_name

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from pyboinc.backends.boinc.daemon_config import VALIDATOR_COMMANDS
-from pyboinc.backends.boinc.project_config import cron_line
+from pyboinc.backends.boinc.project import cron_line
 from pyboinc.backends.boinc.setup.daemon_processes import EndDaemon
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.removal_planner import RemovalPlanner

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pyboinc import config
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
-from pyboinc.backends.boinc.project_config import find_project
+from pyboinc.backends.boinc.project import find_project
 from pyboinc.backends.boinc.queries import BatchTable
 from pyboinc.errors import ConfigurationError
 from pyboinc.lab.account_manager import ProjectAccount

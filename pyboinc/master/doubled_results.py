@@ -17,7 +17,7 @@ from pyboinc.printed import shorten_list
 from pyboinc.reuse.database_rows import Rows, committed_rows
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.users_files import LOG_FILE_NAME
+from pyboinc.slave.files_left import LOG_FILE_NAME
 
 _MAX_FILES_SHOWN = 3
 """The number of files to list by name; a handler may write one file per result."""

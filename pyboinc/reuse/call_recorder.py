@@ -20,7 +20,8 @@ from pyboinc.reuse import os_hooks
 from pyboinc.reuse.listener import LISTENER, STREAMS, Listener, Recorder, may_be_data
 from pyboinc.reuse.path_keys import PathKeys
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.users_files import LOG_FILE_NAME, is_users_file
+from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc.users_files import is_users_file
 from pyboinc.worker.inherited_files import list_open_files
 from pyboinc.worker.overlays import visible_path
 from pyboinc.worker.own_files import OwnFiles

@@ -141,6 +141,8 @@ class Instance:
         self.on_input_read: Callable[[], None] | None = None
         self.alter_output: Callable[[Any], Any] | None = None
         self.has_returned = False
+        self.writes_notes = True
+        """Whether to record seeds and variables, of which a master warns (see SEED_NOTES)."""
         self._input: Any = None
         self._has_input = False
         self._next_report = 0.0
@@ -215,6 +217,8 @@ class Instance:
 
     def _write_notes(self, name: str, max_bytes: int, write_to: Callable[[int], None]) -> None:
         """Open the file *name* for *write_to*, if it exists and is smaller than *max_bytes*."""
+        if not self.writes_notes:
+            return
         try:
             descriptor = os.open(f"{self.slot}/../../{name}", os.O_WRONLY | os.O_APPEND)
         except OSError:

@@ -7,6 +7,7 @@ shows this warning when it tries the function out, before it sends the first job
 from __future__ import annotations
 
 import os
+import re
 import sys
 
 TYPE_CHECKING = False
@@ -14,6 +15,9 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from collections.abc import Container
 
 STAYS_THERE = "which stays on the computer that runs it: return what you need"
+
+LOG_FILE_NAME = re.compile(r"(?<![^\W_])logs?(/|[\W\d_]*(\.[a-z]+)?$)", re.IGNORECASE)
+"""Matches log names (run.log, log.txt, train_log2.txt, logs/1.txt), but not log_likelihood.csv."""
 
 _MAX_FILES_SHOWN = 3
 
@@ -24,8 +28,8 @@ def files_in(directory: str) -> list[str]:
     for parent, folders, names in os.walk(directory):
         folders[:] = sorted(name for name in folders if name[0] != "." and name != "__pycache__")
         paths = [os.path.join(parent, name) for name in sorted(names) if name[0] != "."]
-        files += [os.path.relpath(path, directory) for path in paths if "log" not in path]
-    return files
+        files += [os.path.relpath(path, directory) for path in paths]
+    return [name for name in files if not LOG_FILE_NAME.search(name.replace(os.sep, "/"))]
 
 
 def report_new_files(directory: str, files_before: Container[str]) -> None:

@@ -23,7 +23,7 @@ from sweep.shared import memory
 
 from boinc_project import mariadb, schema, tools
 from pyboinc.app import signing
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
 

@@ -10,7 +10,7 @@ from masters import TYPES
 from boinc_project.masters import BoincPlace
 from boinc_project.world import World
 from pyboinc import codec
-from pyboinc.backends.boinc.project_config import PYBOINC_SUBFOLDERS
+from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS
 from pyboinc.backends.boinc.queries import RETIRED
 
 PROGRAM = """

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.app import signing
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, write_shared_file
 from pyboinc.backends.boinc.workunit_names import archive_name
 from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult

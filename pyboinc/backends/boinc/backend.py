@@ -21,7 +21,7 @@ from pyboinc.backends.boinc.archives import Archives
 from pyboinc.backends.boinc.create_work import wait_for_create_work
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.job_maker import JobMaker
-from pyboinc.backends.boinc.project_config import PYBOINC_SUBFOLDERS, find_project
+from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS, find_project
 from pyboinc.backends.boinc.queries import Batch, BatchTable
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.backends.boinc.staging import write_shared_file

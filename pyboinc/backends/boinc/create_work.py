@@ -19,7 +19,7 @@ from tempfile import TemporaryFile
 from typing import NamedTuple
 
 from pyboinc import disk
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.templates import ensure_template
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError

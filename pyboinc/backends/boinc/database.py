@@ -14,7 +14,7 @@ import time
 from contextlib import suppress
 from typing import Any
 
-from pyboinc.backends.boinc.project_config import DatabaseLogin
+from pyboinc.backends.boinc.project import DatabaseLogin
 from pyboinc.errors import BackendError
 from pyboinc.log import say
 from pyboinc.typed.project_xml import encode_text

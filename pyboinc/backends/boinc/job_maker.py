@@ -15,7 +15,7 @@ from hashlib import md5
 from pyboinc import disk
 from pyboinc.backends.boinc.archives import Archives, NotSigned
 from pyboinc.backends.boinc.create_work import CreateWork, StagedJob
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.queries import Batch, Workunit, split_into_pages
 from pyboinc.backends.boinc.quorum_check import QuorumCheck
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, write_shared_file

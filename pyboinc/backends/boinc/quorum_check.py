@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.permissions import User, find_user
-from pyboinc.backends.boinc.project_config import (
+from pyboinc.backends.boinc.project import (
     CONFIG_XML,
     ONE_RESULT_PER_HOST,
     Project,

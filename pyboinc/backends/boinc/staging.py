@@ -17,7 +17,7 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.boinc.permissions import why_no_access
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.errors import BackendError
 
 _FILE_MODE = 0o664

@@ -6,7 +6,7 @@ import time
 from typing import NamedTuple
 
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.log import say
 from pyboinc.printed import pluralize, shell_quote
 from pyboinc.project.states import Outcome, ServerState

@@ -11,7 +11,7 @@ import os
 from hashlib import sha256
 
 from pyboinc import disk
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.config.limits import Limits
 

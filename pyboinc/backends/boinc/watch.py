@@ -27,7 +27,7 @@ from pathlib import Path
 from pyboinc import disk
 from pyboinc.backends import GIVEN_UP, Attempt, failure_to_bytes
 from pyboinc.backends.boinc.failures import add_limit_message, make_attempt, make_failure
-from pyboinc.backends.boinc.project_config import Project, distinct_result_column
+from pyboinc.backends.boinc.project import Project, distinct_result_column
 from pyboinc.backends.boinc.queries import (
     ABORTED,
     RETIRED,

@@ -22,7 +22,7 @@ from mimetypes import guess_type
 from pathlib import Path
 
 from pyboinc.printed import excerpt, excerpt_line
-from pyboinc.users_files import LOG_FILE_NAME
+from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc_simulator.campaign.campaign import Run
 from pyboinc_simulator.campaign.files_written import REMOVED, WrittenFile
 from pyboinc_simulator.campaign.varying import LEFT_OUT, VaryingWords, is_left_out_entirely

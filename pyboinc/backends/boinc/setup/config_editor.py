@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from pyboinc.backends.boinc import daemon_config
 from pyboinc.backends.boinc.daemon_config import Daemon
-from pyboinc.backends.boinc.project_config import (
+from pyboinc.backends.boinc.project import (
     CONFIG_XML,
     ONE_RESULT_PER_HOST,
     distinct_result_column,

@@ -10,7 +10,7 @@ from pathlib import Path
 from pyboinc import disk
 from pyboinc.backends.boinc.app_versions import version_text
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project_config import DatabaseLogin
+from pyboinc.backends.boinc.project import DatabaseLogin
 
 _TIMEOUT_SECONDS = 30.0
 

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 from pyboinc.backends.boinc.permissions import user_name
-from pyboinc.backends.boinc.project_config import Project
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup import record
 from pyboinc.backends.boinc.setup.record import SetupRecord
 from pyboinc.errors import ConfigurationError

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from pyboinc.app.versions import Version
 from pyboinc.backends.boinc.app_versions import VERSIONS_QUERY, platform_name
 from pyboinc.backends.boinc.database import Database, as_text
-from pyboinc.backends.boinc.project_config import DatabaseLogin
+from pyboinc.backends.boinc.project import DatabaseLogin
 from pyboinc.backends.served.keys import has_signed
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.project.states import AssimilateState

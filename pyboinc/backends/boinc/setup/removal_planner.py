@@ -10,7 +10,7 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.boinc import daemon_config
-from pyboinc.backends.boinc.project_config import CONFIG_XML, PYBOINC_FOLDER
+from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
 from pyboinc.backends.boinc.setup import daemon_processes, record, registration
 from pyboinc.backends.boinc.setup.config_editor import with_host_name
 from pyboinc.backends.boinc.setup.database_steps import RetireVersions

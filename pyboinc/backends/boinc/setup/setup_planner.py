@@ -18,7 +18,7 @@ from pathlib import Path
 from pyboinc.app import signing
 from pyboinc.app.versions import Version, versions_in
 from pyboinc.backends.boinc import daemon_config, scripts
-from pyboinc.backends.boinc.project_config import (
+from pyboinc.backends.boinc.project import (
     CONFIG_XML,
     PYBOINC_FOLDER,
     PYBOINC_SUBFOLDERS,

@@ -147,7 +147,7 @@ def _is_given_up(name: str) -> bool:
     """Return whether the job of the output *name* was given up, so that its outputs are deleted."""
     # These modules are rarely needed here, and slow to import.
     from pyboinc.backends.boinc.database import Database
-    from pyboinc.backends.boinc.project_config import Project
+    from pyboinc.backends.boinc.project import Project
 
     match = _OUTPUT_NAME.fullmatch(name)
     if match is None:
