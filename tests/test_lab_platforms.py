@@ -42,8 +42,10 @@ def test_each_platform_gets_its_version(tmp_path: Path) -> None:
             client.ask()
             folder = lab.place / "apps" / "pyboinc" / "1.0" / platform
             url = next(iter(client.tasks.values())).files[""]
-            expected = (folder / url.rpartition("/")[2]).read_bytes()
-            assert Address(url, ()).get("") == (200, expected)
+            original = folder / url.rpartition("/")[2]
+            assert Address(url, ()).get("") == (200, original.read_bytes())
+            (served,) = (lab.place / "people").glob(f"*/*/.pyboinc/**/{original.name}")
+            assert served.samefile(original), "each program would keep a copy of every Python"
     finally:
         master.kill()
         master.communicate()

@@ -20,6 +20,7 @@ from pyboinc.backends.lab import OWN_FUNCTION
 from pyboinc.backends.local.connection import ServerProcess
 from pyboinc.backends.local.server import main
 from pyboinc.backends.served import ServedBackend, ServedOptions
+from pyboinc.backends.served.catalogue import link_built_files
 from pyboinc.backends.served.server import ServedServer
 from pyboinc.config import Settings
 from pyboinc.jobdir import JobDirectory
@@ -54,6 +55,8 @@ class LabServer(ServedServer):
         return OutputComparer(comparison, self._options.max_output, verdicts)
 
     def _start_services(self) -> None:
+        # Copies of all Pythons would take hundreds of megabytes for each batch.
+        link_built_files(self._directory / ".pyboinc", self._served_options.app)
         super()._start_services()
         self._dispatcher.seconds_per_cpu = _SECONDS_PER_CPU
         self._dispatcher.request_seconds = _REQUEST_SECONDS

@@ -7,14 +7,16 @@ earlier project in the same directory.
 
 from __future__ import annotations
 
+import os
 import re
+from contextlib import suppress
 from dataclasses import replace
 from hashlib import md5, sha256
 from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.served.accounts_and_hosts import Registry
-from pyboinc.backends.served.app_versions import FILE_NAME, make_script
+from pyboinc.backends.served.app_versions import FILE_NAME, built_versions, make_script
 from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.backends.served.keys import load_or_make_key
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
@@ -151,6 +153,19 @@ class Catalogue:
             return built
         path = self._apps_folder / name
         return path if _OWN_FILE_NAME.fullmatch(name) and path.is_file() else None
+
+
+def link_built_files(state_folder: Path, app: str) -> None:
+    """Make hard links in place of the copies of built files, for a caller who never changes them.
+
+    A file that can't be linked, as on another file system, is copied later as usual.
+    """
+    copies = state_folder / "local" / "apps" / _BUILT_FOLDER
+    for folder, version in built_versions(state_folder.parent, app).items():
+        disk.make_directory(copies)
+        for file in version.files:
+            with suppress(OSError):
+                os.link(folder / file.name, copies / file.name)
 
 
 def _copy_once(source: Path, copy: Path) -> bytes:
