@@ -41,7 +41,7 @@ for name in list(os.environ):
 # A process that imports the master records every file that it opens.  This one is not a program,
 # and would be slowed down for nothing: `scripted.install` turns it on for tests that need it.
 start_recording()
-LISTENER.recorder = LISTENER._files_opened = None
+LISTENER.recorder = LISTENER._folder_watcher = None
 
 # Nothing is fetched from elsewhere: a test of `pyboinc build` names a mirror of its own.  Nobody
 # answers at this address, as its port is taken here, and not listened at.

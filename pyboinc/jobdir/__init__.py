@@ -30,6 +30,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, PyboincError, RejectedResult
@@ -61,6 +62,11 @@ __all__ = [
 ]
 
 
+class _Logs(NamedTuple):
+    spool: Spool
+    journal: Journal
+
+
 class JobDirectory(OutcomeFolders):
     """The directory of one master program, and the batch of jobs in it.
 
@@ -73,17 +79,17 @@ class JobDirectory(OutcomeFolders):
         self.read_only = read_only
         self.checkpoint = path / "pyboinc_checkpoint"
         self.jobs_made = 0
-        self._open_logs: tuple[Spool, Journal] | None = None
+        self._open_logs: _Logs | None = None
 
     @property
     def spool(self) -> Spool:
         """The log of every call ever made here, with its input; entry n is job number n."""
-        return self._logs()[0]
+        return self._logs().spool
 
     @property
     def journal(self) -> Journal:
         """The log of which calls are committed, and of the order in which results were handled."""
-        return self._logs()[1]
+        return self._logs().journal
 
     @property
     def program(self) -> ProgramCalls:
@@ -95,7 +101,7 @@ class JobDirectory(OutcomeFolders):
         handled = JobSet(self.journal.handled.jobs)
         return all(job in handled for job in self.program.jobs_up_to(phase))
 
-    def _logs(self) -> tuple[Spool, Journal]:
+    def _logs(self) -> _Logs:
         if self._open_logs is None:
             # Opening a log for writing truncates an incomplete tail, which only the lock holder may
             # do.
@@ -106,7 +112,7 @@ class JobDirectory(OutcomeFolders):
             self._check_journal(journal)
             spool = Spool(self.state / "spool", read_only)
             spool.load(journal.jobs)
-            self._open_logs = spool, journal
+            self._open_logs = _Logs(spool, journal)
         return self._open_logs
 
     def _check_journal(self, journal: Journal) -> None:
@@ -118,8 +124,8 @@ class JobDirectory(OutcomeFolders):
         spool = self.state / "spool"
         has_batch = self.record is not None and self.record.batch is not None
         has_calls = spool.exists() and spool.stat().st_size > 0
-        is_empty = has_batch and has_calls and not journal.phases
-        if is_empty or journal.jobs < self.jobs_made:
+        lost_all_lines = has_batch and has_calls and not journal.phases
+        if lost_all_lines or journal.jobs < self.jobs_made:
             raise DirectoryDamaged(
                 f"{self.state / 'journal'} counts {journal.jobs} calls, and more were committed; "
                 "restore it from a backup, or start a new batch with --fresh"
@@ -150,18 +156,19 @@ class JobDirectory(OutcomeFolders):
     def load(self) -> None:
         """Read what an earlier run recorded; :attr:`record` stays None if there was none."""
         batch = self._read_checkpoint()
+        record_path = self.state / "run.json"
         try:
-            text = _read_state_file(self.state / "run.json")
+            text = _read_state_file(record_path)
         except FileNotFoundError:
             journal = self.state / "journal"
             if batch is not None or (journal.exists() and self.journal.calls):
+                evidence = journal if batch is None else self.checkpoint
                 raise DirectoryDamaged(
-                    f"{self.checkpoint if batch is not None else journal} tells of a batch, but "
-                    f"{self.state / 'run.json'} is gone; restore it, or start a new batch with "
-                    "--fresh"
+                    f"{evidence} tells of a batch, but {record_path} is gone; restore it, or start "
+                    "a new batch with --fresh"
                 ) from None
             return
-        self.record = parse_record(self.state / "run.json", text)
+        self.record = parse_record(record_path, text)
 
     def _read_checkpoint(self) -> str | None:
         """Return the batch ID of the checkpoint, or None if there is none."""
@@ -324,9 +331,8 @@ class JobDirectory(OutcomeFolders):
         """
         disk.make_private_directory(self.bundle_path(digest).parent)
         if imports:
-            write_if_changed(
-                self._imports_path(digest), "".join(f"{name}\n" for name in imports).encode()
-            )
+            text = "".join(f"{name}\n" for name in imports)
+            write_if_changed(self._imports_path(digest), text.encode())
         write_if_changed(self.bundle_path(digest), data)
 
     def imports_of(self, digest: str) -> list[str]:
@@ -350,10 +356,10 @@ class JobDirectory(OutcomeFolders):
         disk.remove(self.state / "run.json")
         for path in self.outcome_files():
             disk.remove(path)
-        made = ownership.folders_made_here(self.path)
+        own_folders = ownership.folders_made_here(self.path)
         places = [place for place in (self.new, self.old) if place.is_dir()]
         for place in places:
-            if place.name in made and not place.is_symlink():
+            if place.name in own_folders and not place.is_symlink():
                 disk.remove_empty(place)
         for name in sorted(disk.listing(self.state)):
             if name != "lock":

@@ -10,7 +10,7 @@ from array import array
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import deepcopy
-from itertools import chain, groupby
+from itertools import chain
 from typing import NamedTuple
 
 KINDS = ("out", "error")
@@ -39,13 +39,13 @@ class HandledLog:
     def __init__(self) -> None:
         self._numbers = array("Q")  # the fields of each HandledOutcome, with the kind as a number
 
-    def append(self, sequence: int, kind: str, made: int, first: int) -> None:
+    def append(self, sequence: int, kind: str, calls_made: int, first_call: int) -> None:
         """Add an outcome; raise ``KeyError`` or ``OverflowError`` for a bad kind or number."""
-        self._numbers += array("Q", (sequence, _KIND_NUMBERS[kind], made, first))
+        self._numbers += array("Q", (sequence, _KIND_NUMBERS[kind], calls_made, first_call))
 
     def forget(self, sequences: Collection[int]) -> None:
         """Remove the outcomes of these jobs."""
-        remaining = (outcome for outcome in self._rows() if outcome[0] not in sequences)
+        remaining = (row for row in self._rows() if row[0] not in sequences)
         self._numbers = array("Q", chain.from_iterable(remaining))
 
     @property
@@ -58,17 +58,17 @@ class HandledLog:
         """The number of outcomes that are failure reports."""
         return self._numbers[1::_FIELD_COUNT].count(_KIND_NUMBERS["error"])
 
-    def _rows(self) -> Iterator[tuple[int, int, int, int]]:
+    def _rows(self) -> Iterator[tuple[int, ...]]:
+        # This is itertools.batched of Python 3.12; slicing the array would be slower.
         numbers = iter(self._numbers)
-        return zip(numbers, numbers, numbers, numbers, strict=True)
+        return zip(*[numbers] * _FIELD_COUNT, strict=True)
 
     def __len__(self) -> int:
         return len(self._numbers) // _FIELD_COUNT
 
     def __iter__(self) -> Iterator[HandledOutcome]:
-        return (
-            HandledOutcome(job, KINDS[kind], made, first) for job, kind, made, first in self._rows()
-        )
+        for job, kind_number, calls_made, first_call in self._rows():
+            yield HandledOutcome(job, KINDS[kind_number], calls_made, first_call)
 
 
 class CallRange(NamedTuple):
@@ -129,9 +129,9 @@ class ProgramCalls:
         """Return the job number of *call*."""
         return self._jobs[call]
 
-    def jobs(self, first: int = 0, last: int | None = None) -> Sequence[int]:
-        """Return the jobs of the calls in the slice ``first:last``."""
-        return self._jobs[first:last]
+    def jobs(self, first: int = 0, end: int | None = None) -> Sequence[int]:
+        """Return the jobs of the calls in the slice ``first:end``."""
+        return self._jobs[first:end]
 
     def call_of(self, job: int) -> int | None:
         """Return the call number of *job*, or None if the program no longer requests it."""
@@ -156,15 +156,15 @@ class ProgramCalls:
         """Yield the calls from number *first* on, merged into ranges."""
         while first < len(self._jobs):
             phase, job = self._phases[first], self._jobs[first]
-            last = first + 1
+            end = first + 1
             while (
-                last < len(self._jobs)
-                and self._phases[last] == phase
-                and self._jobs[last] == job + last - first
+                end < len(self._jobs)
+                and self._phases[end] == phase
+                and self._jobs[end] == job + end - first
             ):
-                last += 1
-            yield CallRange(phase, job, last - first)
-            first = last
+                end += 1
+            yield CallRange(phase, job, end - first)
+            first = end
 
 
 class JobSet:
@@ -176,16 +176,17 @@ class JobSet:
         for job in jobs:
             self.add(job)
 
-    def add(self, sequence: int) -> None:
+    def add(self, job: int) -> None:
         """Add a job."""
-        missing = sequence + 1 - len(self._marks)
+        missing = job + 1 - len(self._marks)
         if missing > 0:
             self._marks += bytes(missing)
-        self._count += not self._marks[sequence]
-        self._marks[sequence] = 1
+        if not self._marks[job]:
+            self._marks[job] = 1
+            self._count += 1
 
-    def __contains__(self, sequence: int) -> bool:
-        return sequence < len(self._marks) and self._marks[sequence] == 1
+    def __contains__(self, job: int) -> bool:
+        return job < len(self._marks) and self._marks[job] == 1
 
     def __len__(self) -> int:
         return self._count
@@ -193,8 +194,15 @@ class JobSet:
 
 def as_ranges(jobs: Sequence[int]) -> list[list[int]]:
     """Compress ascending job numbers into ``[first, count]`` ranges, as stored in ``run.json``."""
-    runs = [list(run) for _, run in groupby(enumerate(jobs), lambda pair: pair[1] - pair[0])]
-    return [[run[0][1], len(run)] for run in runs]
+    ranges: list[list[int]] = []
+    next_job = None
+    for job in jobs:
+        if job == next_job:
+            ranges[-1][1] += 1
+        else:
+            ranges.append([job, 1])
+        next_job = job + 1
+    return ranges
 
 
 def jobs_in(ranges: Iterable[Sequence[int]]) -> Iterator[int]:

@@ -11,17 +11,26 @@ import os
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc.disk import close, crash_point, make_directory, wrap_os_errors
 from pyboinc.errors import DirectoryBusy, JobDirectoryError
 
 _MAX_HOLDER_BYTES = 300  # enough for a process ID and a host name
+_SECONDS_BEFORE_ATTEMPTS = (0.0, 0.01, 0.05)
 
 _closed_in_forks: dict[int, os.stat_result] = {}
 """The descriptors that forked children must not keep, each with the status of its file.
 
 The status reveals a descriptor that was closed and whose number was reused for another file.
 """
+
+
+class _Holder(NamedTuple):
+    """The process that holds a lock; the defaults stand for "unknown"."""
+
+    pid: int = 0
+    hostname: str = ""
 
 
 def close_in_forks(descriptor: int) -> None:
@@ -71,11 +80,11 @@ def take_lock(path: Path) -> int:
     _open_standard_descriptors()
     descriptor = lock_alone(path)
     if descriptor is None:
-        process, computer = _read_holder(path) or (0, "")
-        where = f" on {computer}" if computer not in ("", os.uname().nodename) else ""
-        stop = f"^C, or kill -INT {process}{where}" if process else "^C"
+        pid, hostname = _read_holder(path) or _Holder()
+        where = f" on {hostname}" if hostname not in ("", os.uname().nodename) else ""
+        stop = f"^C, or kill -INT {pid}{where}" if pid else "^C"
         raise DirectoryBusy(
-            f"process {process or 'unknown'} is at work in {path.parent.parent}; wait until it has "
+            f"process {pid or 'unknown'} is at work in {path.parent.parent}; wait until it has "
             f"ended or stop it ({stop}; nothing is lost), then run this command again"
         )
     return descriptor
@@ -145,11 +154,11 @@ def _flock(descriptor: int, shared: bool) -> bool:
 
     One attempt is not enough, because :func:`lock_holder` briefly takes a shared lock.
     """
-    kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
-    for pause in (0.0, 0.01, 0.05):
+    mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+    for pause in _SECONDS_BEFORE_ATTEMPTS:
         time.sleep(pause)
         try:
-            fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
             return True
         except BlockingIOError:
             pass
@@ -159,11 +168,11 @@ def _flock(descriptor: int, shared: bool) -> bool:
 def lock_holder(path: Path) -> int | None:
     """Return the ID of the process that holds the lock *path*: 0 if unknown, None if free."""
     holder = _read_holder(path)
-    return None if holder is None else holder[0]
+    return None if holder is None else holder.pid
 
 
-def _read_holder(path: Path) -> tuple[int, str] | None:
-    """Return the process ID (0 if unknown) and host that hold the lock *path*, or None."""
+def _read_holder(path: Path) -> _Holder | None:
+    """Return the process that holds the lock *path*, or None if it is free."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -172,9 +181,9 @@ def _read_holder(path: Path) -> tuple[int, str] | None:
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         return None
     except BlockingIOError:
-        number, _, computer = os.read(descriptor, _MAX_HOLDER_BYTES).partition(b"\n")
-        process = int(number) if number.isdigit() else 0
-        return process, computer.decode("utf-8", "replace").strip()
+        pid_text, _, hostname = os.read(descriptor, _MAX_HOLDER_BYTES).partition(b"\n")
+        pid = int(pid_text) if pid_text.isdigit() else 0
+        return _Holder(pid, hostname.decode("utf-8", "replace").strip())
     finally:
         close(descriptor)
 
@@ -187,14 +196,14 @@ class LockedDirectory:
         self.state = path / ".pyboinc"
         self.is_new = False
         """Whether this process created ``.pyboinc``."""
-        self._lock = -1  # the descriptor of the lock file, or -1
-        self._idle = -1  # that descriptor after unlock() renamed the file to "idle", or -1
+        self._lock: int | None = None  # the descriptor of the lock file
+        self._idle: int | None = None  # that descriptor after unlock() renamed the file to "idle"
         self._signature_at_unlock: list[tuple[int, int, int] | None] = []
 
     @property
     def is_locked(self) -> bool:
         """Whether this process holds the lock."""
-        return self._lock >= 0
+        return self._lock is not None
 
     def lock(self) -> None:
         """Lock the directory; raise :class:`DirectoryBusy` if another process holds the lock."""
@@ -207,7 +216,7 @@ class LockedDirectory:
         The program may live on for days, as a notebook does.  The lock file is renamed to ``idle``
         rather than closed, so that `pyboinc status` can still find the process.
         """
-        if not self.is_locked:
+        if self._lock is None:
             return
         self._signature_at_unlock = self._signature()
         path = self.state / "lock"
@@ -215,7 +224,7 @@ class LockedDirectory:
             crash_point("unlock", path)
             if is_at(self._lock, path):
                 os.replace(path, path.with_name("idle"))
-        self._idle, self._lock = self._lock, -1
+        self._idle, self._lock = self._lock, None
 
     def lock_again(self) -> None:
         """Lock the directory for the next phase; raise if the batch was changed in between."""
@@ -247,20 +256,20 @@ class LockedDirectory:
 
         Another job directory, with its own master, may now occupy the path.
         """
-        if self.is_locked and not is_at(self._lock, self.state / "lock"):
+        if self._lock is not None and not is_at(self._lock, self.state / "lock"):
             raise directory_moved_error(self.path)
 
     def _close_idle(self) -> None:
-        if self._idle >= 0:
+        if self._idle is not None:
             close(self._idle)
-            self._idle = -1
+            self._idle = None
 
     def close(self) -> None:
         """Release the lock."""
         self._close_idle()
-        if self.is_locked:
+        if self._lock is not None:
             close(self._lock)
-            self._lock = -1
+            self._lock = None
 
 
 def directory_moved_error(path: Path) -> JobDirectoryError:

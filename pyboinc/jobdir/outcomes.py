@@ -71,7 +71,7 @@ class OutcomeFolders(LockedDirectory):
 
     def _has_duplicate(self, outcome: OutcomeFile) -> bool:
         """Return whether old/ holds a different file with the same name as *outcome* in new/."""
-        old, new = (f"{place}/{outcome.file}" for place in (self.old, self.new))
+        old, new = f"{self.old}/{outcome.file}", f"{self.new}/{outcome.file}"
         return os.path.lexists(old) and not disk.same_file(old, new)
 
     def outcomes_in(self, place: Path) -> Iterator[OutcomeFile]:
@@ -81,8 +81,9 @@ class OutcomeFolders(LockedDirectory):
     def of_this_batch(self, names: Iterable[str]) -> Iterator[OutcomeFile]:
         """Yield the outcomes of this batch among these file *names*."""
         for match in filter(None, map(OUTCOME_NAME.fullmatch, names)):
-            if match[1] == self.run_record.batch:
-                yield OutcomeFile(match.string, int(match[2]), match[3])
+            batch, sequence, kind = match.groups()
+            if batch == self.run_record.batch:
+                yield OutcomeFile(match.string, int(sequence), kind)
 
     def outcome(self, sequence: int, kind: str) -> OutcomeFile:
         """Return the outcome file of this *kind* for job *sequence*, whether or not it exists."""
@@ -103,11 +104,10 @@ class OutcomeFolders(LockedDirectory):
         # A master may move an outcome between the folders while they are being listed, so list new/
         # both before and after old/.  A folder may be missing if --fresh or `clean` is running, or
         # if a copy omitted empty folders.
-        before, handled, after = (
-            dict.fromkeys(self.outcomes_in(place), place)
-            for place in (self.new, self.old, self.new)
-        )
-        return before | after | handled
+        new_before = dict.fromkeys(self.outcomes_in(self.new), self.new)
+        in_old = dict.fromkeys(self.outcomes_in(self.old), self.old)
+        new_after = dict.fromkeys(self.outcomes_in(self.new), self.new)
+        return new_before | new_after | in_old
 
     def folder_of(self, outcome: OutcomeFile) -> Path:
         """Return the folder of *outcome*: old/ if the file exists there, otherwise new/."""

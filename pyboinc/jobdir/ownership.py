@@ -16,7 +16,7 @@ import json
 import os
 import re
 from contextlib import suppress
-from itertools import chain, count
+from itertools import chain
 from pathlib import Path
 
 from pyboinc import disk
@@ -34,7 +34,7 @@ MAX_RECORD_BYTES = 1 << 30
 OWN_NAMES = frozenset({".pyboinc", "__pycache__", "pyboinc_checkpoint"})
 """The names that only PyBOINC and Python create, in any folder."""
 
-_BATCH_ID = re.compile(r"[A-Za-z0-9-]{1,40}")
+_BATCH_ID_PATTERN = re.compile(r"[A-Za-z0-9-]{1,40}")
 
 
 def is_left_by_runs(path: str) -> bool:
@@ -61,7 +61,7 @@ def known_batches(path: Path) -> set[str]:
     checkpoints = [_read_text(folder / "pyboinc_checkpoint") for folder in (path, *earlier)]
     batches = [text.partition("\n")[0] for text in checkpoints]
     batches += [_batch_of_record(folder / "run.json") for folder in (state, *earlier)]
-    return {batch for batch in batches if batch and _BATCH_ID.fullmatch(batch)}
+    return {batch for batch in batches if batch and _BATCH_ID_PATTERN.fullmatch(batch)}
 
 
 def _previous_folders(state: Path) -> list[Path]:
@@ -86,11 +86,11 @@ def make_outcome_folders(path: Path) -> None:
     They are listed in ``.pyboinc/made`` first, so that their ownership is known after a crash.
     """
     missing = {name for name in OUTCOME_FOLDERS if not (path / name).is_dir()}
-    made = _recorded_folders(path)
-    if made is None:
+    recorded = _recorded_folders(path)
+    if recorded is None:
         _hide_from_git(path / ".pyboinc")
-    if made is None or not made >= missing:
-        names = sorted(missing.union(made or ()))
+    if recorded is None or missing - recorded:
+        names = sorted(missing.union(recorded or ()))
         disk.publish(path / ".pyboinc" / "made", "".join(f"{name}\n" for name in names).encode())
     for name in OUTCOME_FOLDERS:
         disk.make_directory(path / name)
@@ -117,13 +117,15 @@ def _recorded_folders(path: Path) -> set[str] | None:
     if os.path.lexists(state / "made"):
         return set(_read_text(state / "made").split())
     # Other state files without "made" mean that an older version ran here.
-    others = ("run.json", "journal", "previous")
-    return set(OUTCOME_FOLDERS) if any(os.path.lexists(state / name) for name in others) else None
+    if any(os.path.lexists(state / name) for name in ("run.json", "journal", "previous")):
+        return set(OUTCOME_FOLDERS)
+    return None
 
 
 def check_outcome_folders(path: Path) -> None:
     """Raise if ``new`` or ``old`` in *path* exists but is not a writable folder."""
-    for folder in (path / name for name in OUTCOME_FOLDERS):
+    for name in OUTCOME_FOLDERS:
+        folder = path / name
         if not os.path.lexists(folder):
             continue
         if folder.is_symlink() and not folder.exists():
@@ -177,5 +179,8 @@ def _is_file_of_pyboinc(path: Path, batches: set[str]) -> bool:
 
 def _free_path(path: Path) -> Path:
     """Return *path* if it does not exist, or else an unused path with a numeric suffix."""
-    numbered = (path.with_name(f"{path.name}.{number}") for number in count(2))
-    return next(free for free in chain([path], numbered) if not os.path.lexists(free))
+    candidate, number = path, 1
+    while os.path.lexists(candidate):
+        number += 1
+        candidate = path.with_name(f"{path.name}.{number}")
+    return candidate

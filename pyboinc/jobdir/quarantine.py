@@ -12,7 +12,6 @@ import os
 import stat
 from collections import Counter
 from collections.abc import Sequence
-from itertools import chain, count
 from pathlib import Path
 
 from pyboinc import disk
@@ -26,6 +25,7 @@ MAX_FILES_OF_ONE_NAME = 12
 MAX_BYTES_KEPT = 1 << 30
 """The maximum total size of the outcomes kept."""
 
+_BYTES_PER_BLOCK = 512  # the unit of st_blocks
 _MAX_NAME_BYTES = 200
 _MAX_FILES_SHOWN = 10
 """The number of files that are reported by name when many are refused together."""
@@ -37,7 +37,8 @@ class Quarantine:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._taken_names: set[str] = set()
-        self._bytes_kept = -1  # -1 until the existing files are counted
+        self._bytes_kept = 0
+        self._has_read_earlier_files = False
         self._times_removed: Counter[str] = Counter()
 
     def add(self, files: Sequence[Path], reason: str) -> None:
@@ -60,17 +61,18 @@ class Quarantine:
 
     def _read_earlier_files(self) -> None:
         """On first use, load the names and sizes of the files left by earlier runs."""
-        if self._bytes_kept < 0:
+        if not self._has_read_earlier_files:
             self._taken_names.update(disk.listing(self._path))
             outcomes = [name for name in self._taken_names if OUTCOME_NAME.match(name)]
-            self._bytes_kept = sum(_size(self._path / name) for name in outcomes)
+            self._bytes_kept = sum(_disk_usage(self._path / name) for name in outcomes)
+            self._has_read_earlier_files = True
 
     def _reserve_room(self, path: Path) -> bool:
         """Count *path* against the limits if it fits, and return whether it does.
 
         The limits apply only to regular files that are named like outcomes.
         """
-        size = _size(path) if OUTCOME_NAME.fullmatch(path.name) else 0
+        size = _disk_usage(path) if OUTCOME_NAME.fullmatch(path.name) else 0
         if not size:
             return True
         if f"{path.name}.{MAX_FILES_OF_ONE_NAME}" in self._taken_names:
@@ -84,7 +86,8 @@ class Quarantine:
         disk.remove(path)
         self._times_removed[path.name] += 1
         times = self._times_removed[path.name]
-        if str(times).rstrip("0") == "1":  # 1, 10, 100 and so on
+        is_power_of_ten = str(times).rstrip("0") == "1"
+        if is_power_of_ten:
             say(
                 f"pyboinc: removed {path.name!a}: {reason!a}; enough of it is in {self._path} "
                 f"({times} removed so far)"
@@ -95,8 +98,10 @@ class Quarantine:
         # The name may already be as long as the file system allows, so truncate it to leave room
         # for a number and ".reason".
         base = os.fsdecode(os.fsencode(name)[:_MAX_NAME_BYTES])
-        candidates = chain([base], (f"{base}.{number}" for number in count(2)))
-        reserved = next(name for name in candidates if name not in self._taken_names)
+        reserved, number = base, 1
+        while reserved in self._taken_names:
+            number += 1
+            reserved = f"{base}.{number}"
         self._taken_names.add(reserved)
         return self._path / reserved
 
@@ -117,13 +122,13 @@ class Quarantine:
         return False
 
 
-def _size(path: Path) -> int:
+def _disk_usage(path: Path) -> int:
     """Return the disk usage of a regular file (at least 1), or 0 for anything else."""
     try:
         status = os.lstat(path)
     except OSError:
         return 0
-    return status.st_blocks * 512 + 1 if stat.S_ISREG(status.st_mode) else 0
+    return status.st_blocks * _BYTES_PER_BLOCK + 1 if stat.S_ISREG(status.st_mode) else 0
 
 
 def _path_of_reason(kept: Path) -> Path:

@@ -49,7 +49,7 @@ _CHUNK_BYTES = 1 << 20
 """The number of bytes read at a time."""
 
 _JSON = json.JSONEncoder(separators=(",", ":"), default=float)
-_HEADER = re.compile(rb'\{"call":([0-9]+),"bytes":([0-9]+),"crc32":"([0-9a-f]{8})",(.*)')
+_HEADER_PATTERN = re.compile(rb'\{"call":([0-9]+),"bytes":([0-9]+),"crc32":"([0-9a-f]{8})",(.*)')
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,9 +86,9 @@ def read_input(log: AppendLog, sequence: int, offset: int, size: int, crc32: str
     return data
 
 
-def read_calls(log: AppendLog, position: int, first: int, last: int) -> Iterator[SpooledCall]:
-    """Yield the calls *first* <= sequence < *last* of a spool, starting at byte *position*."""
-    for sequence in range(first, last):
+def read_calls(log: AppendLog, position: int, first: int, end: int) -> Iterator[SpooledCall]:
+    """Yield the calls *first* <= sequence < *end* of a spool, starting at byte *position*."""
+    for sequence in range(first, end):
         call = _read_call(log, position, sequence)
         position = call.end
         yield call
@@ -99,7 +99,7 @@ def _read_call(log: AppendLog, position: int, sequence: int) -> SpooledCall:
     line, newline, _ = log.read(position, _USUAL_HEADER_BYTES).partition(b"\n")
     if not newline:
         line, newline, _ = log.read(position, _MAX_HEADER_BYTES).partition(b"\n")
-    header = _HEADER.fullmatch(line.rpartition(b" ")[0])
+    header = _HEADER_PATTERN.fullmatch(line.rpartition(b" ")[0])
     if newline and header and _is_intact(line):
         number, size, crc32, shared_fields = header.groups()
         offset = position + len(line) + 1
@@ -157,10 +157,10 @@ class Spool:
         self._log.append(b"\n")
         return sequence
 
-    def records(self, first: int, last: int) -> bytes:
-        """Return the raw bytes of the calls *first* <= sequence < *last*."""
+    def records(self, first: int, end: int) -> bytes:
+        """Return the raw bytes of the calls *first* <= sequence < *end*."""
         start = self.start_of(first)
-        return self._log.read(start, self.start_of(last) - start)
+        return self._log.read(start, self.start_of(end) - start)
 
     def append_records(self, records: bytes, count: int) -> None:
         """Append *count* calls returned by :meth:`records` of another spool.
@@ -227,9 +227,9 @@ class Spool:
         """Return the record of call *sequence*."""
         return _read_call(self._log, self._starts[sequence], sequence)
 
-    def calls(self, first: int, last: int) -> Iterator[SpooledCall]:
-        """Yield the records of the calls *first* <= sequence < *last*."""
-        return read_calls(self._log, self.start_of(first), first, last)
+    def calls(self, first: int, end: int) -> Iterator[SpooledCall]:
+        """Yield the records of the calls *first* <= sequence < *end*."""
+        return read_calls(self._log, self.start_of(first), first, end)
 
     def data(self, call: SpooledCall) -> bytes:
         """Return the encoded input of *call*."""
@@ -297,10 +297,10 @@ class Journal:
                 yield position, line
                 position += len(line) + 1
 
-    def _apply(self, fact: list[bytes]) -> bool:
+    def _apply(self, words: list[bytes]) -> bool:
         """Apply a line; return False for "anew" and "use", which stay pending until later."""
         try:
-            match fact:
+            match words:
                 case [b"handled", sequence, kind, count]:
                     self._apply_forgotten()
                     self._add_calls(int(count), self.program.phase_of(int(sequence)))
@@ -319,7 +319,7 @@ class Journal:
                 case [b"durable", _]:
                     pass
                 case _:
-                    raise ValueError(fact)
+                    raise ValueError(words)
         except (ValueError, KeyError, OverflowError):
             raise self._damaged(self._log.size) from None
         return True
@@ -341,9 +341,9 @@ class Journal:
             self.program.add(self.jobs, phase or 1, count - len(self.program))
         if count != len(self.program):
             raise ValueError(count)
-        new = list(self.program.ranges(self.calls))
-        self.jobs = max(self.jobs, *(calls.job + calls.length for calls in new))
-        return new
+        new_ranges = list(self.program.ranges(self.calls))
+        self.jobs = max(self.jobs, *(calls.job + calls.length for calls in new_ranges))
+        return new_ranges
 
     def _replace_program(self, program: ProgramCalls) -> None:
         """Replace all earlier calls with those of *program*; the jobs remain."""
@@ -400,10 +400,10 @@ class Journal:
 
     def _append_uses(self, count: int, phase: int | None) -> None:
         """Commit the new calls and, after an "anew", record which jobs they map to."""
-        new = self._add_calls(count, phase)
+        new_ranges = self._add_calls(count, phase)
         if self.edition:
-            for run in new:
-                self._append(b"use %d %d %d" % run)
+            for call_range in new_ranges:
+                self._append(b"use %d %d %d" % call_range)
 
     def _add_outcome(self, sequence: int, kind: str, calls: int) -> None:
         """Add a handled outcome; *calls* is the total number of calls after its handler ran."""

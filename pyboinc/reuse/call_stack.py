@@ -35,11 +35,21 @@ class Requester(Enum):
     NOBODY = auto()
 
 
+class LibraryFrame(NamedTuple):
+    """A function of the standard library, and its top-level module."""
+
+    module: str
+    function: str
+
+
+_IMPORT_FRAME = LibraryFrame("import", "")
+
+
 class Request(NamedTuple):
-    """A caller, and the *library_frames* it went through: (module, function), innermost first."""
+    """A caller, and the *library_frames* that it went through, innermost first."""
 
     caller: Requester
-    library_frames: list[tuple[str, str]]
+    library_frames: list[LibraryFrame]
 
     @property
     def requester(self) -> Requester:
@@ -55,13 +65,15 @@ class Request(NamedTuple):
     @property
     def is_search(self) -> bool:
         """Whether a directory is being listed only to find a module or to match a glob pattern."""
-        module, function = self.library_frames[0] if self.library_frames else ("", "")
+        if not self.library_frames:
+            return False
+        module, function = self.library_frames[0]
         return self.is_import or (module in ("glob", "pathlib") and function != "iterdir")
 
     @property
     def is_import(self) -> bool:
         """Whether the import system itself is asking, rather than a module being imported."""
-        return bool(self.library_frames) and self.library_frames[0][0] == "import"
+        return self.library_frames[:1] == [_IMPORT_FRAME]
 
 
 def current_request() -> Request:
@@ -70,19 +82,19 @@ def current_request() -> Request:
     while frame is not None and _module_of(frame).startswith("pyboinc.reuse."):
         frame = frame.f_back
     caller = Requester.PROGRAM
-    library_frames: list[tuple[str, str]] = []
+    library_frames: list[LibraryFrame] = []
     while frame is not None:
         module, file = _module_of(frame), frame.f_code.co_filename
         is_direct = caller == Requester.PROGRAM
         if module.startswith(_IMPORT_MODULES):
-            return Request(
-                Requester.NOBODY, [*library_frames, ("import", "")] if is_direct else library_frames
-            )
+            if is_direct:
+                library_frames.append(_IMPORT_FRAME)
+            return Request(Requester.NOBODY, library_frames)
         if is_direct and module.partition(".")[0] == "pyboinc":
             return Request(Requester.NOBODY, library_frames)
         if is_of_python(file):  # check the file: a user's module may shadow a standard one
             if is_direct:
-                library_frames.append((module.partition(".")[0], frame.f_code.co_name))
+                library_frames.append(LibraryFrame(module.partition(".")[0], frame.f_code.co_name))
         elif file.startswith("<") or is_users_file(os.path.abspath(file)):
             break
         else:

@@ -17,6 +17,11 @@ _FILE_SUFFIXES = ("", "-wal", "-journal")
 _MAX_BYTES = 16_000_000
 """Larger databases are skipped, because reading them would delay the program."""
 
+_TABLES_QUERY = (
+    "select name from sqlite_master where type = 'table' and rootpage and name not glob 'sqlite_*'"
+)
+_COLUMNS_QUERY = "select name from pragma_table_info(?) where not (pk and type like 'integer')"
+
 Rows = dict[str, Counter[int]]
 """Maps each non-empty table to the multiset of its row hashes."""
 
@@ -37,20 +42,19 @@ def committed_rows(database: str) -> Rows:
         for suffix in suffixes:
             Path(folder, f"copy{suffix}").write_bytes(_read_keeping_locks(database + suffix))
         with closing(sqlite3.connect(Path(folder, "copy"))) as copy:
-            tables = "select name from sqlite_master where type = 'table' and rootpage"
-            for (table,) in copy.execute(f"{tables} and name not glob 'sqlite_*'").fetchall():
-                columns = copy.execute(
-                    "select name from pragma_table_info(?) where not (pk and type like 'integer')",
-                    [table],
-                )
-                values = ["0"] + [
-                    f"case when typeof({name}) in ('text', 'blob') then length({name}) "
-                    f"else {name} end"
-                    for name in (_quoted(name) for (name,) in columns)
-                ]
-                found = copy.execute(f"select {', '.join(values)} from {_quoted(table)}")
-                rows[table] = Counter(map(hash, found))
+            for (table,) in copy.execute(_TABLES_QUERY).fetchall():
+                columns = [name for (name,) in copy.execute(_COLUMNS_QUERY, [table])]
+                rows[table] = Counter(map(hash, copy.execute(_rows_query(table, columns))))
     return {table: hashes for table, hashes in rows.items() if hashes}
+
+
+def _rows_query(table: str, columns: list[str]) -> str:
+    """Return SQL that selects *columns*, with each text or blob replaced by its length."""
+    values = ["0"]  # keeps the query valid if there are no columns
+    for column in map(_quoted, columns):
+        is_text = f"typeof({column}) in ('text', 'blob')"
+        values.append(f"case when {is_text} then length({column}) else {column} end")
+    return f"select {', '.join(values)} from {_quoted(table)}"
 
 
 def _quoted(name: str) -> str:

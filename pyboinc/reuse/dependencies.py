@@ -107,20 +107,18 @@ def is_users(value: Any) -> bool:
 def has_attributes(value: Any) -> bool:
     """Whether *value* is an instance of a user's class whose only state is its attributes."""
     new: Any = type(value).__new__  # subclasses of dict or list have a different __new__
-    return (
-        new is object.__new__
-        and is_users(value)
-        and (type(getattr(value, "__dict__", None)) is dict or bool(slots_of(type(value))))
-    )
+    if new is not object.__new__ or not is_users(value):
+        return False
+    return type(getattr(value, "__dict__", None)) is dict or bool(slots_of(type(value)))
 
 
 def attributes_of(owner: Any) -> dict[str, Variable]:
     """Return an object's attributes by name, from both its ``__dict__`` and its slots."""
-    names = getattr(owner, "__dict__", None)
+    namespace = getattr(owner, "__dict__", None)
     attributes = {}
-    if type(names) is dict:
-        for name, value in names.items():
-            attributes[name] = Variable(value, partial(_bind_key, names, name))
+    if type(namespace) is dict:
+        for name, value in namespace.items():
+            attributes[name] = Variable(value, partial(_bind_key, namespace, name))
     for name, slot in slots_of(type(owner)).items():
         try:
             value = slot.__get__(owner)
@@ -135,18 +133,20 @@ def _callables_in(value: Any) -> list[Any]:
 
     This finds the functions in a dictionary, and the methods of the objects in a list.
     """
-    seen_objects: dict[int, Any] = {}
+    callables: dict[int, Any] = {}
+    seen_containers: set[int] = set()
     pending = [value]
     while pending:
         item = pending.pop()
-        cls = type(item)
-        code = item if cls in _CONTAINER_TYPES or _may_be_called(item) else cls
-        if id(code) not in seen_objects:
-            seen_objects[id(code)] = code
-            items = item.values() if cls is dict else item if cls in _CONTAINER_TYPES else ()
-            if not _PLAIN_TYPES.issuperset(map(type, items)):
-                pending += items
-    return [code for code in seen_objects.values() if type(code) not in _CONTAINER_TYPES]
+        if type(item) not in _CONTAINER_TYPES:
+            code = item if _may_be_called(item) else type(item)
+            callables[id(code)] = code
+        elif id(item) not in seen_containers:
+            seen_containers.add(id(item))
+            members = item.values() if type(item) is dict else item
+            if not _PLAIN_TYPES.issuperset(map(type, members)):
+                pending += members
+    return list(callables.values())
 
 
 def _may_be_called(value: Any) -> bool:
@@ -162,10 +162,8 @@ def _callees_of(item: Any) -> Iterator[Any]:
         owner = item.__self__  # the class itself, for a class method
         yield owner if issubclass(type(owner), type) else type(owner)
     elif issubclass(cls, type):
-        yield from [
-            *item.__bases__,
-            *(member for member in vars(item).values() if _may_be_called(member)),
-        ]
+        yield from item.__bases__
+        yield from filter(_may_be_called, vars(item).values())
     elif cls not in CALLABLE_TYPES and callable(item):
         yield item.__call__
 
@@ -177,43 +175,46 @@ def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
         for number, value in enumerate([*item.args, *item.keywords.values()]):
             yield f"argument {number}", Variable(value, _bind_nothing)
     elif cls is MethodType:
-        for name, variable in _attributes_for(item).items():
+        for name, variable in _variables_of_method(item).items():
             yield f"{item.__qualname__}.{name}", variable
     elif issubclass(cls, type):
         for name, value in vars(item).items():
             if not name.startswith("__") and not _may_be_called(value):
-                yield (
-                    f"{item.__qualname__}.{name}",
-                    Variable(value, partial(_bind_attribute, item, name)),
-                )
+                yield f"{item.__qualname__}.{name}", _attribute_variable(item, name, value)
     elif cls is FunctionType:
-        for name, cell in zip(item.__code__.co_freevars, item.__closure__ or (), strict=True):
-            try:
-                variable = Variable(cell.cell_contents, partial(setattr, cell, "cell_contents"))
-            except ValueError:
-                continue  # the cell is still empty
-            yield f"{item.__qualname__}.{name}", variable
-        defaults = [*(item.__defaults__ or ()), *(item.__kwdefaults__ or {}).values()]
-        for number, value in enumerate(defaults):
-            yield f"{item.__qualname__}'s default {number}", Variable(value, _bind_nothing)
-        for name, value in vars(item).items():
-            yield (
-                f"{item.__qualname__}.{name}",
-                Variable(value, partial(_bind_attribute, item, name)),
-            )
-        yield from _global_variables(item.__globals__, sorted(names_in(item.__code__)))
+        yield from _variables_of_function(item)
     elif cls is ModuleType:
-        yield from _global_variables(
-            vars(item), [name for name in vars(item) if not name.startswith("__")]
-        )
+        names = [name for name in vars(item) if not name.startswith("__")]
+        yield from _global_variables(vars(item), names)
 
 
-def _attributes_for(method: MethodType) -> dict[str, Variable]:
+def _variables_of_function(function: FunctionType) -> Iterator[tuple[str, Variable]]:
+    """Yield a function's closure variables, defaults, attributes, and the globals that it uses."""
+    prefix, code = function.__qualname__, function.__code__
+    for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+        try:
+            variable = Variable(cell.cell_contents, partial(setattr, cell, "cell_contents"))
+        except ValueError:
+            continue  # the cell is still empty
+        yield f"{prefix}.{name}", variable
+    defaults = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+    for number, value in enumerate(defaults):
+        yield f"{prefix}'s default {number}", Variable(value, _bind_nothing)
+    for name, value in vars(function).items():
+        yield f"{prefix}.{name}", _attribute_variable(function, name, value)
+    yield from _global_variables(function.__globals__, sorted(names_in(code)))
+
+
+def _attribute_variable(owner: Any, name: str, value: Any) -> Variable:
+    return Variable(value, partial(_bind_attribute, owner, name))
+
+
+def _variables_of_method(method: MethodType) -> dict[str, Variable]:
     """Return the attributes of the object bound to *method*, and those the method may add."""
     owner, code = method.__self__, getattr(method.__func__, "__code__", None)
     names = names_in(code) if code is not None and hasattr(owner, "__dict__") else set()
     names -= {name for cls in type(owner).__mro__ for name in vars(cls)}
-    added = {name: Variable(Unset(), partial(_bind_attribute, owner, name)) for name in names}
+    added = {name: _attribute_variable(owner, name, Unset()) for name in names}
     return {**added, **attributes_of(owner)}
 
 
@@ -221,17 +222,17 @@ def _global_variables(
     namespace: dict[str, Any], names: Iterable[str]
 ) -> Iterator[tuple[str, Variable]]:
     """Yield the variables with these *names* from a module's *namespace*."""
-    module = "" if namespace.get("__name__") == "__main__" else f"{namespace.get('__name__')}."
+    prefix = "" if namespace.get("__name__") == "__main__" else f"{namespace.get('__name__')}."
     for name in names:
         value = namespace.get(name, Unset())  # a function may create a new global
-        yield f"{module}{name}", Variable(value, partial(_bind_key, namespace, name))
+        yield f"{prefix}{name}", Variable(value, partial(_bind_key, namespace, name))
 
 
-def _bind_key(names: dict[str, Any], name: str, value: object) -> None:
+def _bind_key(namespace: dict[str, Any], name: str, value: object) -> None:
     if isinstance(value, Unset):
-        names.pop(name, None)
+        namespace.pop(name, None)
     else:
-        names[name] = value
+        namespace[name] = value
 
 
 def _bind_slot(slot: Any, owner: Any, value: object) -> None:

@@ -53,21 +53,25 @@ class HandlerLog:
         self._log: disk.AppendLog | None = None
         self.existed_before: dict[str, bool] = {}
         self._names_by_event: dict[str, set[str]] = {kind: set() for kind in _EVENT_KINDS}
-        self._read: dict[tuple[str, str], str] = {}
+        self._keys_when_read: dict[tuple[str, str], str] = {}
         self._read_in_this_run: set[tuple[str, str]] = set()
         self._unchanged_databases: dict[str, str] = {}
         self._path_keys = PathKeys(job_directory, self.existed_before)
-        for (kind, name), value in _read_log(self._path, edition).items():
+        self._load()
+
+    def _load(self) -> None:
+        for (kind, name), value in _read_log(self._path, self._edition).items():
             if kind in _EVENT_KINDS:
                 self._names_by_event[kind].add(name)
                 continue
             if isinstance(value, list):  # the master was killed while it had the database open
                 key = self._current_key(kind, name)
-                value = key if [key] == value else True
+                was_changed = value != [key]
+                value = True if was_changed else key
             if isinstance(value, bool):
                 self.existed_before[name] = value
             else:
-                self._read[kind, name] = value
+                self._keys_when_read[kind, name] = value
 
     def note_change(self, path: str) -> None:
         """Record that the program is about to create, change or remove the file *path*."""
@@ -95,11 +99,11 @@ class HandlerLog:
 
     def changed_between_phases(self, patterns: Iterable[str]) -> bool:
         """Whether any of *patterns* matches a file that the program changed between phases."""
-        recorded = [*map(self._path_keys.name_of, patterns)]
+        relative_patterns = [self._path_keys.name_of(pattern) for pattern in patterns]
         return any(
             fnmatch(name, pattern)
             for name in self._names_by_event[_CHANGED_BETWEEN_PHASES]
-            for pattern in recorded
+            for pattern in relative_patterns
         )
 
     def note_removal(self, path: str) -> None:
@@ -132,9 +136,9 @@ class HandlerLog:
             return
         self._read_in_this_run.add((kind, name))
         key = self._current_key(kind, name)
-        if self._read.get((kind, name)) != key:
-            self._read[kind, name] = key
-            self._append(name, key, *([] if kind == _FILES else [kind]))
+        if self._keys_when_read.get((kind, name)) != key:
+            self._keys_when_read[kind, name] = key
+            self._append(name, key, kind)
 
     def note_database(self, path: str) -> None:
         """Record the content of an open SQLite database, which handlers may read or change."""
@@ -149,7 +153,7 @@ class HandlerLog:
         """Whether anything that handlers read has changed since."""
         return any(
             self._current_key(kind, name) != key
-            for (kind, name), key in self._read.items()
+            for (kind, name), key in self._keys_when_read.items()
             if not self._is_changed(name)
         )
 
@@ -179,14 +183,16 @@ class HandlerLog:
             return os.path.samestat(os.stat(self._path.parent), self._folder_status)
         return False
 
-    def _append(self, name: str, value: bool | str | list[str], *kind: str) -> None:
+    def _append(self, name: str, value: bool | str | list[str], kind: str = _FILES) -> None:
         if self._log is None:
             if not self._is_in_same_folder():
                 return
             self._log = disk.AppendLog(self._path)
+        fields = [self._edition, name, value]
+        if kind != _FILES:
+            fields.append(kind)
         # Write the newline first, because a crash may have left the previous line incomplete.
-        line = json.dumps([self._edition, name, value, *kind])
-        self._log.append(f"\n{line}".encode())
+        self._log.append(f"\n{json.dumps(fields)}".encode())
         self._log.flush()
 
 
@@ -199,9 +205,10 @@ def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
     values = {}
     for line in lines:
         try:
-            line_edition, name, value, *kind = json.loads(line)
+            line_edition, name, value, *optional_fields = json.loads(line)
         except ValueError:
             continue  # the empty first line, or one cut short by a crash
         if line_edition == edition:
-            values[kind[0] if kind else _FILES, name] = value
+            kind = optional_fields[0] if optional_fields else _FILES
+            values[kind, name] = value
     return values

@@ -41,7 +41,10 @@ class _HandlerRecorder(Recorder):
 
     def note_database(self, name: str) -> None:
         exists = PROGRAM_READS.watch_database(name)
-        (self._log.note_database if exists else self._log.note_change)(name)
+        if exists:
+            self._log.note_database(name)
+        else:
+            self._log.note_change(name)
 
     def note_change(self, name: str) -> None:
         if may_be_data(name):
@@ -60,5 +63,5 @@ class _HandlerRecorder(Recorder):
         self.note_removal(source)
         self.note_write(target, reads=False, appends=False)
 
-    def _note_link(self, _: Any, link: Any, *__: Any) -> None:
+    def _note_link(self, _target: Any, link: Any, *_: Any) -> None:
         self.note_change(absolute(link))

@@ -17,8 +17,6 @@ from pyboinc.jobdir.spool_and_journal import Spool, SpooledCall, checksum
 from pyboinc.reuse.slave_versions import Versions
 from pyboinc.reuse.value_keys import key_of_value
 
-_UNREADABLE_INPUT = b""
-
 _Limits = frozenset[tuple[str, Any]] | None
 """The limits that a call needs in order to match an earlier job; None if any will do."""
 
@@ -55,9 +53,8 @@ class KnownJobs:
         self._jobs_by_hash: dict[int, list[int]] = {}
         for call in spool.calls(0, self._job_count):
             self._archives[call.slave, call.bundle] = None
-            key = hash(
-                (call.slave, call.bundle, self._required_limits(call), call.size, call.crc32)
-            )
+            limits = self._required_limits(call)
+            key = hash((call.slave, call.bundle, limits, call.size, call.crc32))
             self._jobs_by_hash.setdefault(key, []).append(call.sequence)
         for jobs in self._jobs_by_hash.values():
             jobs.reverse()
@@ -69,15 +66,23 @@ class KnownJobs:
         """Claim and return a free job of *slave* with the input *data*; None if there is none."""
         # Jobs with an output are indexed under None, because any limits will do for them.
         possible_limits: tuple[_Limits, ...] = None, frozenset(limits.items())
-        for name, archive in self._archives:
-            may_be_this_slave = name == slave or name in self._renamed
-            if may_be_this_slave and not self._versions.changes(archive, bundle, {name: slave}):
-                for find in (self._find_same_bytes, self._find_same_value):
-                    matches = [find(name, archive, limits, data) for limits in possible_limits]
-                    if jobs := [job for job in matches if job is not None]:
-                        self._is_free[min(jobs)] = 0
-                        return min(jobs)
+        for earlier_slave, archive in self._archives:
+            if earlier_slave != slave and earlier_slave not in self._renamed:
+                continue
+            if self._versions.changes(archive, bundle, {earlier_slave: slave}):
+                continue
+            for find in (self._find_same_bytes, self._find_same_value):
+                matches = [find(earlier_slave, archive, wanted, data) for wanted in possible_limits]
+                job = min((match for match in matches if match is not None), default=None)
+                if job is not None:
+                    self._is_free[job] = False
+                    return job
         return None
+
+    def _drop_taken(self, jobs: list[int]) -> None:
+        """Shorten *jobs* until it ends with a free job, so that later searches stay fast."""
+        while jobs and not self._is_free[jobs[-1]]:
+            jobs.pop()
 
     def _find_same_bytes(
         self, slave: str, archive: str, limits: _Limits, data: bytes
@@ -85,9 +90,10 @@ class KnownJobs:
         """Return a free job whose input has exactly these bytes."""
         key = hash((slave, archive, limits, len(data), checksum(data)))
         jobs = self._jobs_by_hash.get(key, [])
-        while jobs and not self._is_free[jobs[-1]]:
-            jobs.pop()
-        for job in filter(self._is_free.__getitem__, reversed(jobs)):
+        self._drop_taken(jobs)
+        for job in reversed(jobs):
+            if not self._is_free[job]:
+                continue
             call = self._spool.call(job)
             is_same_slave = (call.slave, call.bundle) == (slave, archive)
             has_same_limits = self._required_limits(call) == limits
@@ -103,8 +109,7 @@ class KnownJobs:
             self._jobs_by_value[slave, archive] = self._index_by_value(slave, archive)
         jobs = self._jobs_by_value[slave, archive]
         candidates = jobs.get((limits, self._key_of_input(data)), []) if jobs else []
-        while candidates and not self._is_free[candidates[-1]]:
-            candidates.pop()
+        self._drop_taken(candidates)
         return candidates[-1] if candidates else None
 
     def _index_by_value(self, slave: str, archive: str) -> dict[tuple[_Limits, bytes], list[int]]:
@@ -113,15 +118,15 @@ class KnownJobs:
         for call in self._spool.calls(0, self._job_count):
             if self._is_free[call.sequence] and (call.slave, call.bundle) == (slave, archive):
                 key = self._key_of_input(self._spool.data(call))
-                if key != _UNREADABLE_INPUT:
+                if key:
                     jobs[self._required_limits(call), key].append(call.sequence)
         for equal_jobs in jobs.values():
             equal_jobs.reverse()
         return dict(jobs)
 
     def _key_of_input(self, data: bytes) -> bytes:
-        """Return the key of an encoded input; ``_UNREADABLE_INPUT`` if its class has changed."""
+        """Return the key of an encoded input; empty if it can no longer be decoded or hashed."""
         try:
             return key_of_value(self._classes.decode(data))
         except RejectedResult:
-            return _UNREADABLE_INPUT
+            return b""

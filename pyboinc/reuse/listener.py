@@ -80,7 +80,7 @@ class Listener:
 
     def __init__(self, recorder: Recorder | None = None) -> None:
         self.recorder = recorder
-        self._files_opened: FolderWatcher | None = None
+        self._folder_watcher: FolderWatcher | None = None
         self._folders_seen: set[str] = set()
         self._paused_threads: set[int] = set()  # threads that are running PyBOINC's own code
         # Each callback receives the recorder, followed by the event's arguments.
@@ -91,16 +91,16 @@ class Listener:
             "glob.glob/2": _on_glob,
             "pathlib.Path.glob": _on_path_glob,
             "pathlib.Path.rglob": _on_path_rglob,
-            "pathlib.Path.walk": lambda recorder, folder, *_: _on_path_glob(recorder, folder, "**"),
+            "pathlib.Path.walk": _on_path_walk,
             "sqlite3.connect": _on_database,
-            "os.mkdir": lambda recorder, path, *_: recorder.note_change(absolute(path)),
+            "os.mkdir": _on_mkdir,
             "os.remove": _on_removal,
             "os.rmdir": _on_removal,
             "os.rename": _on_rename,
             os_hooks.STAT_CALLED: self._on_stat,
             os_hooks.LINK_READ: _on_link,
             os_hooks.VARIABLE_READ: _on_variable,
-            os_hooks.INPUT_READ: lambda recorder: recorder.note_stream(os_hooks.STANDARD_INPUT),
+            os_hooks.INPUT_READ: _on_input,
         }
 
     def install(self) -> None:
@@ -138,7 +138,7 @@ class Listener:
     def _switch_to(self, recorder: Recorder | None) -> Recorder | None:
         """Flush pending kernel events to the current recorder, then replace and return it."""
         before, self.recorder = self.recorder, None
-        files = [*self._files_opened.read_events()] if self._files_opened else []
+        files = [*self._folder_watcher.read_events()] if self._folder_watcher else []
         if before is not None and files:
             before.note_opened(files)
         self.recorder = recorder
@@ -166,17 +166,17 @@ class Listener:
         Other directories are added as soon as the program first asks about something in them.
         """
         with self.paused_in_this_thread():
-            self._files_opened = FolderWatcher([folder])
-            self._files_opened.begin(changes=True)
+            self._folder_watcher = FolderWatcher([folder])
+            self._folder_watcher.begin(changes=True)
             self._folders_seen = {folder}
 
     def watch_folder_of(self, name: str) -> None:
         """Also watch *name* if it is a directory, or else its parent."""
         folder = name if os.path.isdir(name) else os.path.dirname(name)
-        if self._files_opened is not None and folder not in self._folders_seen:
+        if self._folder_watcher is not None and folder not in self._folders_seen:
             self._folders_seen.add(folder)
             if may_be_data(folder):
-                self._files_opened.add_folder(folder)
+                self._folder_watcher.add_folder(folder)
 
     def _on_listing(self, recorder: Recorder, path: Any = None) -> None:
         if isinstance(path, int):
@@ -207,11 +207,14 @@ class Listener:
 
 
 def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> None:
-    if isinstance(path, int) and path != 0:
+    if path == 0:  # the descriptor of standard input
+        name = os_hooks.STANDARD_INPUT
+    elif isinstance(path, int):
         return
-    name = os_hooks.STANDARD_INPUT if path == 0 else absolute(path)
-    if path != 0 and not os.path.isabs(path):
-        recorder.note_relative_name(name)
+    else:
+        name = absolute(path)
+        if not os.path.isabs(path):
+            recorder.note_relative_name(name)
     is_write = flags & WRITE_FLAGS if mode is None else set(mode) & set("wax+")
     if is_write:
         if not current_request().is_import:
@@ -220,7 +223,7 @@ def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> Non
     elif name.startswith(STREAMS):
         recorder.note_stream(name)
     elif name.endswith((".py", ".pyc")):
-        source = source_from_cache(name) if name.endswith("c") else name
+        source = source_from_cache(name) if name.endswith(".pyc") else name
         if is_users_file(source):
             recorder.note_read("code", source)
     elif name not in recorder.written and may_be_data(name):
@@ -228,6 +231,14 @@ def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> Non
         is_for_program = "/." not in name or current_request().requester != Requester.NOBODY
         if is_for_program:
             recorder.note_read("files", name)
+
+
+def _on_input(recorder: Recorder) -> None:
+    recorder.note_stream(os_hooks.STANDARD_INPUT)
+
+
+def _on_mkdir(recorder: Recorder, path: Any, *_: Any) -> None:
+    recorder.note_change(absolute(path))
 
 
 def _on_removal(recorder: Recorder, path: Any, *_: Any) -> None:
@@ -240,6 +251,10 @@ def _on_rename(recorder: Recorder, source: Any, target: Any, *_: Any) -> None:
 
 def _on_glob(recorder: Recorder, pattern: Any, recursive: bool, root_dir: Any, *_: Any) -> None:
     _on_path_glob(recorder, root_dir, pattern)
+
+
+def _on_path_walk(recorder: Recorder, folder: Any, *_: Any) -> None:
+    _on_path_glob(recorder, folder, "**")
 
 
 def _on_path_rglob(recorder: Recorder, folder: Any, pattern: Any) -> None:
@@ -280,7 +295,8 @@ def absolute(path: Any) -> str:
 
 def may_be_data(name: str) -> bool:
     """Whether calls may depend on this file as data; Python files are compared as code."""
-    return not (name.endswith((".py", ".pyc")) or is_left_by_runs(name)) and is_users_file(name)
+    is_code = name.endswith((".py", ".pyc"))
+    return not is_code and not is_left_by_runs(name) and is_users_file(name)
 
 
 LISTENER = Listener()

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,7 @@ from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.without_handlers import key_of_calls
 from pyboinc.users_files import users_file
 
-_SHA_256 = re.compile("[0-9a-f]{64}")
+_SHA_256_PATTERN = re.compile("[0-9a-f]{64}")
 
 _STARTUP_MODULES = ("/sitecustomize.py", "/usercustomize.py")
 """Modules that Python imports at start-up, whichever program it runs."""
@@ -77,7 +77,8 @@ class Origin:
         if data is None:
             return None
         origin = cls(**{"has_digests": False, **data})
-        if origin.typed and _SHA_256.fullmatch(origin.typed[-1]):  # an older version's layout
+        # An older version stored the key of standard input at the end of `typed`.
+        if origin.typed and _SHA_256_PATTERN.fullmatch(origin.typed[-1]):
             origin.files = {**origin.files, STANDARD_INPUT: origin.typed[-1]}
             origin.typed = origin.typed[:-1]
         if not origin.has_digests:  # an older version stored the raw values
@@ -99,36 +100,42 @@ class Origin:
         if self.typed != current.typed:
             phrases.append("something else was typed")
         for name, value in current.variables.items():
-            if self.variables.get(name, value) != value:
-                difference = (
-                    "there are others" if name == ALL_VARIABLES else f"{name} has another value"
-                )
-                phrases.append(f"{difference} in the environment")
-        makes_same_calls = self.making == current.making != ""
+            if self.variables.get(name, value) == value:
+                continue
+            if name == ALL_VARIABLES:
+                phrases.append("there are others in the environment")
+            else:
+                phrases.append(f"{name} has another value in the environment")
+        phrases += self._path_changes(current)
+        if not phrases:
+            for name, key in self.early.items():
+                if current.early.get(name, key) != key:
+                    phrases.append(f"{name}, which is set before pyboinc is imported, changed")
+        return list(dict.fromkeys(phrases))  # a name may appear under several kinds
+
+    def _path_changes(self, current: Origin) -> Iterator[str]:
+        """Yield a phrase for each recorded path whose key is different in *current*.
+
+        Paths that only *current* has are ignored: a new read can only result from a change to
+        something that was read before.
+        """
+        makes_same_calls = bool(self.making) and self.making == current.making
         for kind in ("code", "files", "dates", "links", "folders", "patterns"):
             old_keys, new_keys = getattr(self, kind), getattr(current, kind)
             if kind == "files":  # one run may have written a file that the next one only reads
                 reread = self.written.keys() & new_keys
                 old_keys = {name: self.written[name] for name in reread} | old_keys
-            # Ignore names that only this run read: a new read can only result from a change to
-            # something that was read before.
-            phrases += [
-                f"{name} {_how_changed(key, new_keys.get(name))}"
-                for name, key in sorted(old_keys.items())
-                if key != new_keys.get(name) and not (name == current.program and makes_same_calls)
-            ]
-        if not phrases:
-            names = [
-                name for name, key in self.early.items() if current.early.get(name, key) != key
-            ]
-            phrases = [
-                f"{name}, which is set before pyboinc is imported, changed" for name in names
-            ]
-        return list(dict.fromkeys(phrases))  # a name may appear under several kinds
+            for name, old_key in sorted(old_keys.items()):
+                if name == current.program and makes_same_calls:
+                    continue
+                if old_key != new_keys.get(name):
+                    yield f"{name} {_how_changed(old_key, new_keys.get(name))}"
 
 
-def _how_changed(before: str | None, after: str | None) -> str:
-    return "is gone" if after is None else "is new" if before is None else "changed"
+def _how_changed(old_key: str | None, new_key: str | None) -> str:
+    if new_key is None:
+        return "is gone"
+    return "is new" if old_key is None else "changed"
 
 
 def find_origin(
@@ -197,7 +204,9 @@ def _source_files(
     program: Path | None, modules: Iterable[object], read: Iterable[str]
 ) -> list[Path]:
     """Return the files of the program, the user's *modules*, and other code that was *read*."""
-    names = {*read, *([str(program)] if program is not None else [])}
+    names = set(read)
+    if program is not None:
+        names.add(str(program))
     names |= {name for name in map(users_file, modules) if name.endswith(".py")}
     names = {name for name in names if not name.endswith(_STARTUP_MODULES)}
     return [Path(name) for name in sorted(names) if os.path.isfile(name)]

@@ -30,7 +30,7 @@ STANDARD_INPUT = "/dev/stdin"
 ALL_VARIABLES = "*"
 """Stands for the set of all variable names, which a program reads by listing them."""
 
-_TERMINAL_VARIABLES = re.compile(
+_TERMINAL_PATTERN = re.compile(
     r"_|PATH|HOME|USER(NAME)?|LOGNAME|MAIL|(OLD)?PWD|HOST(NAME|TYPE)?|(MACH|OS)TYPE|LANG(UAGE)?|CI"
     r"|(WAYLAND_)?DISPLAY|XAUTHORITY|WINDOWID|DESKTOP_SESSION|SESSION_MANAGER|COLUMNS|LINES|STY"
     r"|TERM|COLORTERM|TE?MP(DIR)?|EDITOR|PAGER|LS_COLORS|LESS\w*|INVOCATION_ID|JOURNAL_STREAM"
@@ -38,12 +38,19 @@ _TERMINAL_VARIABLES = re.compile(
     r"|GNOME|KDE|GTK|ITERM|WT|VSCODE|DEBUGINFOD)(_.*)?|PYTHON.*|WSL.*|SH(ELL|LVL)"
     r"|\w+_(NUM_THREADS|DEVICES|SESSION_ID|PID)"
 )
-"""Variables that differ from one terminal session to the next.
+"""Matches the variables that differ from one terminal session to the next.
 
 They are ignored when a program iterates over the whole environment.
 """
 
-_PYBOINC_VARIABLES = re.compile(r"(PY)?BOINC_.*")
+_PYBOINC_PATTERN = re.compile(r"(PY)?BOINC_.*")
+
+
+def _is_ignored(name: str, is_iterating: bool) -> bool:
+    """Whether a read of the variable *name* does not count as a dependency."""
+    if _PYBOINC_PATTERN.fullmatch(name):
+        return True
+    return is_iterating and _TERMINAL_PATTERN.fullmatch(name) is not None
 
 
 class ReportingEnvironment(dict[bytes, bytes]):
@@ -63,10 +70,7 @@ class ReportingEnvironment(dict[bytes, bytes]):
         is_iterating = name == self._next_iterated
         if is_iterating:
             self._next_iterated = next(self._iterated_names, None)
-        is_ignored = _PYBOINC_VARIABLES.fullmatch(text) or (
-            is_iterating and _TERMINAL_VARIABLES.fullmatch(text)
-        )
-        if not is_ignored:
+        if not _is_ignored(text, is_iterating):
             self._report(text)
         return super().__getitem__(name)
 
@@ -85,12 +89,20 @@ _listeners: list[Callable[[str, tuple[Any, ...]], None]] = []
 def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
     """Send events to *listener*, which is called like an audit hook, from now on."""
     _listeners.append(listener)
-    if len(_listeners) > 1:
-        return
+    if len(_listeners) == 1:
+        _patch_environment()
+        _patch_stat_and_readlink()
+        _patch_standard_input()
+
+
+def _patch_environment() -> None:
     environ, environb = cast("Any", os.environ), cast("Any", os.environb)
     environ._data = environb._data = ReportingEnvironment(
         environ._data, lambda name: _listeners[-1](VARIABLE_READ, (name,))
     )
+
+
+def _patch_stat_and_readlink() -> None:
     real_stat, real_readlink = os.stat, os.readlink
 
     @wraps(real_stat)
@@ -106,6 +118,9 @@ def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
         functions.update(new for new in (stat, readlink) if new.__wrapped__ in functions)
     os.stat, os.readlink = stat, readlink
+
+
+def _patch_standard_input() -> None:
     with suppress(AttributeError):  # there is no standard input
         raw = cast("Any", sys.__stdin__).buffer.raw
         for method in ("read", "readall", "readinto"):  # the buffer looks these up by name
@@ -126,7 +141,8 @@ def position_of_standard_input() -> int:
         if os.path.isfile(STANDARD_INPUT):
             return os.lseek(0, 0, os.SEEK_CUR)
         if not os.isatty(0):  # a terminal's pending input may be meant for the shell
-            return -int.from_bytes(ioctl(0, FIONREAD, bytes(4)), sys.byteorder)
+            unread_bytes = int.from_bytes(ioctl(0, FIONREAD, bytes(4)), sys.byteorder)
+            return -unread_bytes
     return 0
 
 
@@ -135,10 +151,7 @@ def variable_value(name: str) -> str | None:
     variables = cast("Any", os.environ)._data
     if name == ALL_VARIABLES:
         names = sorted(map(os.fsdecode, dict.__iter__(variables)))
-        ignored = (_PYBOINC_VARIABLES, _TERMINAL_VARIABLES)
-        return "\0".join(
-            name for name in names if not any(pattern.fullmatch(name) for pattern in ignored)
-        )
+        return "\0".join(name for name in names if not _is_ignored(name, is_iterating=True))
     value = dict.get(variables, os.fsencode(name))
     return None if value is None else os.fsdecode(value)
 

@@ -17,8 +17,10 @@ from pyboinc.jobdir.ownership import OUTCOME_FOLDERS, is_left_by_runs
 
 _NO_CHANGES: Mapping[str, bool] = MappingProxyType({})
 
-_EDITOR_FILES = re.compile(r"\.(DS_Store|nfs\w+|~lock\..*|#.*|.*\.sw[a-p]|git.*|ipynb_checkpoints)")
-"""Files that operating systems and editors leave in a directory as a side effect."""
+_EDITOR_FILE_PATTERN = re.compile(
+    r"\.(DS_Store|nfs\w+|~lock\..*|#.*|.*\.sw[a-p]|git.*|ipynb_checkpoints)"
+)
+"""Matches the files that operating systems and editors leave in a directory as a side effect."""
 
 
 class PathKeys:
@@ -81,7 +83,7 @@ class PathKeys:
         except OSError:
             names = set()
         names = {name for name in names if not is_left_by_runs(os.path.join(path, name))}
-        names = {name for name in names if not _EDITOR_FILES.fullmatch(name)}
+        names = {name for name in names if not _EDITOR_FILE_PATTERN.fullmatch(name)}
         place = os.path.join(os.path.realpath(path), "")
         if place == self._root:  # hidden files here are settings of editors and other tools
             names = {name for name in names if name[0] != "." and name not in OUTCOME_FOLDERS}

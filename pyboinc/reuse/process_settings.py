@@ -9,7 +9,6 @@ import os
 import sys
 import warnings
 from collections.abc import Callable, Set
-from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -36,10 +35,11 @@ def _decimal_context(decimal: Any) -> tuple[Any, ...]:
 
 def _set_decimal_context(decimal: Any, value: tuple[Any, ...]) -> None:
     context = decimal.getcontext()
-    for name, part in zip(_DECIMAL_FIELDS, value, strict=False):
-        setattr(context, name, part)
+    *field_values, traps = value
+    for name, field_value in zip(_DECIMAL_FIELDS, field_values, strict=False):
+        setattr(context, name, field_value)
     for signal in context.traps:
-        context.traps[signal] = signal.__name__ in value[-1]
+        context.traps[signal] = signal.__name__ in traps
 
 
 def _folder_of_program() -> str:
@@ -79,12 +79,14 @@ MODULES_WITH_SETTINGS = frozenset(setting.module for setting in _SETTINGS.values
 
 def process_settings() -> dict[str, Variable]:
     """Return the settings as variables, which are unset if their module is not imported."""
-    found: dict[str, Variable] = {}
-    for name, (module, get, change) in _SETTINGS.items():
-        found[name] = Variable(Unset(), partial(_set_in_module, module, change))
-        with suppress(KeyError, OSError):  # not imported, or the working directory is gone
-            found[name] = found[name]._replace(value=get(sys.modules[module]))
-    return found
+    variables = {}
+    for name, setting in _SETTINGS.items():
+        try:
+            value = setting.get(sys.modules[setting.module])
+        except (KeyError, OSError):  # not imported, or the working directory is gone
+            value = Unset()
+        variables[name] = Variable(value, partial(_apply_setting, setting))
+    return variables
 
 
 def settings_of(modules: Set[str]) -> dict[str, Any]:
@@ -101,6 +103,6 @@ def settings_of(modules: Set[str]) -> dict[str, Any]:
     return {**found, "the warnings that are errors": errors}
 
 
-def _set_in_module(module: str, change: Callable[[Any, Any], object], value: Any) -> None:
+def _apply_setting(setting: _Setting, value: Any) -> None:
     if not isinstance(value, Unset):
-        change(import_module(module), value)
+        setting.set(import_module(setting.module), value)

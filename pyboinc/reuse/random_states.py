@@ -37,27 +37,25 @@ def random_states() -> dict[str, Any]:
     numpy_random = sys.modules.get("numpy.random")
     state = numpy_random.get_state(legacy=False) if numpy_random is not None else {}
     if state.get("bit_generator") == "MT19937":
-        key, position = state["state"]["key"], state["state"]["pos"]
-        states["numpy"] = [
-            _encode_words(key.tolist()),
-            position,
-            state["has_gauss"],
-            state["gauss"],
-        ]
+        words, position = _encode_words(state["state"]["key"].tolist()), state["state"]["pos"]
+        states["numpy"] = [words, position, state["has_gauss"], state["gauss"]]
     return states
 
 
-def restore_random_states(state: dict[str, Any]) -> None:
+def restore_random_states(states: dict[str, Any]) -> None:
     """Restore the states returned by :func:`random_states`."""
-    version, words, gauss = state["python"]
+    version, words, gauss = states["python"]
     random.setstate((version, tuple(_decode_words(words)), gauss))
-    if "numpy" in state:
+    if "numpy" in states:
         with suppress(ImportError):  # numpy loads numpy.random lazily, so import it here
-            key, *others = state["numpy"]
-            import_module("numpy.random").set_state(("MT19937", _decode_words(key), *others))
-    for name, generator in _generators_in_variables() if "own" in state else ():
-        if name in state["own"]:
-            own_state = codec.decode(b64decode(state["own"][name]), codec.Registry({}))
+            words, position, has_gauss, gauss = states["numpy"]
+            numpy_state = ("MT19937", _decode_words(words), position, has_gauss, gauss)
+            import_module("numpy.random").set_state(numpy_state)
+    if "own" not in states:
+        return
+    for name, generator in _generators_in_variables():
+        if name in states["own"]:
+            own_state = codec.decode(b64decode(states["own"][name]), codec.Registry({}))
             restore_state(generator, own_state)
 
 

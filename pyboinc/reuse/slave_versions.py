@@ -91,19 +91,21 @@ def _display_name(member: str) -> str:
 
 def _describe_change(name: str, earlier: Container[str], current: Container[str]) -> str:
     """Return a phrase that says what happened to a file since the *earlier* version."""
-    change = "is new" if name not in earlier else "changed" if name in current else "is gone"
+    if name not in earlier:
+        return f"{_display_name(name)} is new"
+    change = "changed" if name in current else "is gone"
     return f"{_display_name(name)} {change}"
 
 
 def _paths_looked_for(archive: bytes) -> set[str]:
     """Return the strings in an archive's modules that may name optional files."""
-    texts: set[str] = set()
+    paths: set[str] = set()
     with ZipFile(BytesIO(archive)) as members:
         names = [name for name in members.namelist() if name.endswith(".py")]
         for name in names:
             with suppress(SyntaxError, ValueError, RecursionError):
-                texts |= optional_paths(ast.parse(members.read(name)))
-    return texts
+                paths |= optional_paths(ast.parse(members.read(name)))
+    return paths
 
 
 class Versions:
@@ -114,7 +116,7 @@ class Versions:
     """
 
     def __init__(self, directory: JobDirectory) -> None:
-        self._read = directory.bundle
+        self._read_archive = directory.bundle
         self._replaced = directory.run_record.replaced
         self.current = directory.run_record.archive_to_run
         self._accepted = directory.run_record.accepted
@@ -128,7 +130,7 @@ class Versions:
         """Return the key of each file in an archive; None if the archive is gone or damaged."""
         if digest not in self._keys:
             try:
-                self._keys[digest] = _keys_of_archive(self._read(digest))
+                self._keys[digest] = _keys_of_archive(self._read_archive(digest))
             except (FileNotFoundError, RejectedResult, BadZipFile, ValueError):
                 self._keys[digest] = None
         return self._keys[digest]
@@ -141,7 +143,9 @@ class Versions:
         if (folder / slave).exists():
             return slave
         keys = {(self._keys_of(digest) or {}).get(slave) for digest in archives} - {None}
-        for path in sorted((folder / slave).parent.glob("*.py")) if keys else []:
+        if not keys:
+            return None
+        for path in sorted((folder / slave).parent.glob("*.py")):
             if path.is_file() and key_of_file(path.name, path.read_bytes()) in keys:
                 return path.relative_to(folder).as_posix()
         return None
@@ -169,7 +173,7 @@ class Versions:
         names = [name for name in sorted(current.keys() - earlier) if not name.endswith(".py")]
         if not names:
             return []
-        looked_for = _paths_looked_for(self._read(old))
+        looked_for = _paths_looked_for(self._read_archive(old))
         return [name for name in names if any(may_be_named_by(name, text) for text in looked_for)]
 
     def _are_accepted(self, old: str, new: str) -> bool:
@@ -184,11 +188,12 @@ class Versions:
 
     def accept(self, old: str, new: str) -> None:
         """Record that two versions are equivalent, in both directions: an edit may be undone."""
-        alike = {self.current(old), new}
-        for group in [group for group in self._accepted if not alike.isdisjoint(group)]:
+        equivalent = {self.current(old), new}
+        overlapping = [group for group in self._accepted if equivalent.intersection(group)]
+        for group in overlapping:
             self._accepted.remove(group)
-            alike.update(group)
-        self._accepted.append(sorted(alike))
+            equivalent.update(group)
+        self._accepted.append(sorted(equivalent))
 
     def replace(self, old: str, new: str) -> None:
         """Record that jobs created with the version *old* run *new* instead."""

@@ -15,12 +15,14 @@ from typing import Any
 
 from pyboinc import codec
 
+_PROTOCOL = 5
+
 
 def key_of_value(value: Any) -> bytes:
     """Return the key of a *value* that the codec decoded; empty if it cannot be hashed."""
     for is_fast in (True, False):
         file = BytesIO()
-        pickler = _Pickler(file, 5)
+        pickler = _Pickler(file, _PROTOCOL)
         pickler.fast = is_fast  # fast mode has no memo, so object identity is ignored
         try:
             pickler.dump(value)
@@ -46,7 +48,8 @@ class _Pickler(Pickler):
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
             copy = getattr(value, "copy", lambda: value)()  # normalises the memory layout
             return bytes, (codec.encode(copy, "a part of an input"),)
-        reduced = value.__reduce_ex__(5)
+        reduced = value.__reduce_ex__(_PROTOCOL)
         if type(reduced) is tuple and len(reduced) > 2 and type(reduced[2]) is dict:
-            return *reduced[:2], dict(sorted(reduced[2].items())), *reduced[3:]
+            constructor, arguments, attributes, *rest = reduced
+            return constructor, arguments, dict(sorted(attributes.items())), *rest
         return reduced

@@ -49,32 +49,34 @@ def with_sharing_variables(
     Recording them together preserves that sharing in a later run.
     """
     values = {name: variables[name].value for name in changed}
-    new = values
-    while shared := _ids_within(list(new.values())):
-        new = {
-            name: value
-            for name, (value, _, has_parts) in variables.items()
-            # If a value has parts, they are checked as separate variables.
-            if name not in values
-            and (id(value) in shared if has_parts else not shared.isdisjoint(_ids_within([value])))
+    added = values
+    while object_ids := _ids_within(added.values()):
+        added = {
+            name: variable.value
+            for name, variable in variables.items()
+            if name not in values and _holds_any(variable, object_ids)
         }
-        values |= new
+        values |= added
     return dict(sorted(values.items()))
 
 
-def _ids_within(values: list[Any]) -> set[int]:
-    """Return the ids of all mutable objects reachable from *values*, emptying that list."""
+def _holds_any(variable: Variable, object_ids: set[int]) -> bool:
+    if variable.has_parts:  # its parts are checked as separate variables
+        return id(variable.value) in object_ids
+    return not object_ids.isdisjoint(_ids_within([variable.value]))
+
+
+def _ids_within(values: Iterable[Any]) -> set[int]:
+    """Return the ids of all mutable objects reachable from *values*."""
     seen_objects: dict[int, Any] = {}
-    pending = values
+    pending = list(values)
     while pending:
         value = pending.pop()
         if id(value) in seen_objects or issubclass(type(value), _ATOMIC_TYPES):
             continue
         seen_objects[id(value)] = value
         pending += gc.get_referents(value)
-    return {
-        address for address, value in seen_objects.items() if type(value) not in (tuple, frozenset)
-    }
+    return {id(value) for value in seen_objects.values() if type(value) not in (tuple, frozenset)}
 
 
 def keys_by_name(variables: dict[str, Variable]) -> dict[str, str]:
@@ -85,8 +87,14 @@ def keys_by_name(variables: dict[str, Variable]) -> dict[str, str]:
     keys = {}
     for name, (value, _, has_parts) in variables.items():
         size = len(value) if type(value) in (list, dict, set) else ""
-        keys[name] = ("" if has_parts else digest_of(value)) or f"{id(value)} {size}"
+        digest = None if has_parts else digest_of(value)
+        keys[name] = digest or f"{id(value)} {size}"
     return keys
+
+
+def is_digest(key: str) -> bool:
+    """Whether a *key* from :func:`keys_by_name` is a digest, which another run can compare."""
+    return " " not in key
 
 
 def encode_values(values: dict[str, Any]) -> tuple[bytes, dict[str, str]]:
@@ -99,13 +107,11 @@ def encode_values(values: dict[str, Any]) -> tuple[bytes, dict[str, str]]:
             # Encode them together, so that objects shared between variables stay shared.
             return codec.encode(accepted, "the variables", classes, _BUDGET), refused
         except EncodeError as error:
-            reasons = {
-                name: _reason_not_encodable(name, value, classes)
-                for name, value in accepted.items()
-            }
-            individually_refused = {
-                name: reason for name, reason in reasons.items() if reason is not None
-            }
+            individually_refused = {}
+            for name, value in accepted.items():
+                reason = _reason_not_encodable(name, value, classes)
+                if reason is not None:
+                    individually_refused[name] = reason
             refused.update(individually_refused or dict.fromkeys(accepted, str(error)))
 
 
@@ -124,10 +130,8 @@ def differing_values(variables: dict[str, Variable], data: bytes) -> dict[str, A
     differing = {}
     for name, value in codec.decode(data, classes, _BUDGET).items():
         if name in variables:
-            recorded, current = (
-                encode_values({"": value})[0],
-                encode_values({"": variables[name].value})[0],
-            )
+            recorded, _ = encode_values({"": value})
+            current, _ = encode_values({"": variables[name].value})
             if not codec.same_value(recorded, current, classes):
                 differing[name] = value
     return differing
@@ -143,7 +147,8 @@ def restore_values(
     """
     classes, refused = _users_classes(), {}
     old = {name: variable.value for name, variable in variables.items() if name not in rebound}
-    for name, value in _fill_containers(old, codec.decode(data, classes, _BUDGET), classes).items():
+    recorded = codec.decode(data, classes, _BUDGET)
+    for name, value in _fill_containers(old, recorded, classes).items():
         if name not in variables:
             _add_attribute(variables, name, value)
         elif value is not variables[name].value:
@@ -177,15 +182,19 @@ def may_hold_inputs(value: Any) -> bool:
     pending = [value]
     while pending:
         value = pending.pop()
-        cls = type(value)
-        if (issubclass(cls, Number) and not issubclass(cls, bool)) or (
-            _is_array(value) and value.dtype.kind in "iufc"
-        ):
+        if _is_numeric(value):
             return True
-        if id(value) not in seen_objects and not issubclass(cls, _ATOMIC_TYPES):
+        if id(value) not in seen_objects and not issubclass(type(value), _ATOMIC_TYPES):
             seen_objects[id(value)] = value
             pending += gc.get_referents(value)
     return False
+
+
+def _is_numeric(value: Any) -> bool:
+    """Whether *value* is a number or an array of numbers; booleans do not count."""
+    if _is_array(value):
+        return value.dtype.kind in "iufc"  # integer, unsigned, float or complex
+    return issubclass(type(value), Number) and type(value) is not bool
 
 
 class Snapshot:
@@ -243,7 +252,7 @@ def _fill_containers(old: dict[str, Any], new: dict[str, Any], classes: _Classes
         if content is not None and id(value) not in names:
             names[id(value)], contents[name] = name, content
     decoded = contents
-    if not names.keys().isdisjoint(_ids_within(list(contents.values()))):
+    if not names.keys().isdisjoint(_ids_within(contents.values())):
         classes.objects_by_name = old
         classes.part_name = lambda item: names.get(id(item))
         data = codec.encode(contents, "the variables", classes, _BUDGET)
@@ -284,22 +293,19 @@ def _fill(container: Any, content: Any) -> None:
     """Replace the content of *container* in place."""
     if _is_array(container):
         container[...] = content
-        return
-    if isinstance(container, list | bytearray):
+    elif isinstance(container, list | bytearray):
         container[:] = content
-        return
-    if isinstance(container, deque):
+    elif isinstance(container, deque):
         container.clear()
         container.extend(content)
-        return
-    if isinstance(container, dict | set):
+    elif isinstance(container, dict | set):
         container.clear()
         container.update(content)
-        return
-    for name, attribute in attributes_of(container).items():
-        attribute.bind(content.pop(name, Unset()))
-    if content:
-        vars(container).update(content)
+    else:
+        for name, attribute in attributes_of(container).items():
+            attribute.bind(content.pop(name, Unset()))
+        if content:
+            vars(container).update(content)
 
 
 class _Classes(codec.Registry):
@@ -328,7 +334,7 @@ def _users_classes() -> _Classes:
     return classes
 
 
-class _Digest:
+class _HashingFile:
     """A write-only file that hashes whatever is written to it."""
 
     def __init__(self) -> None:
@@ -348,9 +354,9 @@ class _Digest:
 
 def digest_of(value: Any) -> str | None:
     """Return a digest of *value*; None if it can't be pickled, or is too large."""
-    file = _Digest()
+    file = _HashingFile()
     try:
-        Pickler(file, 5, buffer_callback=file.write_buffer).dump(value)
+        Pickler(file, protocol=5, buffer_callback=file.write_buffer).dump(value)
     except Exception:  # noqa: BLE001  # a class may refuse pickling with any exception
         return None
     return file.digest.hexdigest()
