@@ -14,11 +14,11 @@ from pathlib import Path
 
 from pyboinc.app.syntax import literal_text, names_used_by, parse
 
-_ARGUMENT_READER = re.compile(r"argv|docopt|parse_(known_)?(intermixed_)?args")
-_VARIABLE_READER = re.compile(rb"\benviron|\bgetenv\b|\benvvar\b")
-_PROGRAM_NAME = re.compile(rb"\bargv\[0\]")
+_ARGUMENT_READER_PATTERN = re.compile(r"argv|docopt|parse_(known_)?(intermixed_)?args")
+_VARIABLE_READER_PATTERN = re.compile(rb"\benviron|\bgetenv\b|\benvvar\b")
+_PROGRAM_NAME_PATTERN = re.compile(rb"\bargv\[0\]")
 
-_IGNORED_VARIABLE = re.compile(
+_IGNORED_VARIABLE_PATTERN = re.compile(
     r"PATH|HOME|USER|USERNAME|LOGNAME|SHELL|PWD|OLDPWD|HOSTNAME|DISPLAY|TERM|LANG|TE?MP(DIR)?|CI"
     r"|PYTHON.*|(PYBOINC|BOINC|LC|LD|DYLD|XDG|SSH|SLURM|CONDA|VIRTUAL)_.*|.*_(NUM_THREADS|DEVICES)"
 )
@@ -31,21 +31,20 @@ def reads_arguments(program: bytes, modules: Iterable[bytes]) -> bool:
     module_trees = [_parse(module) for module in modules]
     on_import = [node for tree in module_trees for node in tree.body if _runs_on_import(node)]
     names = names_used_by([program_tree, *on_import], module_trees)
-    return any(map(_ARGUMENT_READER.fullmatch, names))
+    return any(map(_ARGUMENT_READER_PATTERN.fullmatch, names))
 
 
 def environment_variables_read(sources: Iterable[bytes]) -> list[str]:
     """Return the variables that are set in this process and that *sources* appear to read."""
-    trees = [_parse(source) for source in sources if _VARIABLE_READER.search(source)]
+    trees = [_parse(source) for source in sources if _VARIABLE_READER_PATTERN.search(source)]
     literals = {literal_text(node) for tree in trees for node in ast.walk(tree)}
-    return sorted(
-        name for name in literals & {*os.environ} if not _IGNORED_VARIABLE.fullmatch(name)
-    )
+    variables = literals.intersection(os.environ)
+    return sorted(name for name in variables if not _IGNORED_VARIABLE_PATTERN.fullmatch(name))
 
 
 def _parse(source: bytes) -> ast.Module:
     """Parse *source*, masking ``argv[0]``, which is the program name rather than an argument."""
-    return parse(_PROGRAM_NAME.sub(b"name[0]", source), Path("slave"))
+    return parse(_PROGRAM_NAME_PATTERN.sub(b"name[0]", source), Path("slave"))
 
 
 def _runs_on_import(statement: ast.stmt) -> bool:

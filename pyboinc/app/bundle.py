@@ -71,7 +71,8 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
     outside = OutsideFiles(program_files)
     check_size(slave, {name: len(data) for name, data in program_files.files.items()})
     discovery = program_files.discovery
-    modules, files = list(discovery.modules), dict(program_files.files)
+    modules = list(discovery.modules)
+    files = dict(program_files.files)
     if discovery.package:
         files[PACKAGE_FILE] = discovery.package.encode()
         modules += [discovery.package, *(f"{discovery.package}.{name}" for name in modules)]
@@ -107,18 +108,22 @@ def uncompressed_zip(files: Mapping[str, bytes], executable: Collection[str] = (
     entries = {f"{folder}/": b"" for name in files for folder in _parent_folders(name)}
     entries.update(files)
     check_member_count(len(entries))
-    body, directory, offset = [], [], 0
+    body = []
+    directory = []
+    offset = 0
     for name in sorted(entries):
         if name.endswith("/"):
             mode = 0o40755
         else:
             mode = 0o100755 if name in executable else 0o100644
-        local, central = _zip_headers(name, entries[name], offset, mode)
-        body += [local, entries[name]]
-        directory.append(central)
-        offset += len(local) + len(entries[name])
+        data = entries[name]
+        header, directory_entry = _zip_headers(name, data, offset, mode)
+        body += [header, data]
+        directory.append(directory_entry)
+        offset += len(header) + len(data)
     central_size = sum(map(len, directory))
     count = len(directory)
+    # signature, two disk numbers, entries on this disk and in all, size, offset, comment length
     end = struct.pack("<4s4H2LH", b"PK\5\6", 0, 0, count, count, central_size, offset, 0)
     return b"".join([*body, *directory, end])
 

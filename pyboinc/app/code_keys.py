@@ -32,18 +32,18 @@ def key_of_tree(tree: ast.AST, keeps_docstrings: bool) -> str:
     Empty fields are skipped, because newer versions add fields to the nodes.
     """
     words: list[str] = []
-    pending: list[Any] = [tree]
+    pending: list[Any] = [tree]  # a stack of nodes, lists of nodes, field values and finished words
     while pending:
         node = pending.pop()
-        kind = type(node)
-        if kind is str:
+        node_type = type(node)
+        if node_type is str:
             words.append(node)
-        elif kind is ast.Constant:
+        elif node_type is ast.Constant:
             words += ["Constant", "value=", f"{type(node.value).__name__} {node.value!r}", ")"]
-        elif kind is list:
+        elif node_type is list:
             pending += ["]", *reversed(node)]
         elif isinstance(node, ast.AST):
-            words.append(kind.__name__)
+            words.append(node_type.__name__)
             pending.append(")")
             for name in reversed(node._fields):
                 value: Any = getattr(node, name, None)
@@ -59,9 +59,4 @@ def key_of_tree(tree: ast.AST, keeps_docstrings: bool) -> str:
 def _has_docstring(node: ast.AST) -> bool:
     if not isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
         return False
-    first = node.body[0] if node.body else None
-    return (
-        isinstance(first, ast.Expr)
-        and isinstance(first.value, ast.Constant)
-        and isinstance(first.value.value, str)
-    )
+    return ast.get_docstring(node, clean=False) is not None

@@ -14,13 +14,19 @@ import posixpath
 import re
 import stat
 from collections.abc import Container, Iterator, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 from pathlib import Path, PurePosixPath
 from unicodedata import normalize
 
 from pyboinc.app.include_patterns import MASTER_FUNCTIONS
 from pyboinc.app.may_travel import fault_in_name, is_pyboinc_file, is_secret
-from pyboinc.app.path_expressions import PathExpression, PathUse, paths_in, paths_in_script
+from pyboinc.app.path_expressions import (
+    PathExpression,
+    PathUse,
+    has_wildcard,
+    paths_in,
+    paths_in_script,
+)
 from pyboinc.app.string_evaluator import ANY_DEPTH, MODULE_FOLDER, UNKNOWN, StringEvaluator
 from pyboinc.app.syntax import called_names
 from pyboinc.users_files import is_users_file
@@ -38,7 +44,7 @@ MAX_FILES_COMPARED = 1_000
 _MAX_PATH_CHARACTERS = 500
 
 #: Suffixes of files that change merely by being used.
-_CHANGING_SUFFIX = re.compile(r"\.(db|sqlite3?|lock|pid)", re.IGNORECASE)
+_CHANGING_SUFFIX_PATTERN = re.compile(r"\.(db|sqlite3?|lock|pid)", re.IGNORECASE)
 
 
 class DataFiles:
@@ -90,9 +96,8 @@ class DataFiles:
         evaluator = StringEvaluator(tree)
         for name, value in _values_by_name(tree):
             if f".{name}" in names:
-                self._record_files(
-                    PathExpression(PathUse.WRITTEN, evaluator.evaluate(value)), module.parent
-                )
+                expression = PathExpression(PathUse.WRITTEN, evaluator.evaluate(value))
+                self._record_files(expression, module.parent)
 
     def has_files_found_by_pattern(self) -> bool:
         """Return whether some files were found only because a pattern matches them."""
@@ -116,28 +121,27 @@ class DataFiles:
         *module_folder* is the directory of the module that contains the expression.
         """
         is_listed = expression.use is PathUse.LISTED
-        files: dict[str, Path] = {}
+        inside: dict[str, Path] = {}
         outside: dict[str, Path] = {}
-        for text in expression.texts:
+        for text in expression.values:
             relative = text if is_listed else _without_unknown_start(text)
             if _is_specific(relative, is_listed):
-                files.update(self._find_inside(relative, module_folder))
+                inside.update(self._find_inside(relative, module_folder))
             if _is_specific(text, is_listed=False):
-                outside.update(
-                    islice(self._find_outside(text, module_folder), MAX_FILES_COMPARED + 1)
-                )
+                matches = self._find_outside(text, module_folder)
+                outside.update(islice(matches, MAX_FILES_COMPARED + 1))  # enough to tell "too many"
         if expression.use is PathUse.UPDATED:
             self.updated |= outside.keys()
         elif expression.use is PathUse.WRITTEN:
-            self._written |= files.keys() | outside.keys()
+            self._written |= inside.keys() | outside.keys()
         else:
             self._read_outside.update(outside)
-            if any(map(_is_pattern, expression.texts)):
-                self._found_by_pattern |= files.keys() - self._read.keys()
+            if any(map(has_wildcard, expression.values)):
+                self._found_by_pattern |= inside.keys() - self._read.keys()
             else:
-                self._found_by_pattern -= files.keys()
-            self._read.update(files)
-        return bool(files)
+                self._found_by_pattern -= inside.keys()
+            self._read.update(inside)
+        return bool(inside)
 
     def files_read(self) -> dict[str, Path]:
         """Return the files inside the job directory that are read but never written."""
@@ -146,16 +150,14 @@ class DataFiles:
 
     def files_read_outside(self) -> dict[str, Path]:
         """Return the files outside the job directory that are read but never written."""
-        return {
-            name: self._read_outside[name]
-            for name in sorted(self._read_outside.keys() - self._written)
-        }
+        names = sorted(self._read_outside.keys() - self._written)
+        return {name: self._read_outside[name] for name in names}
 
     def _find_outside(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
         """Yield the name and path of each user file outside the job directory matching *text*."""
         if text.startswith(("/", "~/")):
             yield from self._find_absolute(text)
-        elif not _is_pattern(text):
+        elif not has_wildcard(text):
             for path in self._possible_paths(text, module_folder):
                 is_outside = not path.is_relative_to(self._root)
                 if is_outside and path.is_file() and is_users_file(str(path)):
@@ -163,19 +165,24 @@ class DataFiles:
 
     def _find_absolute(self, text: str) -> Iterator[tuple[str, Path]]:
         """Yield the user's files that match *text*, which begins with ``/`` or ``~/``."""
-        home = os.path.expanduser("~") if text.startswith("~") else ""
         parts = PurePosixPath(os.path.normpath(os.path.expanduser(text))).parts
-        wildcards = [index for index, part in enumerate(parts) if _is_pattern(part)]
-        depth = min([*wildcards, len(parts) - 1])  # the number of leading, fully known folders
-        folder = Path(*parts[:depth])
-        if ANY_DEPTH in text or (wildcards and (depth < 2 or _is_shared_folder(folder))):
+        known_folders = [*takewhile(lambda part: not has_wildcard(part), parts[:-1])]
+        folder = Path(*known_folders)
+        rest = parts[len(known_folders) :]
+        if ANY_DEPTH in text:
             return  # too broad: most matches would not be this program's data
-        for name, path in self._files_below(folder, os.path.join(folder, ""), parts[depth:]):
-            is_internal = path.is_relative_to(self._root) and is_pyboinc_file(
-                path.relative_to(self._root).as_posix()
-            )
-            if is_users_file(str(path)) and not is_internal:
-                yield f"~{name.removeprefix(home)}" if home else name, path
+        if any(map(has_wildcard, rest)) and (len(known_folders) < 2 or _is_shared_folder(folder)):
+            return  # likewise for a wildcard directly in / or /tmp
+        for name, path in self._files_below(folder, os.path.join(folder, ""), rest):
+            if is_users_file(str(path)) and not self._is_pyboinc_file(path):
+                if text.startswith("~"):
+                    name = "~" + name.removeprefix(os.path.expanduser("~"))
+                yield name, path
+
+    def _is_pyboinc_file(self, path: Path) -> bool:
+        if not path.is_relative_to(self._root):
+            return False
+        return is_pyboinc_file(path.relative_to(self._root).as_posix())
 
     def _find_inside(self, text: str, module_folder: Path) -> Iterator[tuple[str, Path]]:
         """Yield the name and path of each file in the job directory that matches *text*."""
@@ -187,27 +194,29 @@ class DataFiles:
 
     def _possible_paths(self, text: str, module_folder: Path) -> list[Path]:
         """Return the paths that the relative path *text* may resolve to."""
-        starts = self._starts
         if MODULE_FOLDER in text:
-            starts, text = [module_folder], text.rpartition(MODULE_FOLDER)[2].lstrip("/")
-        return [Path(os.path.normpath(start / text)) for start in starts]
+            relative = text.rpartition(MODULE_FOLDER)[2].lstrip("/")
+            return [Path(os.path.normpath(module_folder / relative))]
+        return [Path(os.path.normpath(start / text)) for start in self._starts]
 
     def _files_below(
-        self, folder: Path, name: str, parts: Sequence[str]
+        self, folder: Path, prefix: str, parts: Sequence[str]
     ) -> Iterator[tuple[str, Path]]:
-        """Yield the files below *folder* matching *parts*, with *name* prefixed to their names."""
+        """Yield the files below *folder* that match *parts*, with *prefix* before their names."""
         part, rest = parts[0], parts[1:]
-        if part == ANY_DEPTH:
-            yield from self._files_below(folder, name, rest)
-        for name_in_text, entry in self._entries(folder, part):
-            path = folder / entry
-            if part == ANY_DEPTH or rest:
-                if path.is_dir() and not (part == ANY_DEPTH and path.is_symlink()):
-                    yield from self._files_below(
-                        path, f"{name}{name_in_text}/", parts if part == ANY_DEPTH else rest
-                    )
+        if part == ANY_DEPTH:  # it may stand for no folder at all
+            yield from self._files_below(folder, prefix, rest)
+        for name_in_source, name_on_disk in self._entries(folder, part):
+            name = prefix + name_in_source
+            path = folder / name_on_disk
+            if part == ANY_DEPTH:
+                if path.is_dir() and not path.is_symlink():
+                    yield from self._files_below(path, f"{name}/", parts)
+            elif rest:
+                if path.is_dir():
+                    yield from self._files_below(path, f"{name}/", rest)
             elif path.is_file():
-                yield name + name_in_text, path
+                yield name, path
 
     def _entries(self, folder: Path, part: str) -> Iterator[tuple[str, str]]:
         """Yield each entry of *folder* that matches *part*, as (name in source, name on disk).
@@ -278,24 +287,19 @@ def _remove_statements_before_jobs(
     Those files may be meant for the slaves.  Log files are not, so logging setup is kept.  In a
     loop, every statement runs before the jobs of the next iteration.
     """
-    jobs = [
+    submitting_indexes = [
         index
         for index, statement in enumerate(scope.body)
         if called_names(statement) & MASTER_FUNCTIONS
     ]
-    if not jobs:
+    if not submitting_indexes:
         return
-    end = len(scope.body) if isinstance(scope, ast.For | ast.While) else jobs[-1]
+    end = len(scope.body) if isinstance(scope, ast.For | ast.While) else submitting_indexes[-1]
     for index in reversed(range(end)):
         statement = scope.body[index]
         may_write = isinstance(statement, ast.Expr | ast.With | ast.For | ast.If)
-        if may_write and index not in jobs and not called_names(statement) & _LOG_FUNCTIONS:
+        if may_write and called_names(statement).isdisjoint(MASTER_FUNCTIONS | _LOG_FUNCTIONS):
             del scope.body[index]
-
-
-def _is_pattern(text: str) -> bool:
-    """Return whether a part of *text* is unknown, so that several files may match it."""
-    return UNKNOWN in text or ANY_DEPTH in text
 
 
 def _without_unknown_start(text: str) -> str:
@@ -315,15 +319,20 @@ def _is_specific(text: str, is_listed: bool) -> bool:
     if len(text) > _MAX_PATH_CHARACTERS or "\n" in text:
         return False
     path = text.rpartition(MODULE_FOLDER)[2]
-    if not _is_pattern(path):
+    if not has_wildcard(path):
         return bool(path.strip("./ "))
     folder, name = posixpath.split(path)
-    if re.search(r"\w", folder.replace(UNKNOWN, "").replace(ANY_DEPTH, "")):
+    if _has_known_letter(folder):
         return True
-    stem, extension = posixpath.splitext(name)
     if is_listed:
-        return bool(re.search(r"\w", name))
-    return bool(re.search(r"\w", stem) and re.search(r"\w", extension))
+        return _has_known_letter(name)
+    stem, extension = posixpath.splitext(name)
+    return _has_known_letter(stem) and _has_known_letter(extension)
+
+
+def _has_known_letter(text: str) -> bool:
+    """Return whether *text* consists of more than placeholders and punctuation."""
+    return re.search(r"\w", text) is not None
 
 
 def needs_digest(name: str, path: Path) -> bool:
@@ -334,7 +343,7 @@ def needs_digest(name: str, path: Path) -> bool:
     """
     if not name.startswith(("/", "~")):
         return False
-    is_changing = _CHANGING_SUFFIX.fullmatch(path.suffix) is not None
+    is_changing = _CHANGING_SUFFIX_PATTERN.fullmatch(path.suffix) is not None
     return not (is_changing or is_secret(path) or fault_in_name(name))
 
 

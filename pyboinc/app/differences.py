@@ -51,16 +51,24 @@ def _differences(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[st
     elif (state := _state_of_generator(old)) is not None:
         if repr(state) != repr(_state_of_generator(new)):
             yield f"{path or 'it'} had another state then; has it a seed?"
-    elif (old_parts := _parts(old)) is not None and (new_parts := _parts(new)) is not None:
-        for step, part in old_parts.items():
-            if step in new_parts:
-                yield from _differences(part, new_parts[step], path + step, seen)
-        for step in old_parts.keys() - new_parts.keys():
-            yield f"{path}{step} was there then, and is not now"
-        for step in new_parts.keys() - old_parts.keys():
-            yield f"{path}{step} was not there then, and is now"
-    elif not _is_same(old, new):
-        yield _describe_change(path, old, new)
+    else:
+        yield from _differences_of_objects(old, new, path, seen)
+
+
+def _differences_of_objects(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
+    """Compare two objects of one type part by part, or as a whole if they have no parts."""
+    old_parts, new_parts = _parts(old), _parts(new)
+    if old_parts is None or new_parts is None:
+        if not _is_same(old, new):
+            yield _describe_change(path, old, new)
+        return
+    for suffix, old_part in old_parts.items():
+        if suffix in new_parts:
+            yield from _differences(old_part, new_parts[suffix], path + suffix, seen)
+    for suffix in old_parts.keys() - new_parts.keys():
+        yield f"{path}{suffix} was there then, and is not now"
+    for suffix in new_parts.keys() - old_parts.keys():
+        yield f"{path}{suffix} was not there then, and is now"
 
 
 def _differences_of_items(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
@@ -74,7 +82,8 @@ def _differences_of_items(old: Any, new: Any, path: str, seen: _SeenPairs) -> It
 
 
 def _differences_of_arrays(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
-    old_type, new_type = (f"{array.dtype}{list(array.shape)}" for array in (old, new))
+    old_type = f"{old.dtype}{list(old.shape)}"
+    new_type = f"{new.dtype}{list(new.shape)}"
     if old_type != new_type:
         yield f"{path or 'it'} was an array {old_type} then, and is {new_type} now"
     elif old.ndim == 0:
@@ -84,7 +93,8 @@ def _differences_of_arrays(old: Any, new: Any, path: str, seen: _SeenPairs) -> I
 
 
 def _is_same(old: Any, new: Any) -> bool:
-    return bool(old == new or (old != old and new != new))  # both are NaN
+    """Return whether two values are equal, or are both NaN, which is unequal even to itself."""
+    return bool(old == new or (old != old and new != new))
 
 
 def _state_of_generator(value: Any) -> Any:
@@ -127,7 +137,9 @@ def _parts_of_table(value: Any) -> dict[str, Any] | None:
 
 
 def _describe_change(path: str, old: Any, new: Any) -> str:
-    old_text, new_text = (f"{value!r:.{_MAX_VALUE_CHARACTERS}}" for value in (old, new))
+    old_text = repr(old)[:_MAX_VALUE_CHARACTERS]
+    new_text = repr(new)[:_MAX_VALUE_CHARACTERS]
     if old_text == new_text:
-        old_text, new_text = f"{type(old).__name__} {old_text}", f"{type(new).__name__} {new_text}"
+        old_text = f"{type(old).__name__} {old_text}"
+        new_text = f"{type(new).__name__} {new_text}"
     return f"{path or 'it'} was {old_text} then, and is {new_text} now"

@@ -101,17 +101,20 @@ class Discovery:
         ]
         #: directories outside the job directory that the source adds to ``sys.path``
         self.outside_search_folders: list[Path] = []
-        directories = *self.start_folders, *self.search_folders
+        directories = (*self.start_folders, *self.search_folders)
         self._search = ModuleSearch(self.root, self.program, directories)
         #: whether the module being read is a master or was imported by one
         self._is_inside_master = False
-        #: the package name under which the job directory itself is imported; empty if it is not
-        self.package = ""
+        #: the package name under which the job directory itself is imported, if it is
+        self.package: str | None = None
         #: the package name that the job directory would have, given its parent packages
         self._package_of_root = package_name_at(self.root)
+        self._read_module(self.program, self._package_of_program())
+
+    def _package_of_program(self) -> str:
+        """Return the program's folders as a package name; empty if they don't form one."""
         folders = self.program.relative_to(self.root).parent.parts
-        package = ".".join(folders) if all(map(str.isidentifier, folders)) else ""
-        self._read_module(self.program, package)
+        return ".".join(folders) if all(map(str.isidentifier, folders)) else ""
 
     @property
     def masters(self) -> list[str]:
@@ -125,11 +128,12 @@ class Discovery:
     @property
     def is_slave(self) -> bool:
         """Whether the program calls ``pyboinc_get_input`` or ``pyboinc_return_output``."""
-        return any(
-            module.calls & _SLAVE_FUNCTIONS
-            for module in self.parsed_modules
-            if not module.is_of_master
-        )
+        return any(module.calls & _SLAVE_FUNCTIONS for module in self.slave_modules)
+
+    @property
+    def slave_modules(self) -> list[Module]:
+        """The parsed modules that are neither masters nor imported by one."""
+        return [module for module in self.parsed_modules if not module.is_of_master]
 
     def relative(self, path: Path) -> str:
         """Return *path* relative to the job directory, with forward slashes."""
@@ -141,13 +145,14 @@ class Discovery:
             folder for folder in self._search.directories if path.is_relative_to(folder)
         )
         parts = path.relative_to(search_folder).with_suffix("").parts
-        parts = parts[:-1] if parts[-1] == "__init__" else parts
+        if parts[-1] == "__init__":
+            parts = parts[:-1]
         if path.suffix != ".py" or not parts or not all(map(str.isidentifier, parts)):
             return False
         self._add_module(".".join(parts))
         return True
 
-    def read(self, path: Path, name: str = "") -> bytes:
+    def read(self, path: Path, name: str | None = None) -> bytes:
         """Read *path* and add it to ``files``, under *name* if the source spells it differently."""
         name = name or self.relative(path)
         self._check_total_size(name, path)
@@ -170,7 +175,8 @@ class Discovery:
         """Read a module of *package*, and all that it imports."""
         tree = parse(self.read(path), path)
         self._add_search_folders(tree, path)
-        calls, was_inside_master = called_names(tree), self._is_inside_master
+        calls = called_names(tree)
+        was_inside_master = self._is_inside_master
         self._is_inside_master = was_inside_master or bool(calls & MASTER_FUNCTIONS)
         self.parsed_modules.append(Module(path, tree, calls, self._is_inside_master))
         for statement in imports_in(tree, package, self._package_of_root):
@@ -179,9 +185,10 @@ class Discovery:
 
     def _add_search_folders(self, tree: ast.Module, path: Path) -> None:
         """Extend the search to the directories that the module at *path* adds to ``sys.path``."""
-        for text in sys_path_additions(tree):
-            for start in [path.parent] if MODULE_FOLDER in text else self.start_folders:
-                folder = Path(os.path.normpath(start / text.replace(f"{MODULE_FOLDER}/", "")))
+        for entry in sys_path_additions(tree):
+            starts = [path.parent] if MODULE_FOLDER in entry else self.start_folders
+            for start in starts:
+                folder = Path(os.path.normpath(start / entry.replace(f"{MODULE_FOLDER}/", "")))
                 if not folder.is_relative_to(self.root):
                     self.outside_search_folders.append(folder)
                 elif folder not in self._search.directories and folder.is_dir():
@@ -190,12 +197,8 @@ class Discovery:
 
     def follow_import(self, imported: Import) -> None:
         """Add the local modules that *imported* refers to, or record the import as external."""
-        if package := self._package_name_of_root(imported.module):
-            self._use_package_name(package)
-            if name_in_package := imported.module[len(package) + 1 :]:
-                self.follow_import(imported._replace(module=name_in_package))
-            for name in imported.names if not name_in_package else ():
-                self._add_module(name)
+        if package := self._root_package_in(imported.module):
+            self._follow_import_from_root(imported, package)
             return
         top_level = imported.module.partition(".")[0]
         if not self._is_local(top_level):
@@ -208,38 +211,46 @@ class Discovery:
         for name in self._submodule_names(imported):
             self._add_module(f"{imported.module}.{name}")
 
+    def _follow_import_from_root(self, imported: Import, package: str) -> None:
+        """Follow an import that refers to the job directory itself, by the name *package*."""
+        self._use_package_name(package)
+        name_in_package = imported.module[len(package) + 1 :]
+        if name_in_package:
+            self.follow_import(imported._replace(module=name_in_package))
+        else:
+            for name in imported.names:
+                self._add_module(name)
+
     def learn_package(self, master: ast.Module) -> None:
         """Learn the package name of the job directory from the imports of a *master* in it."""
         for statement in imports_in(master, "", self._package_of_root):
-            if package := self._package_name_of_root(statement.module):
+            if package := self._root_package_in(statement.module):
                 self._use_package_name(package)
 
-    def _package_name_of_root(self, module: str) -> str:
-        """Return the job directory's package name if *module* begins with it, or an empty string.
+    def _root_package_in(self, module: str) -> str | None:
+        """Return the job directory's package name if *module* begins with it.
 
         After ``python -m campaign.app_master`` it is ``campaign``, the name of the directory.
         """
         parts = tuple(module.split("."))
-        if parts[0] not in self.root.parts:
-            return ""
-        ends = (end for end in range(1, len(parts) + 1) if self.root.parts[-end:] == parts[:end])
-        end = next(ends, 0)
-        if not end or parts[0] in sys.stdlib_module_names or self._find_module(parts[0]):
-            return ""
-        if is_installed(parts[0], (*self._search.directories, self.root.parents[end - 1])):
-            return ""
-        return ".".join(parts[:end])
+        top_level = parts[0]
+        for depth in range(1, len(parts) + 1):
+            if self.root.parts[-depth:] != parts[:depth]:
+                continue
+            if top_level in sys.stdlib_module_names or self._find_module(top_level):
+                return None
+            if is_installed(top_level, (*self._search.directories, self.root.parents[depth - 1])):
+                return None
+            return ".".join(parts[:depth])
+        return None
 
     def _use_package_name(self, package: str) -> None:
         """Record *package* as the job directory's package name, and read its ``__init__.py``."""
-        init_file = self.root / "__init__.py"
-        if not self.package:
-            self.package = package
-            if (
-                "__init__.py" in self._search.names_in(self.root)
-                and self.relative(init_file) not in self.files
-            ):
-                self._read_module(init_file, "")
+        if self.package is not None:
+            return
+        self.package = package
+        if "__init__.py" in self._search.names_in(self.root) and "__init__.py" not in self.files:
+            self._read_module(self.root / "__init__.py", "")
 
     def _submodule_names(self, imported: Import) -> Iterator[str]:
         """Yield the imported names that may be submodules."""
@@ -281,10 +292,8 @@ class Discovery:
                 self._packages[name] = found_module.directories
             if found_module.file:
                 self.modules[name] = found_module.file
-                self._read_module(
-                    found_module.file,
-                    name if found_module.directories else ".".join(parts[: end - 1]),
-                )
+                package = name if found_module.directories else name.rpartition(".")[0]
+                self._read_module(found_module.file, package)
 
     def _is_local(self, top_level: str) -> bool:
         """Return whether the top-level module *top_level* is found in the job directory."""
@@ -301,10 +310,8 @@ class Discovery:
             return False
         # A directory without __init__.py: any real module of that name wins.
         if module.file is None:
-            return not (
-                top_level in sys.stdlib_module_names
-                or is_installed(top_level, self._search.directories)
-            )
+            is_standard = top_level in sys.stdlib_module_names
+            return not is_standard and not is_installed(top_level, self._search.directories)
         self._refuse_name_conflicts(top_level, module.file)
         return True
 
@@ -338,8 +345,10 @@ class Discovery:
 
     def _find_module(self, name: str) -> FoundModule | None:
         """Return what Python would find for the full *name* of a module, if anything."""
-        parent, _, last = name.rpartition(".")
-        return self._search.find(last, self._packages.get(parent, ()) if parent else None)
+        package, _, submodule = name.rpartition(".")
+        if not package:
+            return self._search.find(submodule)
+        return self._search.find(submodule, self._packages.get(package, ()))
 
     def _note_external(self, top_level: str, imported: Import) -> None:
         """Record an import of a module that is not in the job directory."""
@@ -353,10 +362,8 @@ class Discovery:
             if not self._is_inside_master:
                 self.external_imports.append(imported)
         if not imported.is_deferred:
-            full_names = [
-                imported.module,
-                *(f"{imported.module}.{name}" for name in imported.names if name != "*"),
-            ]
+            full_names = [imported.module]
+            full_names += [f"{imported.module}.{name}" for name in imported.names if name != "*"]
             self.preload += [name for name in full_names if name not in self.preload]
 
 
@@ -371,4 +378,4 @@ def package_name_of(job_directory: Path, program: str = "app_types.py") -> str:
         return ""  # this error is reported when the program is run
     for _, master in masters_in(discovery.root):
         discovery.learn_package(master)
-    return discovery.package
+    return discovery.package or ""

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from pyboinc.app.string_evaluator import MODULE_FOLDER, UNKNOWN, StringEvaluator
-from pyboinc.app.syntax import last_name, literal_text, walk_in_order
+from pyboinc.app.syntax import keyword_arguments, last_name, literal_text, walk_in_order
 
 ALL_MODULES = "**"
 """A name in an :class:`Import` that means all modules of the package."""
@@ -55,7 +55,8 @@ def _imports_by_call(
     call: ast.Call, package: str, evaluator: StringEvaluator
 ) -> Iterator[tuple[str, tuple[str, ...]]]:
     """Yield (module, imported names) for each module that *call* imports dynamically."""
-    function, argument = last_name(call.func), call.args[0]
+    function = last_name(call.func)
+    argument = call.args[0]
     if function in _LISTING_FUNCTIONS and last_name(argument) == "__path__":
         name = ast.unparse(argument).removesuffix("__path__").removesuffix(".")
         listed_package = evaluator.modules.get(name, name or package)
@@ -63,20 +64,20 @@ def _imports_by_call(
             listed_package = _full_name(listed_package.replace(f"{MODULE_FOLDER}/", "."), package)
         yield listed_package, (ALL_MODULES,)
     elif function in _IMPORTING_FUNCTIONS:
-        start = _package_argument(call) or package
-        for text in evaluator.evaluate(argument):
-            name, has_unknown_end, _ = text.partition(UNKNOWN)
-            parent, dot, _ = name.rpartition(".")
-            if not has_unknown_end:
-                yield _full_name(name, start), ()
-            elif dot:  # it may be any module of this package
-                yield _full_name(parent or ".", start) if name[0] == "." else parent, (ALL_MODULES,)
+        anchor = _package_argument(call) or package
+        for name in evaluator.evaluate(argument):
+            known_start = name.partition(UNKNOWN)[0]
+            if known_start == name:
+                yield _full_name(name, anchor), ()
+            elif "." in known_start:  # f"models.{name}" may be any module of that package
+                parent = known_start.rpartition(".")[0] or "."
+                yield _full_name(parent, anchor), (ALL_MODULES,)
 
 
-def _package_argument(call: ast.Call) -> str:
-    """Return the package in ``import_module(".name", "package")``; empty if there is none."""
-    keywords = [keyword.value for keyword in call.keywords if keyword.arg == "package"]
-    return literal_text(next(iter([*call.args[1:2], *keywords]), None))
+def _package_argument(call: ast.Call) -> str | None:
+    """Return the package in ``import_module(".name", "package")``, if there is one."""
+    arguments = call.args[1:2] + keyword_arguments(call, "package")
+    return literal_text(arguments[0]) if arguments else None
 
 
 def _full_name(name: str, package: str, outer_package: str = "") -> str:
@@ -88,21 +89,24 @@ def _full_name(name: str, package: str, outer_package: str = "") -> str:
         parents = [*filter(None, outer_package.split(".")), *parents]
     if level > len(parents):
         return ""  # "beyond top-level package" is an error in Python, too
-    base = parents[: len(parents) - level + 1] if level else []
-    return ".".join(base + ([module] if module else []))
+    parts = parents[: len(parents) - level + 1] if level else []
+    if module:
+        parts.append(module)
+    return ".".join(parts)
 
 
 def names_in_all(package: ast.Module) -> list[str] | None:
     """Return the ``__all__`` of a package's __init__.py, or None if it is not a literal."""
     names: list[str] = []
-    for node in package.body:
-        targets: list[ast.expr] = node.targets if isinstance(node, ast.Assign) else []
-        if isinstance(node, ast.AugAssign | ast.AnnAssign):
-            targets = [node.target]
+    for statement in package.body:
+        if isinstance(statement, ast.Assign):
+            targets = statement.targets
+        elif isinstance(statement, ast.AugAssign | ast.AnnAssign):
+            targets = [statement.target]
+        else:
+            continue
         if any(last_name(target) == "__all__" for target in targets):
-            value = getattr(node, "value", None)
-            items = value.elts if isinstance(value, ast.List | ast.Tuple) else [None]
-            if not all(map(literal_text, items)):
+            if not isinstance(statement.value, ast.List | ast.Tuple):
                 return None
-            names += map(literal_text, items)
-    return names
+            names += map(literal_text, statement.value.elts)
+    return names if all(names) else None

@@ -25,7 +25,7 @@ from pyboinc.printed import printable_line, shorten_list
 #: A program that calls one of these functions is a master: it submits jobs.
 MASTER_FUNCTIONS = frozenset({"pyboinc_master", "pyboinc_call"})
 
-_WILDCARD = re.compile(r"[*?\[]")
+_WILDCARD_PATTERN = re.compile(r"[*?\[]")
 _MAX_NAMES_SHOWN = 3
 
 
@@ -49,13 +49,13 @@ class IncludedFiles:
             is_named = normalize("NFC", name) == normalize("NFC", relative_pattern)
             requested_by = RequestedBy.NAME if is_named else RequestedBy.PATTERN
             reason = reason_not_to_send(name, path, requested_by, folder)
-            if not is_named:
-                reason = reason or _reason_if_useless(self._root, path)
             if reason and is_named:
                 raise ConfigurationError(
                     f"include {pattern!r} can not be sent: {reason}, and whoever attaches a"
                     " computer to the project could read it"
                 )
+            if not reason and not is_named:
+                reason = _reason_if_useless(self._root, path)
             if reason:
                 self.files_left_out[path] = reason
             else:
@@ -66,13 +66,14 @@ class IncludedFiles:
 
         *sent* names the files that are sent anyway for another reason, and need no warning.
         """
-        reasons = {
-            _hidden_folder_or_name(path.relative_to(self._root).as_posix(), reason): reason
-            for path, reason in self.files_left_out.items()
-            if path not in self.files and path.relative_to(self._root).as_posix() not in sent
-        }
+        reasons = {}
+        for path, reason in self.files_left_out.items():
+            name = path.relative_to(self._root).as_posix()
+            if path not in self.files and name not in sent:
+                reasons[_hidden_folder_or_name(name, reason)] = reason
         if not reasons:
             return None
+        # Private keys come first, so that shortening the list does not hide them.
         names = sorted(reasons, key=lambda name: (reasons[name] != PRIVATE_KEY_REASON, name))
         names_text = shorten_list(
             [f"{printable_line(name)} ({reasons[name]})" for name in names], _MAX_NAMES_SHOWN
@@ -86,11 +87,14 @@ def _hidden_folder_or_name(name: str, reason: str) -> str:
     A hidden folder may hold thousands of files, so it is reported once.  Private keys are always
     reported individually.
     """
-    folders = name.split("/")[:-1]
-    hidden = next((index for index, part in enumerate(folders) if part.startswith(".")), None)
-    if hidden is None or reason == PRIVATE_KEY_REASON:
+    if reason == PRIVATE_KEY_REASON:
         return name
-    return "/".join([*folders[: hidden + 1], ""])
+    prefix = ""
+    for folder in name.split("/")[:-1]:
+        prefix += f"{folder}/"
+        if folder.startswith("."):
+            return prefix
+    return name
 
 
 def _reason_if_useless(root: Path, path: Path) -> str | None:
@@ -137,14 +141,12 @@ def _matching_files(root: Path, pattern: str, relative_pattern: str) -> list[Pat
             matches = _glob_all_spellings(root, relative_pattern)
     except (ValueError, NotImplementedError) as error:
         raise ConfigurationError(f"include {pattern!r} is not a pattern: {error}") from None
-    paths = [
-        path for match in matches for path in (match.rglob("*") if match.is_dir() else [match])
-    ]
-    files = {
-        path
-        for path in paths
-        if path.is_file() and not is_pyboinc_file(path.relative_to(root).as_posix())
-    }
+    files = set()
+    for match in matches:
+        paths = match.rglob("*") if match.is_dir() else [match]
+        for path in paths:
+            if path.is_file() and not is_pyboinc_file(path.relative_to(root).as_posix()):
+                files.add(path)
     if not files:
         raise ConfigurationError(
             f"include {pattern!r} matches no file in the job directory {root}; correct or drop it"
@@ -170,7 +172,9 @@ def _folders_before_wildcard(relative_pattern: str) -> str:
     """Return the folders before the first wildcard of a pattern, as ``data/.cache/``."""
     if relative_pattern == ".":
         return ""
-    folders = takewhile(lambda part: not _WILDCARD.search(part), relative_pattern.split("/"))
+    folders = takewhile(
+        lambda part: not _WILDCARD_PATTERN.search(part), relative_pattern.split("/")
+    )
     return "".join(f"{folder}/" for folder in folders)
 
 

@@ -47,8 +47,10 @@ def program_path(root: Path, program: str) -> Path:
 def _is_of_another_language(path: Path) -> bool:
     """Return whether a program is a binary, or a script for an interpreter other than Python."""
     with path.open("rb") as file:
-        start = file.read(1 << 10)
-    return b"\0" in start or (start[:2] == b"#!" and b"python" not in start.partition(b"\n")[0])
+        start = file.read(1024)
+    is_binary = b"\0" in start
+    first_line = start.partition(b"\n")[0]
+    return is_binary or (first_line.startswith(b"#!") and b"python" not in first_line)
 
 
 def read_inside(root: Path, path: Path) -> bytes:

@@ -33,7 +33,7 @@ SKIPPED_FOLDERS = frozenset({".pyboinc", "new", "old", ".venv", "__pycache__"})
 MAX_AUTOMATIC_BYTES = 16_000_000
 
 _SECRET_FOLDERS = frozenset({".git", ".ssh", ".gnupg", ".aws"})
-_SECRET_NAME = re.compile(
+_SECRET_NAME_PATTERN = re.compile(
     r"\.(env|netrc|pgpass|npmrc|pypirc|htpasswd)([._ -].*)?"
     r"|id_(rsa|dsa|ecdsa|ed25519)|.*\.(p12|pfx|kdbx|ppk)"
     r"|(.*[._ -])?(secrets?|credentials?|passw(or)?ds?|passphrase|api_?keys?)([._ -].*)?",
@@ -41,11 +41,11 @@ _SECRET_NAME = re.compile(
 )
 
 #: Names used for secrets, but just as often for data such as certificates or vocabularies.
-_POSSIBLY_SECRET_NAME = re.compile(
+_POSSIBLY_SECRET_PATTERN = re.compile(
     r".*\.(pem|key|log)|(.*[._ -])?tokens?([._ -].*)?", re.IGNORECASE
 )
 
-_PRIVATE_KEY = re.compile(
+_PRIVATE_KEY_PATTERN = re.compile(
     rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----(\s|\\[nr]|[A-Za-z-]+: .*)*[A-Za-z0-9+/]{40}"
     rb"|PuTTY-User-Key-File-"
 )
@@ -83,7 +83,7 @@ def reason_not_to_send(
     if has_private_key(path):
         return PRIVATE_KEY_REASON
     if requested_by == RequestedBy.TEXT:
-        if _POSSIBLY_SECRET_NAME.fullmatch(path.name):
+        if _POSSIBLY_SECRET_PATTERN.fullmatch(path.name):
             return "it may be private"
         if path.stat().st_size > MAX_AUTOMATIC_BYTES:
             return f"it has {path.stat().st_size:,} bytes"
@@ -99,14 +99,15 @@ def is_secret(path: Path) -> bool:
     """Return whether a file holds a private key, or is named like a key, a password or a log."""
     return (
         _has_secret_name(path.name)
-        or _POSSIBLY_SECRET_NAME.fullmatch(path.name) is not None
+        or _POSSIBLY_SECRET_PATTERN.fullmatch(path.name) is not None
         or has_private_key(path)
     )
 
 
 def _has_secret_name(name: str) -> bool:
     parts = PurePosixPath(name).parts
-    return _SECRET_NAME.fullmatch(parts[-1]) is not None or not _SECRET_FOLDERS.isdisjoint(parts)
+    is_in_secret_folder = any(part in _SECRET_FOLDERS for part in parts)
+    return is_in_secret_folder or _SECRET_NAME_PATTERN.fullmatch(parts[-1]) is not None
 
 
 def is_hidden(name: str) -> bool:
@@ -121,9 +122,11 @@ def has_private_key(path: Path) -> bool:
     """
     try:
         with path.open("rb") as file:
-            return _PRIVATE_KEY.search(file.read(_BYTES_SEARCHED).replace(b"\0", b"")) is not None
+            start = file.read(_BYTES_SEARCHED)
     except OSError:
         return False
+    as_ascii = start.replace(b"\0", b"")  # UTF-16 and UTF-32 pad ASCII with zero bytes
+    return _PRIVATE_KEY_PATTERN.search(as_ascii) is not None
 
 
 def fault_in_name(name: str) -> str | None:

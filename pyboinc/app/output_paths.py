@@ -10,6 +10,7 @@ import ast
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from functools import cache
+from itertools import chain
 
 from pyboinc.app.path_expressions import path_written
 from pyboinc.app.syntax import last_name
@@ -41,36 +42,40 @@ def output_names(trees: Iterable[ast.Module]) -> set[str]:
     destinations: dict[str, set[str]] = defaultdict(set)
     for tree in trees:
         _ValueFlow(tree).add_to(destinations)
-    unknown = set[str]().union(*destinations.values()) - destinations.keys() - {_WRITTEN_FILE}
+    all_targets = set(chain.from_iterable(destinations.values()))
+    dead_ends = all_targets - destinations.keys() - {_WRITTEN_FILE}  # unseen code may read them
     written = _names_leading_to({_WRITTEN_FILE}, destinations)
-    maybe_read = _names_leading_to({_READ_FILE, *unknown}, destinations)
+    maybe_read = _names_leading_to({_READ_FILE, *dead_ends}, destinations)
     return written - maybe_read - {_WRITTEN_FILE}
 
 
 def _names_leading_to(sinks: set[str], destinations: Mapping[str, set[str]]) -> set[str]:
     """Return *sinks* and all names whose values reach a sink, directly or through other names."""
-    names = sinks
-    while new_names := {name for name, targets in destinations.items() if targets & names} - names:
-        names = names | new_names
-    return names
+    names = set(sinks)
+    while True:
+        sources = {name for name, targets in destinations.items() if targets & names}
+        if sources <= names:
+            return names
+        names |= sources
 
 
 @cache
 def _names_bound(function: ast.AST) -> set[str]:
     """Return the parameters and local variables of *function* and of its nested functions."""
-    nodes = list(ast.walk(function))
-    names = {node.arg for node in nodes if isinstance(node, ast.arg)}
-    return names | {
-        node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
-    }
+    names = set()
+    for node in ast.walk(function):
+        match node:
+            case ast.arg(arg=name) | ast.Name(id=name, ctx=ast.Store()):
+                names.add(name)
+    return names
 
 
-def _key_in_call(node: ast.AST) -> str:
-    """Return the key in ``config.get("key")`` or ``os.getenv("KEY")``, or an empty string."""
+def _key_in_call(node: ast.AST) -> str | None:
+    """Return the key if *node* is like ``config.get("key")`` or ``os.getenv("KEY")``."""
     match node:
         case ast.Call(func=function, args=[ast.Constant(value=str(key)), *_]):
-            return key if last_name(function) in ("get", "getenv") else ""
-    return ""
+            return key if last_name(function) in ("get", "getenv") else None
+    return None
 
 
 class _ValueFlow:
@@ -78,12 +83,14 @@ class _ValueFlow:
 
     def __init__(self, tree: ast.Module) -> None:
         self._nodes = list(ast.walk(tree))
-        self._parents = {part: node for node in self._nodes for part in ast.iter_child_nodes(node)}
-        self._parameters = {
-            node.name: [parameter.arg for parameter in [*node.args.posonlyargs, *node.args.args]]
-            for node in self._nodes
-            if isinstance(node, _FUNCTION_NODES)
-        }
+        self._parents: dict[ast.AST, ast.AST] = {}
+        self._parameters_by_function: dict[str, list[str]] = {}
+        for node in self._nodes:
+            for child in ast.iter_child_nodes(node):
+                self._parents[child] = node
+            if isinstance(node, _FUNCTION_NODES):
+                parameters = node.args.posonlyargs + node.args.args
+                self._parameters_by_function[node.name] = [item.arg for item in parameters]
 
     def add_to(self, destinations: dict[str, set[str]]) -> None:
         """Add this module's edges to the graph *destinations*, which maps names to targets."""
@@ -92,18 +99,17 @@ class _ValueFlow:
                 destinations[self._name(node)] |= self._destinations(node)
 
     def _name(self, node: ast.AST) -> str:
-        if item := _key_in_call(node):
-            return f".{item}"
+        """Return the name of *node* in the graph; see :func:`output_names` for its form."""
+        if key := _key_in_call(node):
+            return f".{key}"
         match node:
             case ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(value=str(name))):
                 return f".{name}"
             case ast.Name(id=name):
                 function = self._outermost_function(node)
-                return (
-                    f"{function.name}.{name}"
-                    if function and name in _names_bound(function)
-                    else f".{name}"
-                )
+                if function and name in _names_bound(function):
+                    return f"{function.name}.{name}"
+                return f".{name}"
         return _READ_FILE
 
     def _outermost_function(self, node: ast.AST) -> ast.FunctionDef | ast.AsyncFunctionDef | None:
@@ -115,14 +121,15 @@ class _ValueFlow:
         return function
 
     def _destinations(self, node: ast.AST) -> set[str]:
+        """Return the names and sinks that the value of the expression *node* flows into."""
         parent = self._parents[node]
         match parent:
             case ast.keyword(arg=keyword):
                 return self._destinations_of_argument(self._parents[parent], node, keyword)
             case ast.Call():
                 return self._destinations_of_argument(parent, node, None)
-            case ast.Attribute() if getattr(call := self._parents[parent], "func", None) is parent:
-                return self._destinations_of_argument(call, node, None)
+            case ast.Attribute() if self._is_called(parent):  # node.method()
+                return self._destinations_of_argument(self._parents[parent], node, None)
             case ast.BinOp() | ast.JoinedStr() | ast.FormattedValue() | ast.Attribute():
                 return self._destinations(parent)
             case ast.Assign(targets=[target]):
@@ -130,6 +137,10 @@ class _ValueFlow:
             case ast.Return() | ast.If() | ast.Expr():
                 return set()
         return {_READ_FILE}
+
+    def _is_called(self, node: ast.AST) -> bool:
+        parent = self._parents[node]
+        return isinstance(parent, ast.Call) and parent.func is node
 
     def _destinations_of_argument(
         self, call: ast.AST, node: ast.AST, keyword: str | None
@@ -144,9 +155,11 @@ class _ValueFlow:
             return set()
         if function in _PATH_FUNCTIONS:
             return self._destinations(call)
-        names = self._parameters.get(function, [])
+        parameters = self._parameters_by_function.get(function, [])
         if keyword is None and node in call.args:
-            parameters = names[1:] if names[:1] == ["self"] else names
             position = call.args.index(node)
-            keyword = parameters[position] if position < len(parameters) else None
-        return {f"{function}.{keyword}"} if keyword in names else {_READ_FILE}
+            if parameters[:1] == ["self"]:
+                position += 1
+            if position < len(parameters):
+                keyword = parameters[position]
+        return {f"{function}.{keyword}"} if keyword in parameters else {_READ_FILE}

@@ -127,8 +127,10 @@ class Rules:
         Identical bytes always agree, regardless of the app's ``compare``.  Other outputs disagree
         if either can't be decoded, or if ``compare`` raises an exception.
         """
-        if a == b or self._app_rules.compare is bitwise:
-            return a == b
+        if a == b:
+            return True
+        if self._app_rules.compare is bitwise:
+            return False
         try:
             if self._app_rules.compare is None:
                 return self._classes.same(a, b, self._budget)
@@ -152,13 +154,16 @@ class Rules:
 
 def _describe_error(name: str, error: BaseException) -> str:
     """Return a one-line description of the *error* that the app's function *name* raised."""
-    location, trace = "", error.__traceback__
+    location = ""
+    trace = error.__traceback__
     while trace is not None:
         if Path(trace.tb_frame.f_code.co_filename).name == TYPES_FILE:
             location = f" ({TYPES_FILE}, line {trace.tb_lineno})"
         trace = trace.tb_next
-    text = first_line(error)
-    return f"{name} in {TYPES_FILE} raised {type(error).__name__}{text and ': ' + text}{location}"
+    description = f"{name} in {TYPES_FILE} raised {type(error).__name__}"
+    if message := first_line(error):
+        description += f": {message}"
+    return description + location
 
 
 # ---------------------------------------------------------------- the app's own rules

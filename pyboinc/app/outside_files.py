@@ -58,15 +58,13 @@ class OutsideFiles:
                 if file := _module_outside(module_name, program.outside_search_folders):
                     file_by_module[module_name] = file
         for module_name, file in file_by_module.items():
-            search_folder = file.parent.parent if file.name == "__init__.py" else file.parent
+            search_folder = _package_folder_or_file(file).parent
             self.files[file.relative_to(search_folder).as_posix()] = file
             try:
                 self._add_used_files(search_folder, file, module_name, program)
             except ConfigurationError:
                 continue  # its dependencies can't be determined, so track only the module itself
-        return [
-            file.parent if file.name == "__init__.py" else file for file in file_by_module.values()
-        ]
+        return [_package_folder_or_file(file) for file in file_by_module.values()]
 
     def _add_used_files(
         self, search_folder: Path, file: Path, module_name: str, program: Discovery
@@ -77,11 +75,16 @@ class OutsideFiles:
             if statement.module.partition(".")[0] == module_name:
                 module_files.discovery.follow_import(statement)
         module_files.add_named_data()
-        files = {name: search_folder / name for name in module_files.files}
-        outside_files = {
-            name: path for name, path in files.items() if not path.is_relative_to(program.root)
-        }
-        self.files |= outside_files | OutsideFiles(module_files, self._seen_modules).files
+        indirect_files = OutsideFiles(module_files, self._seen_modules).files
+        for name in module_files.files:
+            path = search_folder / name
+            if not path.is_relative_to(program.root):
+                self.files[name] = path
+        self.files.update(indirect_files)
+
+
+def _package_folder_or_file(module_file: Path) -> Path:
+    return module_file.parent if module_file.name == "__init__.py" else module_file
 
 
 def _module_outside(name: str, folders: Sequence[Path]) -> Path | None:
@@ -91,10 +94,9 @@ def _module_outside(name: str, folders: Sequence[Path]) -> Path | None:
     installed with ``pip install -e`` stays in the user's folder and usually has its own finder.
     """
     spec = PathFinder.find_spec(name, [*map(str, folders), *sys.path])
-    if spec is None:
-        finders = [finder for finder in sys.meta_path if finder is not PathFinder]
-        specs = (finder.find_spec(name, None) for finder in finders if hasattr(finder, "find_spec"))
-        spec = next(filter(None, specs), None)
+    for finder in list(sys.meta_path):
+        if spec is None and finder is not PathFinder and hasattr(finder, "find_spec"):
+            spec = finder.find_spec(name, None)
     if spec is None or not spec.origin or not spec.origin.endswith(".py"):
         return None
     path = Path(os.path.realpath(spec.origin))
@@ -105,11 +107,11 @@ def digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
     """Return the archive members that record the digests of the outside *files*."""
     if len(files) > MAX_FILES_COMPARED:
         return {}
-    return {
-        f"{OUTSIDE_FOLDER}/{name.lstrip('/')}": digest.encode()
-        for name, path in files.items()
-        if (digest := _digest_text(path))
-    }
+    members = {}
+    for name, path in files.items():
+        if digest := _digest_text(path):
+            members[f"{OUTSIDE_FOLDER}/{name.lstrip('/')}"] = digest.encode()
+    return members
 
 
 def _digest_text(path: Path) -> str | None:

@@ -14,10 +14,13 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
+from typing import NamedTuple
 
 from pyboinc.app.syntax import module_level_nodes, names_bound
 from pyboinc.errors import NoMasterHere
 from pyboinc.in_slave import IN_SLOT, master_only_stub
+
+_MAX_ERROR_CHARACTERS = 200
 
 _modules_being_imported: list[str] = []
 """The stack of modules that :func:`import_for_class` is currently importing."""
@@ -40,9 +43,8 @@ def import_for_class(
     if package and package not in sys.modules:
         parent, _ = import_for_class(package)
         # If the package fails to import, the module may still work inside an empty stand-in.
-        sys.modules[package] = parent or module_from_spec(
-            ModuleSpec(package, None, is_package=True)
-        )
+        stand_in = ModuleSpec(package, None, is_package=True)
+        sys.modules[package] = parent or module_from_spec(stand_in)
     _modules_being_imported.append(name)
     module = None
     try:
@@ -62,7 +64,8 @@ def import_for_class(
 
 def first_line(error: BaseException) -> str:
     """Return the first line of the message of *error*, truncated if it is long."""
-    return (str(error).splitlines() or [""])[0][:200]
+    lines = str(error).splitlines()
+    return lines[0][:_MAX_ERROR_CHARACTERS] if lines else ""
 
 
 def import_as_package(directory: Path, package: str) -> None:
@@ -77,11 +80,19 @@ def import_as_package(directory: Path, package: str) -> None:
             sys.modules[package] = module
 
 
-def class_names(directory: Path, module: str) -> set[tuple[str, str]] | None:
+class PossibleClass(NamedTuple):
+    """A name in a module that may refer to a class."""
+
+    #: ``*`` for a star import
+    name: str
+    #: the module that the name is imported from; None if it is defined in place
+    imported_from: str | None
+
+
+def possible_classes(directory: Path, module: str) -> set[PossibleClass] | None:
     """Return the names in *module* that may be classes, without executing the module.
 
-    Each item is (name, source module); the source is empty for a name that *module* defines itself,
-    and an imported name may be ``*``.  Return None if the file is missing or can't be parsed.
+    Return None if the file is missing or can't be parsed.
     """
     path = directory.joinpath(*module.split("."))
     for file in (path / "__init__.py", path.with_suffix(".py")):
@@ -89,10 +100,13 @@ def class_names(directory: Path, module: str) -> set[tuple[str, str]] | None:
             tree = ast.parse(file.read_bytes())
         except (OSError, SyntaxError, ValueError):
             continue
-        return {
-            (name, (node.module or ".") if isinstance(node, ast.ImportFrom) else "")
-            for node in module_level_nodes(tree)
-            if isinstance(node, ast.ClassDef | ast.Name | ast.ImportFrom)
-            for name in names_bound(node)  # a Point may be a namedtuple("Point", "x y")
-        }
+        classes: set[PossibleClass] = set()
+        for node in module_level_nodes(tree):
+            if isinstance(node, ast.ImportFrom):
+                classes.update(
+                    PossibleClass(name, node.module or ".") for name in names_bound(node)
+                )
+            elif isinstance(node, ast.ClassDef | ast.Name):  # as in Point = namedtuple(...)
+                classes.update(PossibleClass(name, None) for name in names_bound(node))
+        return classes
     return None

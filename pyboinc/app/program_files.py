@@ -29,7 +29,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.printed import pluralize, printable_line, shorten_list
 from pyboinc.slave.files_left import STAYS_THERE
 
-_SHELL_SCRIPT = re.compile(rb"#![^\n]*\b(ba|da|k|z)?sh\b")
+_SHELL_SHEBANG_PATTERN = re.compile(rb"#![^\n]*\b(ba|da|k|z)?sh\b")
 """Matches the shebang line of a shell script, whose name need not end with ``.sh``."""
 
 _MAX_FILES_SHOWN = 5
@@ -69,22 +69,23 @@ class ProgramFiles:
 
         A master is added as data, because importing it would submit its jobs again.
         """
-        if self.discovery.relative(path) not in self.files and (
-            is_master(self.discovery.root, path) or not self.discovery.add_file(path)
-        ):
+        if self.discovery.relative(path) in self.files:
+            return
+        if is_master(self.discovery.root, path) or not self.discovery.add_file(path):
             self._add_data_file(path)
 
-    def _add_data_file(self, path: Path, name: str = "") -> None:
+    def _add_data_file(self, path: Path, name: str | None = None) -> None:
         data = self.discovery.read(path, name)
-        if path.suffix == ".sh" or _SHELL_SCRIPT.match(data):
+        if path.suffix == ".sh" or _SHELL_SHEBANG_PATTERN.match(data):
             self.data.add_from_script(data.decode(errors="replace"), path)
 
     def _find_named_data(self) -> None:
         """Search the modules that were read since the last call for names of data files."""
-        for module in [module for program in self._programs for module in program.parsed_modules]:
-            if not module.is_of_master and module.path not in self._searched:
-                self._searched.add(module.path)
-                self.data.add_from_module(module.tree, module.path)
+        for program in self._programs:
+            for module in program.slave_modules:
+                if module.path not in self._searched:
+                    self._searched.add(module.path)
+                    self.data.add_from_module(module.tree, module.path)
 
     def learn_from_masters(self) -> None:
         """Read the masters to find the job directory's package name and the files they write."""
@@ -92,18 +93,12 @@ class ProgramFiles:
             self.discovery.learn_package(tree)
             self._find_named_data()
             self.data.add_from_master(tree, path)
-            modules = [
-                module.tree for module in self.discovery.parsed_modules if not module.is_of_master
-            ]
-            self._exclude_outputs(output_names([tree, *modules]))
+            slave_trees = [module.tree for module in self.discovery.slave_modules]
+            if names := output_names([tree, *slave_trees]):
+                for module in self.discovery.slave_modules:
+                    self.data.add_outputs(names, module.tree, module.path)
             if self.data.has_files_found_by_pattern():
                 self._learn_from_modules_of(path)
-
-    def _exclude_outputs(self, names: Container[str]) -> None:
-        """Exclude the output files named by the variables and dictionary keys in *names*."""
-        for module in self.discovery.parsed_modules if names else ():
-            if not module.is_of_master:
-                self.data.add_outputs(names, module.tree, module.path)
 
     def _learn_from_modules_of(self, master: Path) -> None:
         try:
@@ -122,31 +117,38 @@ class ProgramFiles:
         if self.is_of_master:
             return
         seen_names: set[str] = set()
-        self._find_named_data()
-        while new_names := (read := self.data.files_read()).keys() - seen_names:
+        while True:  # a file may be a program or script, which refers to more files
+            self._find_named_data()
+            files_read = self.data.files_read()
+            new_names = files_read.keys() - seen_names
+            if not new_names:
+                break
             check_member_count(len(self.files) + len(new_names))
             seen_names |= new_names
             for name in sorted(new_names):
-                path = read[name]
-                self._adopt_spelling(name, path)
-                is_added = name in self.files or self.discovery.relative(path) in self.files
-                if is_added or is_pyboinc_file(name):
-                    continue
-                requested_by = RequestedBy.TEXT
-                if path in matched:
-                    requested_by |= RequestedBy.PATTERN
-                self._note_named_file(name, self._add_named_file(name, path, requested_by))
-            self._find_named_data()  # newly added programs may refer to more files
+                self._add_or_explain(name, files_read[name], matched)
+        self._add_summary_notes()
+
+    def _add_summary_notes(self) -> None:
+        """Count the unsent files that got no note, and list the files that are sent."""
         if self._unsent_count > _MAX_FILES_SHOWN:
             count_text = pluralize(self._unsent_count - _MAX_FILES_SHOWN, "more file")
             self.notes.append(f"{self.name} names {count_text} that are not sent")
         if self.automatic_files:
             size = sum(len(self.files[name]) for name in self.automatic_files)
-            names_text = shorten_list([*map(printable_line, self.automatic_files)], 3)
+            names_text = _format_names(self.automatic_files)
             self.notes.append(f"{self.name} takes along {names_text} ({size:,} bytes)")
 
-    def _note_named_file(self, name: str, reason: str | None) -> None:
-        """Record that the file *name* is sent, or add a note with the *reason* why it is not."""
+    def _add_or_explain(self, name: str, path: Path, matched: Container[Path]) -> None:
+        """Add the file that the source calls *name*, or else a note on why it is not sent."""
+        self._adopt_spelling(name, path)
+        is_added = name in self.files or self.discovery.relative(path) in self.files
+        if is_added or is_pyboinc_file(name):
+            return
+        requested_by = RequestedBy.TEXT
+        if path in matched:
+            requested_by |= RequestedBy.PATTERN
+        reason = self._add_named_file(name, path, requested_by)
         if reason is None:
             self.automatic_files.append(name)
             return
@@ -157,7 +159,8 @@ class ProgramFiles:
 
     def _adopt_spelling(self, name: str, path: Path) -> None:
         """If *path* was added under its spelling on disk, rename it to the source's *name*."""
-        on_disk, executable = self.discovery.relative(path), self.discovery.executable
+        on_disk = self.discovery.relative(path)
+        executable = self.discovery.executable
         if on_disk != name and on_disk in self.files and path.suffix != ".py":
             self.files[name] = self.files.pop(on_disk)
             if on_disk in executable:
@@ -190,8 +193,11 @@ class ProgramFiles:
         """Add a note if the slave writes results to files, which are left behind on the host."""
         program = self.discovery.parsed_modules[0]
         if not program.is_of_master and (patterns := results_left_behind(program.tree)):
-            names_text = shorten_list([*map(printable_line, patterns)], 3)
-            self.notes.append(f"{self.name} writes {names_text}, {STAYS_THERE}")
+            self.notes.append(f"{self.name} writes {_format_names(patterns)}, {STAYS_THERE}")
+
+
+def _format_names(names: Iterable[str]) -> str:
+    return shorten_list([printable_line(name) for name in names], max_shown=3)
 
 
 def _reason_not_to_send_named(name: str, path: Path, requested_by: RequestedBy) -> str | None:
@@ -241,12 +247,15 @@ def describe_changes_since(
     for program in programs:
         program_files = find_program_files(job_directory, program, include)
         current |= {name: sha256(data).hexdigest() for name, data in program_files.files.items()}
-        automatic_files |= {*program_files.automatic_files}
-    changes = {
-        name: "changed" for name in recorded.keys() & current if recorded[name] != current[name]
-    }
-    changes |= dict.fromkeys(current.keys() - recorded - automatic_files, "is new")
-    changes |= {
-        name: "is gone" for name in recorded.keys() - current if not (job_directory / name).exists()
-    }
-    return [f"{name} {change}" for name, change in sorted(changes.items())]
+        automatic_files |= set(program_files.automatic_files)
+    changes = []
+    for name in sorted(recorded.keys() | current.keys()):
+        if name not in recorded:
+            if name not in automatic_files:
+                changes.append(f"{name} is new")
+        elif name not in current:
+            if not (job_directory / name).exists():
+                changes.append(f"{name} is gone")
+        elif recorded[name] != current[name]:
+            changes.append(f"{name} changed")
+    return changes

@@ -54,7 +54,9 @@ class _NamedObject(Shape):
     """A placeholder for a class or function, or for an instance of a class if *args* is given."""
 
     def __init__(self, name: str, args: tuple[Any, ...] | None = None) -> None:
-        self.cls, self.name, self.runs_setstate = _NamedObject, name, False
+        self.cls = _NamedObject
+        self.name = name
+        self.runs_setstate = False
         self.slots: dict[str, Any] = {}
         self.is_safe_key = True
         self.args = args
@@ -101,12 +103,15 @@ class _NamedObject(Shape):
         if self.name == "partial" and type(self.state) is tuple and len(self.state) == 4:
             function, arguments, keywords, _ = self.state
             return f"partial({_arguments_text((function, *arguments), keywords)})"
-        parts = self.state if type(self.state) is tuple else (self.state,)
-        fields = {
-            name: value for part in parts if type(part) is dict for name, value in part.items()
-        }
-        items = [value for part in parts if type(part) is list for value in part]
-        return f"{self.name}({_arguments_text((*self.args, *self.contents, *items), fields)})"
+        arguments = [*self.args, *self.contents]
+        fields: dict[str, Any] = {}
+        states = self.state if type(self.state) is tuple else (self.state,)  # (__dict__, slots)
+        for state in states:
+            if type(state) is dict:
+                fields.update(state)
+            elif type(state) is list:
+                arguments += state
+        return f"{self.name}({_arguments_text(arguments, fields)})"
 
 
 class _RegistryOfNames(Registry):
@@ -185,12 +190,14 @@ def texts_of_job(slave: str, job_input: bytes, output: bytes | None) -> JobTexts
     """Return the input and output of a job of the program *slave* as text."""
     if slave.endswith(FUNCTION_SUFFIX):
         try:
-            return _texts_of_calls(
-                slave, _read_calls(job_input), _read_results(output) if output else None
-            )
+            calls = _read_calls(job_input)
+            results = _read_results(output) if output else _CallResults([], {})
+            return _texts_of_calls(slave, calls, results)
         except (RejectedResult, IndexError, TypeError, ValueError):
             pass  # not written by an executor, so show it like any other value
-    return JobTexts(_text_of_value(job_input), "" if output is None else _text_of_value(output))
+    if output is None:
+        return JobTexts(_text_of_value(job_input))
+    return JobTexts(_text_of_value(job_input), _text_of_value(output))
 
 
 def tracebacks_in(slave: str, output: bytes) -> dict[int, str]:
@@ -226,7 +233,8 @@ def _results_of_records(records: Sequence[Any]) -> _CallResults:
     """Extract results from placeholders for :class:`pyboinc.executor.program_calls.CallRecord`."""
     printed = "".join(text for record in records for text in record.args[_PRINTED_FIELD])
     results = _CallResults([], {}, printed)
-    for number, (kind, value, *_) in enumerate(record.args for record in records):
+    for number, record in enumerate(records):
+        kind, value, *_ = record.args
         if kind == "raised":
             results.raised[number] = str(_decode(value)[1])
         results.returned.append(value if kind == "plain" else _decode_or_describe(value))
@@ -243,16 +251,16 @@ def _text_of_value(data: bytes) -> str:
     return printable(text)
 
 
-def _texts_of_calls(slave: str, calls: Sequence[Any], results: _CallResults | None) -> JobTexts:
+def _texts_of_calls(slave: str, calls: Sequence[Any], results: _CallResults) -> JobTexts:
     """Return a line for each call: ``model(1.0, power=2) = 0.5``."""
     module, name = _module_and_function(slave)
     is_wrapped = f"{module}.{name}" == _METHOD_CALLER
     call_texts = [_text_of_call(name, call, is_wrapped) for call in calls[:MAX_CALLS]]
     result_texts = [""] * len(call_texts)
-    if results is not None:
-        for number, result in enumerate(results.returned[:MAX_CALLS]):
-            result_texts[number] = f"= {_plain_repr(result)}"
-        for number in results.raised.keys() & {*range(MAX_CALLS)}:
+    for number, result in enumerate(results.returned[:MAX_CALLS]):
+        result_texts[number] = f"= {_plain_repr(result)}"
+    for number in range(MAX_CALLS):
+        if number in results.raised:
             last_line = results.raised[number].strip().rpartition("\n")[2]
             result_texts[number] = f"raised {last_line}"
     lines = [
@@ -261,14 +269,19 @@ def _texts_of_calls(slave: str, calls: Sequence[Any], results: _CallResults | No
     ]
     if len(calls) > MAX_CALLS:
         lines.append(f"... and {len(calls) - MAX_CALLS:,} more calls")
-    first = excerpt_line(call_texts[0]), excerpt_line(result_texts[0].removeprefix("= "))
-    printed = results.printed if results else ""
-    return JobTexts(calls="\n".join(map(excerpt_line, lines)), first_call=first, printed=printed)
+    return JobTexts(
+        calls="\n".join(map(excerpt_line, lines)),
+        first_call=(excerpt_line(call_texts[0]), excerpt_line(result_texts[0].removeprefix("= "))),
+        printed=results.printed,
+    )
 
 
 def _text_of_call(name: str, call: tuple[Any, ...] | bytes, is_wrapped: bool) -> str:
     """Return the text of a *call* of the function *name*."""
-    *_, arguments, keywords = _decode(call) if isinstance(call, bytes) else (call, {})
+    if isinstance(call, bytes):
+        *_, arguments, keywords = _decode(call)
+    else:
+        arguments, keywords = call, {}
     if is_wrapped:  # the first argument is a method, or a function in an object of a library
         name, arguments = repr(arguments[0]), arguments[1:]
     return f"{name}({_arguments_text(arguments, keywords)})"
@@ -280,7 +293,9 @@ def _module_and_function(slave: str) -> tuple[str, str]:
     The module is empty for a slave that runs as a local fork of the user's program.
     """
     module, _, function = slave.removesuffix(FUNCTION_SUFFIX).rpartition(".")
-    return ("", module) if "-" in function else (module, function)
+    if "-" in function:  # a fork's slave is called FUNCTION.at-home.call.py
+        return "", module
+    return module, function
 
 
 def program_name(slave: str, directory: Path) -> str:
@@ -292,5 +307,6 @@ def program_name(slave: str, directory: Path) -> str:
         return "calls of objects"
     if module in ("", "notebook"):
         return f"{function}()"
-    script = f"{module}.py"
-    return f"{function}() of {script if (directory / script).is_file() else module}"
+    if (directory / f"{module}.py").is_file():
+        return f"{function}() of {module}.py"
+    return f"{function}() of {module}"

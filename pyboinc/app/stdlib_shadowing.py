@@ -13,7 +13,7 @@ import os
 import sys
 from importlib.machinery import PathFinder
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # type checkers take this as true, and we need not import typing
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from importlib.machinery import ModuleSpec
@@ -75,7 +75,8 @@ def _find_shadowing_module(
     """Return the name and file of the shadowing module that caused *error*, or None."""
     in_library = False
     while trace is not None:
-        name, code = trace.tb_frame.f_globals.get("__name__", ""), trace.tb_frame.f_code
+        name = trace.tb_frame.f_globals.get("__name__", "")
+        code = trace.tb_frame.f_code
         called_by_library = in_library
         in_library = code.co_filename.startswith((_PYBOINC_FOLDER, _STANDARD_LIBRARY, "<frozen "))
         is_imported = called_by_library and not in_library and code.co_name == "<module>"

@@ -10,12 +10,12 @@ import ast
 import posixpath
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
-from itertools import islice, product
+from itertools import islice, product, starmap
 from math import prod
 
-from pyboinc.app.syntax import last_name
+from pyboinc.app.syntax import last_name, receiver_of
 
 #: A placeholder for an unknown part: any characters but a slash.
 UNKNOWN = "\0"
@@ -26,7 +26,7 @@ MODULE_FOLDER = "\2"
 _PLACEHOLDERS = frozenset({UNKNOWN, ANY_DEPTH, MODULE_FOLDER})
 
 #: The kinds of expressions that :class:`StringEvaluator` can evaluate.
-TEXT_EXPRESSIONS = (
+STRING_EXPRESSIONS = (
     ast.Constant
     | ast.Name
     | ast.JoinedStr
@@ -38,7 +38,7 @@ TEXT_EXPRESSIONS = (
     | ast.Call
 )
 #: An expression with more possible values than this counts as unknown.
-MAX_TEXTS = 64
+MAX_VALUES = 64
 _MAX_NESTING = 40
 
 #: Functions and methods that return the path that they are given.
@@ -49,8 +49,13 @@ _PATH_METHODS = frozenset({"resolve", "absolute", "expanduser", "as_posix"})
 LISTING_FUNCTIONS = frozenset({"listdir", "scandir", "walk", "iterdir", "glob", "iglob", "rglob"})
 _PACKAGE_DATA_FUNCTIONS = frozenset(
     {"get_data", "open_text", "open_binary", "read_text", "read_binary", "path"}
-    | {f"resource_{what}" for what in ("filename", "string", "stream")}
+    | {"resource_filename", "resource_string", "resource_stream"}
 )
+
+_PERCENT_FIELD_PATTERN = re.compile(r"%[^a-zA-Z%]*[a-zA-Z]")  # %s, %03d
+_FORMAT_FIELD_PATTERN = re.compile(r"\{[^{}]*\}")  # {}, {number:03}
+_DOUBLE_STAR_PATTERN = re.compile(r"(^|/)\*\*(?=/|$)")  # ** as a whole part of a path
+_WILDCARD_PATTERN = re.compile(r"\*+|\?|\[[^]]*\]")  # *, ?, [a-z]
 
 
 class StringEvaluator:
@@ -67,18 +72,20 @@ class StringEvaluator:
     def _assignments(self) -> dict[str, list[ast.expr | None]]:
         """The expressions assigned to each variable; None stands for an unknown value."""
         values_by_name: dict[str, list[ast.expr | None]] = defaultdict(list)
-        bound: set[int] = set()
+        known_targets: set[ast.Name] = set()
         for node in ast.walk(self._tree):
             target, values = _assignment_in(node)
             if isinstance(target, ast.Name):
-                bound.add(id(target))
+                known_targets.add(target)
                 values_by_name[target.id] += values
             elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
-                if id(node) not in bound:
+                if node not in known_targets:
                     values_by_name[node.id].append(None)
             elif isinstance(node, ast.arguments):
                 for name, default in _parameters(node):
-                    values_by_name[name] += [None, default] if default else [None]
+                    values_by_name[name].append(None)  # the caller may pass anything
+                    if default is not None:
+                        values_by_name[name].append(default)
         return values_by_name
 
     @cached_property
@@ -87,9 +94,11 @@ class StringEvaluator:
 
         The full name of a relative import begins with MODULE_FOLDER and a slash.
         """
-        imports = ast.Import | ast.ImportFrom
-        nodes = [node for node in ast.walk(self._tree) if isinstance(node, imports)]
-        return {name: module for node in nodes for name, module in _imported_modules(node)}
+        modules: dict[str, str] = {}
+        for node in ast.walk(self._tree):
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                modules.update(_imported_modules(node))
+        return modules
 
     def evaluate(self, node: ast.AST | None, depth: int = 0) -> tuple[str, ...]:
         """Return the possible string values of *node*, with UNKNOWN for unknown parts.
@@ -115,10 +124,8 @@ class StringEvaluator:
             case ast.BinOp(left=left, op=ast.Div(), right=right):
                 return self._joined_paths([left, right], depth)
             case ast.BinOp(left=left, op=ast.Mod()):
-                return [
-                    re.sub(r"%[^a-zA-Z%]*[a-zA-Z]", UNKNOWN, text)
-                    for text in self.evaluate(left, depth)
-                ]
+                templates = self.evaluate(left, depth)
+                return [_PERCENT_FIELD_PATTERN.sub(UNKNOWN, template) for template in templates]
             case ast.IfExp(body=left, orelse=right) | ast.BoolOp(values=[left, right]):
                 return [*self.evaluate(left, depth), *self.evaluate(right, depth)]
             case ast.Attribute(value=module, attr="__name__" | "__package__"):
@@ -143,25 +150,27 @@ class StringEvaluator:
     def _combinations(
         self, parts: Sequence[ast.AST | None], depth: int
     ) -> Iterable[tuple[str, ...]]:
+        """Return each way to pick one value for every part, within the limit of MAX_VALUES."""
         choices = [self.evaluate(part, depth) for part in parts]
-        while prod(map(len, choices)) > MAX_TEXTS:
-            choices[choices.index(max(choices, key=len))] = (UNKNOWN,)
+        while prod(map(len, choices)) > MAX_VALUES:
+            most_varied = max(choices, key=len)
+            choices[choices.index(most_varied)] = (UNKNOWN,)
         return product(*choices)
 
     def _joined_paths(self, parts: Sequence[ast.AST | None], depth: int) -> Iterable[str]:
-        return (posixpath.join(*texts) for texts in self._combinations(parts, depth) if texts)
+        return (posixpath.join(*names) for names in self._combinations(parts, depth) if names)
 
     def _ancestors(self, path: ast.AST, index: int, depth: int) -> Iterable[str]:
         """Return the values of ``path.parents[index]``."""
-        texts = self.evaluate(path, depth)
+        paths = self.evaluate(path, depth)
         for _ in range(min(index, _MAX_NESTING) + 1):
-            texts = tuple(map(_parent_folder, texts))
-        return texts
+            paths = tuple(map(_parent_folder, paths))
+        return paths
 
     def _evaluate_call(self, call: ast.Call, depth: int) -> Iterable[str]:
         """Return the path that *call* returns, or the one that it reads."""
         name = last_name(call.func) or ""
-        receiver = call.func.value if isinstance(call.func, ast.Attribute) else None
+        receiver = receiver_of(call)
         first_argument = call.args[0] if call.args else None
         if name in _PATH_FUNCTIONS or (name == "join" and last_name(receiver) == "path"):
             return self._joined_paths(call.args, depth)
@@ -176,19 +185,23 @@ class StringEvaluator:
         if name == "dirname":
             return map(_parent_folder, self.evaluate(first_argument, depth))
         if name == "with_name":
-            return [
-                f"{_parent_folder(path)}/{new}"
-                for path, new in self._combinations([receiver, first_argument], depth)
-            ]
+            choices = self._combinations([receiver, first_argument], depth)
+            return [f"{_parent_folder(path)}/{new_name}" for path, new_name in choices]
         if name == "with_suffix":
             choices = self._combinations([receiver, first_argument], depth)
-            return [posixpath.splitext(path)[0] + new for path, new in choices]
+            return [posixpath.splitext(path)[0] + suffix for path, suffix in choices]
         if name == "format":
-            return [re.sub(r"\{[^{}]*\}", UNKNOWN, text) for text in self.evaluate(receiver, depth)]
+            templates = self.evaluate(receiver, depth)
+            return [_FORMAT_FIELD_PATTERN.sub(UNKNOWN, template) for template in templates]
         if name == "files" or (name in _PACKAGE_DATA_FUNCTIONS and len(call.args) > 1):
             return self._package_data_paths(call.args, depth)
+        if name in ("glob", "iglob", "rglob"):
+            return self._glob_patterns(name, receiver, first_argument, depth)
         if name in LISTING_FUNCTIONS:
-            return self._patterns_listed(name, receiver, first_argument, depth)
+            folder = receiver if name == "iterdir" else first_argument
+            paths = self.evaluate(folder, depth) if folder else (".",)
+            entries = f"{ANY_DEPTH}/{UNKNOWN}" if name == "walk" else UNKNOWN
+            return [f"{path}/{entries}" for path in paths]
         return []
 
     def _package_data_paths(self, arguments: Sequence[ast.expr], depth: int) -> Iterable[str]:
@@ -201,30 +214,23 @@ class StringEvaluator:
                 package = self.modules.get(ast.unparse(arguments[0]), MODULE_FOLDER)
             yield posixpath.join(package.replace(".", "/"), *rest)
 
-    def _patterns_listed(
-        self, name: str, receiver: ast.expr | None, first_argument: ast.expr | None, depth: int
+    def _glob_patterns(
+        self, function: str, receiver: ast.expr | None, pattern: ast.expr | None, depth: int
     ) -> Iterable[str]:
-        """Return the patterns of the files that a call lists."""
-        if "glob" not in name:
-            path = receiver if name == "iterdir" else first_argument
-            deep = f"{ANY_DEPTH}/" if name == "walk" else ""
-            return [
-                f"{text}/{deep}{UNKNOWN}" for text in (self.evaluate(path, depth) if path else ".")
-            ]
-        patterns = [_from_glob(text) for text in self.evaluate(first_argument, depth)]
+        """Return what ``glob.glob(pattern)`` or ``folder.glob(pattern)`` may search for."""
+        patterns = [_from_glob(text) for text in self.evaluate(pattern, depth)]
         if receiver is None or last_name(receiver) == "glob":
             return patterns
-        folders = [
-            f"{text}/{ANY_DEPTH}" if name == "rglob" else text
-            for text in self.evaluate(receiver, depth)
-        ]
-        return [posixpath.join(*texts) for texts in product(folders, patterns)]
+        folders = self.evaluate(receiver, depth)
+        if function == "rglob":
+            folders = tuple(f"{folder}/{ANY_DEPTH}" for folder in folders)
+        return starmap(posixpath.join, product(folders, patterns))
 
 
-def _unknown_if_many(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return *texts* without duplicates, or just UNKNOWN if there are none or too many."""
-    distinct_texts = tuple(dict.fromkeys(islice(texts, MAX_TEXTS + 1)))
-    return distinct_texts if 0 < len(distinct_texts) <= MAX_TEXTS else (UNKNOWN,)
+def _unknown_if_many(values: Iterable[str]) -> tuple[str, ...]:
+    """Return *values* without duplicates, or just UNKNOWN if there are none or too many."""
+    distinct = tuple(dict.fromkeys(islice(values, MAX_VALUES + 1)))
+    return distinct if 0 < len(distinct) <= MAX_VALUES else (UNKNOWN,)
 
 
 def _assignment_in(node: ast.AST) -> tuple[ast.AST | None, Sequence[ast.expr | None]]:
@@ -241,23 +247,27 @@ def _assignment_in(node: ast.AST) -> tuple[ast.AST | None, Sequence[ast.expr | N
     return None, []
 
 
-def _parameters(arguments: ast.arguments) -> Iterable[tuple[str, ast.expr | None]]:
-    """Return the name of each parameter of a function, and its default if it has one."""
-    positional = [*arguments.posonlyargs, *arguments.args]
-    defaults = [*[None] * (len(positional) - len(arguments.defaults)), *arguments.defaults]
-    starred = [argument for argument in (arguments.vararg, arguments.kwarg) if argument]
-    pairs = [*zip(positional, defaults, strict=True), *((argument, None) for argument in starred)]
-    pairs += zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True)
-    return ((argument.arg, default) for argument, default in pairs)
+def _parameters(arguments: ast.arguments) -> Iterator[tuple[str, ast.expr | None]]:
+    """Yield the name of each parameter of a function, and its default if it has one."""
+    positional = arguments.posonlyargs + arguments.args
+    no_defaults = [None] * (len(positional) - len(arguments.defaults))
+    defaults = [*no_defaults, *arguments.defaults, *arguments.kw_defaults]
+    for parameter, default in zip(positional + arguments.kwonlyargs, defaults, strict=True):
+        yield parameter.arg, default
+    for starred in (arguments.vararg, arguments.kwarg):
+        if starred is not None:
+            yield starred.arg, None
 
 
-def _imported_modules(node: ast.Import | ast.ImportFrom) -> Iterable[tuple[str, str]]:
-    """Return (local name, full name) for each module that *node* imports."""
-    if isinstance(node, ast.Import):
-        return ((alias.asname or alias.name, alias.name) for alias in node.names)
-    start = f"{MODULE_FOLDER}/" if node.level else ""
-    package = f"{node.module}." if node.module else ""
-    return ((alias.asname or alias.name, f"{start}{package}{alias.name}") for alias in node.names)
+def _imported_modules(node: ast.Import | ast.ImportFrom) -> dict[str, str]:
+    """Return the full name of each module that *node* imports, keyed by its local name."""
+    prefix = ""
+    if isinstance(node, ast.ImportFrom):
+        if node.level:
+            prefix += f"{MODULE_FOLDER}/"
+        if node.module:
+            prefix += f"{node.module}."
+    return {alias.asname or alias.name: prefix + alias.name for alias in node.names}
 
 
 def _parent_folder(path: str) -> str:
@@ -271,5 +281,5 @@ def _parent_folder(path: str) -> str:
 
 def _from_glob(text: str) -> str:
     """Replace the wildcards of a glob pattern with UNKNOWN and ANY_DEPTH."""
-    with_any_depth = re.sub(r"(^|/)\*\*(?=/|$)", rf"\1{ANY_DEPTH}", text)
-    return re.sub(r"\*+|\?|\[[^]]*\]", UNKNOWN, with_any_depth)
+    with_any_depth = _DOUBLE_STAR_PATTERN.sub(rf"\1{ANY_DEPTH}", text)
+    return _WILDCARD_PATTERN.sub(UNKNOWN, with_any_depth)

@@ -6,6 +6,7 @@ import ast
 import warnings
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
@@ -52,6 +53,16 @@ def last_name(node: ast.AST | None) -> str | None:
     return node.id if isinstance(node, ast.Name) else None
 
 
+def receiver_of(call: ast.Call) -> ast.expr | None:
+    """Return the object whose method is called, such as ``path`` in ``path.touch()``."""
+    return call.func.value if isinstance(call.func, ast.Attribute) else None
+
+
+def keyword_arguments(call: ast.Call, *names: str) -> list[ast.expr]:
+    """Return the arguments that *call* passes by one of the keywords *names*."""
+    return [keyword.value for keyword in call.keywords if keyword.arg in names]
+
+
 def called_names(tree: ast.AST) -> set[str | None]:
     """Return the names of all functions that *tree* calls."""
     return {last_name(node.func) for node, _ in walk_in_order(tree) if isinstance(node, ast.Call)}
@@ -89,12 +100,7 @@ def names_used_by(start: Iterable[ast.AST], modules: Iterable[ast.Module]) -> se
 
     Scopes are ignored, so the result may contain too many names, but never too few.
     """
-    defined: dict[str, list[ast.AST]] = defaultdict(list)
-    for statement in (node for tree in modules for node in module_level_nodes(tree)):
-        if isinstance(statement, ast.stmt):
-            for node in [statement] if isinstance(statement, _FUNCTIONS) else ast.walk(statement):
-                for bound in names_bound(node):
-                    defined[bound].append(statement)
+    definitions = _definitions_by_name(modules)
     names: set[str] = set()
     pending = [*start]
     while pending:
@@ -103,5 +109,19 @@ def names_used_by(start: Iterable[ast.AST], modules: Iterable[ast.Module]) -> se
                 name = getattr(node, field, None)
                 if isinstance(name, str) and name not in names:
                     names.add(name)
-                    pending += defined.get(name, ())
+                    pending += definitions.get(name, ())
     return names
+
+
+def _definitions_by_name(modules: Iterable[ast.Module]) -> dict[str, list[ast.stmt]]:
+    """Return the module-level statements that bind each name."""
+    definitions = defaultdict(list)
+    for statement in chain.from_iterable(map(module_level_nodes, modules)):
+        if not isinstance(statement, ast.stmt):
+            continue
+        # A function binds only its own name; its local variables don't count.
+        nodes = [statement] if isinstance(statement, _FUNCTIONS) else ast.walk(statement)
+        for node in nodes:
+            for name in names_bound(node):
+                definitions[name].append(statement)
+    return definitions

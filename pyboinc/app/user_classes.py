@@ -9,7 +9,12 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from pyboinc import codec
-from pyboinc.app.partial_import import class_names, import_as_package, import_for_class
+from pyboinc.app.partial_import import (
+    PossibleClass,
+    import_as_package,
+    import_for_class,
+    possible_classes,
+)
 from pyboinc.codec.load_context import NotInstalled
 from pyboinc.codec.registry import shape_of_result
 from pyboinc.codec.shapes import Shape
@@ -39,8 +44,8 @@ class Classes:
         self._registry: _Registry | None = None
         #: the slave's modules imported so far; None marks a module that failed to load
         self._modules: dict[str, ModuleType | None] = {}
-        #: a cache of :func:`class_names` for each module
-        self._class_names_by_module: dict[str, set[tuple[str, str]] | None] = {}
+        #: a cache of :func:`possible_classes` for each module
+        self._classes_by_module: dict[str, set[PossibleClass] | None] = {}
         #: the error message of each failed import, by module name
         self.import_errors: dict[str, str] = {}
 
@@ -73,19 +78,23 @@ class Classes:
                 return action(registry)
             except (RejectedResult, EncodeError) as refusal:
                 unknown_classes = [
-                    key for key in registry.unknown_classes if key[0] in self._module_names
+                    (module, name)
+                    for module, name in registry.unknown_classes
+                    if module in self._module_names
                 ]
-                if not self._import_unknown(unknown_classes):
-                    if isinstance(refusal.__cause__, NotInstalled):
-                        self.import_errors[refusal.__cause__.library] = "it is not installed"
-                    if isinstance(refusal, RejectedResult):
-                        self._raise_if_import_failed(refusal, unknown_classes)
-                    raise
+                if self._import_unknown(unknown_classes):
+                    continue
+                if isinstance(refusal.__cause__, NotInstalled):
+                    self.import_errors[refusal.__cause__.library] = "it is not installed"
+                if isinstance(refusal, RejectedResult):
+                    self._raise_if_import_failed(refusal, unknown_classes)
+                raise
 
     def import_modules(self) -> None:
         """Import all modules that define classes, whether a value needs them or not."""
         for name in sorted(self._module_names):
-            defines_classes = any(not source for _, source in self._class_names(name) or ())
+            classes = self._classes_in(name) or set()
+            defines_classes = any(cls.imported_from is None for cls in classes)
             if name not in self._modules and defines_classes:
                 self._modules[name] = self._import_module(name)
         self._registry = None
@@ -131,42 +140,49 @@ class Classes:
 
         Imports count because the class may have been moved after the value was encoded.
         """
-        names, top = self._class_names(module), name.partition(".")[0]
-        return names is None or any(
-            bound in (top, "*") and (not source or self._is_module_of_slave(source))
-            for bound, source in names
-        )
+        classes = self._classes_in(module)
+        if classes is None:
+            return True  # the source can't be read, so only an import can tell
+        outermost_name = name.partition(".")[0]
+        sources = [cls.imported_from for cls in classes if cls.name in (outermost_name, "*")]
+        return any(source is None or self._is_module_of_slave(source) for source in sources)
 
     def _is_module_of_slave(self, module: str) -> bool:
         """Return whether *module*, as spelt in an import, may be one of the slave's modules."""
         return any(f".{name}".endswith(f".{module}") for name in self._module_names)
 
-    def _class_names(self, module: str) -> set[tuple[str, str]] | None:
-        if module not in self._class_names_by_module:
-            name_in_package = module.removeprefix(self._package_prefix_of(module)).lstrip(".")
-            self._class_names_by_module[module] = self._find_class_names(name_in_package)
-        return self._class_names_by_module[module]
+    def _classes_in(self, module: str) -> set[PossibleClass] | None:
+        """Return the possible classes of *module*, or None if its source can't be read."""
+        if module not in self._classes_by_module:
+            package = self._package_prefix_of(module) or ""
+            name_in_package = module.removeprefix(package).lstrip(".")
+            self._classes_by_module[module] = self._read_classes(name_in_package)
+        return self._classes_by_module[module]
 
-    def _find_class_names(self, module: str) -> set[tuple[str, str]] | None:
-        names_by_folder = (class_names(folder, module) for folder in self._search_folders)
-        return next((names for names in names_by_folder if names is not None), None)
+    def _read_classes(self, module: str) -> set[PossibleClass] | None:
+        for folder in self._search_folders:
+            classes = possible_classes(folder, module)
+            if classes is not None:
+                return classes
+        return None
 
-    def _package_prefix_of(self, module: str) -> str:
-        """Return the prefix of *module* that is the job directory's package name; usually empty.
+    def _package_prefix_of(self, module: str) -> str | None:
+        """Return the prefix of *module* that is the job directory's package name; usually None.
 
         After ``python -m campaign.app_master`` it is ``campaign``, a package with no file inside.
         """
         parts = module.split(".")
-        packages = [".".join(parts[:end]) for end in range(1, len(parts) + 1)]
-        package = next((name for name in packages if name in self._module_names), "")
-        return package if package and self._find_class_names(package) is None else ""
+        for end in range(1, len(parts) + 1):
+            package = ".".join(parts[:end])
+            if package in self._module_names:
+                return package if self._read_classes(package) is None else None
+        return None
 
     def _import_module(self, name: str) -> ModuleType | None:
         if module := sys.modules.get(name):
             return module
-        sys.path[:0] = [
-            str(folder) for folder in self._search_folders if str(folder) not in sys.path
-        ]
+        folders = map(str, self._search_folders)
+        sys.path[:0] = [folder for folder in folders if folder not in sys.path]
         if package := self._package_prefix_of(name):
             import_as_package(self._job_directory, package)
         module, error = import_for_class(name)
