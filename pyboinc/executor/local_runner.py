@@ -20,12 +20,15 @@ from pyboinc.errors import PyboincError
 from pyboinc.executor import surroundings
 from pyboinc.executor.exceptions import rebuild_exception
 from pyboinc.executor.pickles import add_next_step, dumps, load_call, load_saved, loads, seal
-from pyboinc.executor.program_calls import CallRecord, is_plain
+from pyboinc.executor.program_calls import Arguments, CallRecord, is_plain
 from pyboinc.executor.unwrapping import unwrap
 from pyboinc.reuse.call_recorder import CallRecorder
+from pyboinc.slave import Instance
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_streams import Streams, generators_in, seed_for_call
 from pyboinc.worker.own_files import Change, OwnFiles
+
+ErrorCallback = Callable[[BaseException], object]
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""
@@ -57,9 +60,7 @@ class LocalRunner:
     """Whether a file named in the arguments counts as read even if no read was observed."""
 
     def compute(
-        self,
-        own_files: OwnFiles | None = None,
-        on_error: Callable[[BaseException], object] | None = None,
+        self, own_files: OwnFiles | None = None, on_error: ErrorCallback | None = None
     ) -> None:
         """Execute the calls of the current job and return their records as its output.
 
@@ -69,27 +70,7 @@ class LocalRunner:
         job = slave.current()
         if own_files:
             own_files.begin()
-        keys, job_input = job.get_input()
-        recorder = CallRecorder(os.path.dirname(self.state_folder), own_files)
-        calls, _ = calls_and_attachments(job_input)
-        if self.initializer is not None:
-            self.initializer()
-        records: list[CallRecord] = []
-        output_bytes = 0
-        for number, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
-            slave.begin(CallInstance(job, number, len(calls)))
-            self.streams.begin(key)
-            record = self._execute_call(content, key, recorder, on_error)
-            printed = _take_printed() if on_error is None else ("", "")
-            logged = own_files.logs.take() if own_files else {}
-            reads, drawn = recorder.take(), self.streams.drawn()
-            records.append(CallRecord(record.kind, record.value, reads, drawn, printed, logged))
-            output_bytes += len(record.value) if type(record.value) is bytes else _PLAIN_VALUE_BYTES
-            output_bytes += sum(map(len, logged.values()))
-            if len(calls) > 1:
-                job.fraction_done((number + 1) / len(calls))
-            if output_bytes > job.max_output // 2 or (own_files and own_files.has_written()):
-                break  # ending the job here attributes all written files to its last call
+        records = self._execute_calls(job, own_files, on_error)
         slave.begin(job)
         if job.alter_output is not None:  # an injected fault: a wrong result
             alter, job.alter_output = job.alter_output, None
@@ -97,22 +78,45 @@ class LocalRunner:
         file_changes = own_files.changes() if own_files else []
         job.return_output((self._encode_records(records, file_changes), {}))
 
+    def _execute_calls(
+        self, job: Instance, own_files: OwnFiles | None, on_error: ErrorCallback | None
+    ) -> list[CallRecord]:
+        """Execute calls until none is left, the output is half full, or one writes a file."""
+        keys, job_input = job.get_input()
+        recorder = CallRecorder(os.path.dirname(self.state_folder), own_files)
+        calls, _ = calls_and_attachments(job_input)
+        if self.initializer is not None:
+            self.initializer()
+        is_replay = on_error is not None
+        records: list[CallRecord] = []
+        output_bytes = 0
+        for number, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
+            slave.begin(CallInstance(job, number, len(calls)))
+            self.streams.begin(key)
+            outcome = self._execute_call(content, key, recorder, on_error)
+            printed = ("", "") if is_replay else _take_printed()
+            logged = own_files.logs.take() if own_files else {}
+            reads, seeds_drawn = recorder.take(), self.streams.drawn()
+            record = CallRecord(outcome.kind, outcome.value, reads, seeds_drawn, printed, logged)
+            records.append(record)
+            if len(calls) > 1:
+                job.fraction_done((number + 1) / len(calls))
+            output_bytes += _estimated_size(record)
+            if output_bytes > job.max_output // 2:
+                break
+            if own_files and own_files.has_written():
+                break  # ending the job here attributes all written files to its last call
+        return records
+
     def _execute_call(
-        self,
-        content: Any,
-        key: bytes,
-        recorder: CallRecorder,
-        on_error: Callable[[BaseException], object] | None,
+        self, content: Any, key: bytes, recorder: CallRecorder, on_error: ErrorCallback | None
     ) -> CallRecord:
         """Execute one call; return a record that holds only its result or exception."""
-        function, arguments, keywords = self.function, content, {}
         try:
             if type(content) is bytes:
-                function_path, arguments, keywords, states = load_call(content)
-                function = load_saved(function_path) if function_path else self.function
-                generators = generators_in((function, arguments, keywords)) if states else []
-                for generator, state in zip(generators, states, strict=True):
-                    seed_for_call(generator, state, key)
+                function, (arguments, keywords) = self._unpickle_call(content, key)
+            else:
+                function, arguments, keywords = self.function, content, {}
             if self.counts_named_files_as_read:
                 recorder.note_arguments([*arguments, *keywords.values()])
             result = function(*arguments, **keywords)
@@ -125,6 +129,16 @@ class LocalRunner:
             if on_error is not None:
                 on_error(error)
             return CallRecord("raised", _pickle_exception(error))
+
+    def _unpickle_call(self, content: bytes, key: bytes) -> tuple[Callable[..., Any], Arguments]:
+        """Return a call's function and arguments; reseed generators that other calls also got."""
+        function_path, arguments, keywords, generator_states = load_call(content)
+        function = load_saved(function_path) if function_path else self.function
+        if generator_states:
+            generators = generators_in((function, arguments, keywords))
+            for generator, state in zip(generators, generator_states, strict=True):
+                seed_for_call(generator, state, key)
+        return function, (arguments, keywords)
 
     def _encode_records(
         self, records: list[CallRecord], file_changes: Sequence[Change]
@@ -142,9 +156,7 @@ class TrialRunner(LocalRunner):
     counts_named_files_as_read = False
 
     def compute(
-        self,
-        own_files: OwnFiles | None = None,
-        on_error: Callable[[BaseException], object] | None = None,
+        self, own_files: OwnFiles | None = None, on_error: ErrorCallback | None = None
     ) -> None:
         """Record the variables and settings that the function sees, then run the job."""
         if on_error is None:
@@ -163,6 +175,12 @@ def _end_trial(*_: object) -> None:
     raise _TrialTimeout
 
 
+def _estimated_size(record: CallRecord) -> int:
+    """Estimate how many bytes *record* adds to the job's output."""
+    value_bytes = len(record.value) if type(record.value) is bytes else _PLAIN_VALUE_BYTES
+    return value_bytes + sum(map(len, record.logged.values()))
+
+
 def _take_printed() -> tuple[str, str]:
     """Return and clear the captured stdout and stderr, which are redirected to files."""
     return _take_text(1, sys.stdout), _take_text(2, sys.stderr)
@@ -174,12 +192,13 @@ def _take_text(descriptor: int, stream: Any) -> str:
     size = os.fstat(descriptor).st_size
     if not size:
         return ""
-    readable = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY)
-    text = os.read(readable, _MAX_PRINTED_BYTES).decode("utf-8", "replace")
-    os.close(readable)
+    reader = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY)  # *descriptor* is write-only
+    text = os.read(reader, _MAX_PRINTED_BYTES).decode("utf-8", "replace")
+    os.close(reader)
     os.ftruncate(descriptor, 0)
-    left_out = size - _MAX_PRINTED_BYTES
-    return f"{text}\n[... {left_out:,} bytes left out ...]\n" if left_out > 0 else text
+    if size > _MAX_PRINTED_BYTES:
+        text += f"\n[... {size - _MAX_PRINTED_BYTES:,} bytes left out ...]\n"
+    return text
 
 
 def _alter_result(record: CallRecord, alter: Callable[[Any], Any]) -> CallRecord:
@@ -200,8 +219,8 @@ def _pickle_result(result: Any) -> bytes:
 
 def _pickle_exception(error: BaseException) -> bytes:
     """Pickle *error* with its traceback text, falling back to simpler forms if that fails."""
-    trace = error.__traceback__
-    error.__traceback__ = trace.tb_next if trace is not None else None
+    if error.__traceback__ is not None:
+        error.__traceback__ = error.__traceback__.tb_next  # hide the frame of `_execute_call`
     traceback_text = "".join(traceback.format_exception(error))
     candidates: list[object] = []
     if isinstance(error, Exception):  # SystemExit would end the program silently
@@ -209,7 +228,7 @@ def _pickle_exception(error: BaseException) -> bytes:
     for candidate in candidates:
         try:
             data = dumps((candidate, traceback_text))
-            loads(data)
+            loads(data)  # some exceptions can be pickled, but not rebuilt
             return data
         except Exception:  # noqa: BLE001  # the user's class may raise anything
             continue

@@ -16,7 +16,7 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from types import FunctionType, MethodType
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakMethod, ref
 
 from pyboinc.app import bundle
@@ -41,6 +41,13 @@ _ARRAYS_FOLDER = "parts"
 """The folder in ``.pyboinc`` with large arrays that are arguments of calls."""
 
 
+class _SavedFunction(NamedTuple):
+    """A function that the copy of the program lacks, pickled to the file at *path*."""
+
+    path: str
+    key: bytes
+
+
 class ProgramFunction:
     """A function together with a snapshot of the program at the time of its first call.
 
@@ -62,36 +69,29 @@ class ProgramFunction:
         self.state_folder = str(directory / ".pyboinc")
         self._arrays_folder = f"{self.state_folder}/{_ARRAYS_FOLDER}"
         self._copied_function = _weak_reference(function)
-        self._copied_object_key = b""
+        #: for a callable object, the key of the state in which it was copied
+        self._copied_object_key: bytes | None = None
+        self._copy: ProgramCopy | None = None
         self._call_counts = call_counts
-        self._generators_used: dict[int, Any] = {}
+        #: the random generators that calls have received, by ``id``
+        self._generators_passed: dict[int, Any] = {}
+
         reads = read_by_program(str(directory))
         self.reached = reached = reach(function, initializer)
         if reached.hides_files:
             reached.keys |= {name: digest(key.encode()) for name, key in reads.items()}
         self.key = _key_of_reached(reached)
-        self._names = reached.names
+        self._names_read = reached.names_read
+
         streams = Streams(reached.generators)
         self.seeds = streams.seeds
         self.runner = self.runner_class(
             function, initializer, streams, self.state_folder, writable_folders(directory)
         )
-        parts = "".join(f"{name} {key.hex()}\n" for name, key in sorted(reached.keys.items()))
-        program = f"{program_key(reached.modules, reads)} {reached.times}"
-        self.edition = f"{self.key.hex()} {number} {program}\n{parts}"
+
+        self.edition = _edition_text(self.key, number, reached, reads)
         self.edition_key = digest(self.edition.encode())
-        data = bundle.uncompressed_zip({EDITION_FILE: self.edition.encode()})
-        self.archive = bundle.Bundle(
-            digest=sha256(data).hexdigest(),
-            data=data,
-            slave=f"{self.name}{PROGRAM_SLAVE_ENDING}",
-            members=(),
-            modules=(),
-            external=(),
-            preload=(),
-            included=(),
-        )
-        self._copy: ProgramCopy | None = None
+        self.archive = _local_archive(self.name, self.edition)
 
     def copy_program(self) -> None:
         """Fork the copy of the program in its current state."""
@@ -103,7 +103,7 @@ class ProgramFunction:
 
     def release_objects(self) -> None:
         """Drop references to the program's objects, which the copy now holds."""
-        del self.runner, self.reached
+        del self.runner, self.reached  # or large data would outlive the program's own references
 
     def end_copy(self) -> None:
         """Terminate the copy once no more calls are expected."""
@@ -117,47 +117,51 @@ class ProgramFunction:
         method of another instance, a closure with other variables, or a library's wrapper.
         """
         try:
-            path, key = self._save_function(function)
+            saved = self._save_function(function)
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return [_failed_call(error) for _ in arguments]
-        return [self._encode_call(function, path, key, *call) for call in arguments]
+        return [
+            self._encode_call(function, saved, positional, keywords)
+            for positional, keywords in arguments
+        ]
 
-    def _save_function(self, function: Any) -> tuple[str, bytes]:
-        """Pickle *function* to a file for the jobs; return the path and the function's key.
+    def _save_function(self, function: Any) -> _SavedFunction | None:
+        """Pickle *function* to a file for the jobs; return None if the copy already has it.
 
-        Both are empty if the copy already has the function.  A callable object is saved if it has
-        changed since the copy was made.
+        A callable object is saved if it has changed since the copy was made.
         """
         copied = self._copied_function()
         if function is copied and isinstance(function, FunctionType | type):
-            return "", b""
-        reached = Reached(self._names)
+            return None
+        reached = Reached(self._names_read)
         reached.add(function, "function")
-        key = reached.key()
         is_same_method = type(function) is MethodType and function == copied
         if function is copied or is_same_method:  # each `obj.method` access creates a new object
-            self._copied_object_key = self._copied_object_key or key
-            if key == self._copied_object_key:
-                return "", b""
-        return save_pickle(dumps(function), self._arrays_folder), _key_of_reached(reached)
+            object_key = reached.key()
+            if self._copied_object_key is None:
+                self._copied_object_key = object_key
+            if object_key == self._copied_object_key:
+                return None
+        path = save_pickle(dumps(function), self._arrays_folder)
+        return _SavedFunction(path, _key_of_reached(reached))
 
     def _encode_call(
         self,
         function: Any,
-        function_path: str,
-        function_key: bytes,
+        saved: _SavedFunction | None,
         arguments: tuple[Any, ...],
         keywords: dict[str, Any],
     ) -> Call:
-        if not function_path and not keywords and all(map(is_plain, arguments)):
+        if saved is None and not keywords and all(map(is_plain, arguments)):
             return Call(arguments, self._unique_key(text_of(arguments)))
-        own_function = function if function_path else None
+        function_path, function_key = saved or ("", b"")
+        own_function = function if saved else None
         states, seeds = self._generator_states((own_function, arguments, keywords))
         try:
             content = dump_call((function_path, arguments, keywords, states), self._arrays_folder)
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return _failed_call(error)
-        reached = Reached(self._names)
+        reached = Reached(self._names_read)
         reached.add((arguments, keywords), "call")
         key = self._unique_key(function_key + _key_of_reached(reached) + seeds.encode())
         return Call(content, key, has_own_streams=bool(states))
@@ -170,23 +174,53 @@ class ProgramFunction:
         equal numbers, as they would in a loop.  The text becomes part of the call's key.
         """
         generators = {id(generator): generator for generator in generators_in(value)}
-        states = list(map(state_digest, generators.values()))
-        are_shared = not self._generators_used.keys().isdisjoint(generators)
-        self._generators_used.update(generators)
-        seeds = ["" if state[0] == "?" else state for state in states]  # "?" marks unseeded
-        return states if are_shared else [], f"{seeds} {are_shared}" if states else ""
+        if not generators:
+            return [], ""
+        states = [state_digest(generator) for generator in generators.values()]
+        were_passed_before = not self._generators_passed.keys().isdisjoint(generators)
+        self._generators_passed.update(generators)
+        seeds = ["" if state.startswith("?") else state for state in states]  # "?" marks unseeded
+        seeds_text = f"{seeds} {were_passed_before}"
+        if were_passed_before:
+            return states, seeds_text
+        return [], seeds_text
 
-    def _unique_key(self, call: bytes) -> bytes:
-        """Return a key for this occurrence of *call*; repeats of a call get distinct keys."""
-        key = digest(self.key, call)
-        number = self._call_counts[key]
+    def _unique_key(self, identity: bytes) -> bytes:
+        """Return a key for the call with this *identity*; repeats of a call get distinct keys."""
+        key = digest(self.key, identity)
+        repeats = self._call_counts[key]
         self._call_counts[key] += 1
-        return digest(key, b"%d" % number) if number else key
+        return digest(key, b"%d" % repeats) if repeats else key
 
 
 def _key_of_reached(reached: Reached) -> bytes:
     """Return the key of *reached*; a random key if calls may store results in shared state."""
-    return digest(reached.key(), os.urandom(KEY_BYTES)) if reached.is_shared else reached.key()
+    if reached.has_shared_memory:
+        return digest(reached.key(), os.urandom(KEY_BYTES))
+    return reached.key()
+
+
+def _edition_text(key: bytes, number: int, reached: Reached, reads: Reads) -> str:
+    """Return an edition: a line for the whole program, then a line for each thing reached."""
+    program = program_key(reached.modules, reads)
+    lines = [f"{key.hex()} {number} {program} {reached.clock_readings}"]
+    lines += [f"{name} {part_key.hex()}" for name, part_key in sorted(reached.keys.items())]
+    return "\n".join(lines) + "\n"
+
+
+def _local_archive(name: str, edition: str) -> bundle.Bundle:
+    """Return the archive for local jobs.  It holds only the edition: the copy has the code."""
+    data = bundle.uncompressed_zip({EDITION_FILE: edition.encode()})
+    return bundle.Bundle(
+        digest=sha256(data).hexdigest(),
+        data=data,
+        slave=f"{name}{PROGRAM_SLAVE_ENDING}",
+        members=(),
+        modules=(),
+        external=(),
+        preload=(),
+        included=(),
+    )
 
 
 def _weak_reference(function: Any) -> Callable[[], Any]:
@@ -217,6 +251,6 @@ def program_key(modules: Set[str], reads: Reads) -> str:
     paths = {users_file(module) for module in list(sys.modules.values())} - {""}
     contents = [Path(path).read_bytes() for path in sorted(paths) if os.path.isfile(path)]
     if modules - MODULES_WITH_SETTINGS:
-        arguments = arguments_if_running(getattr(sys.modules["__main__"], "__file__", None) or "")
-        contents.append(text_of((arguments, sorted(reads.items()))))
+        script = getattr(sys.modules["__main__"], "__file__", None) or ""
+        contents.append(text_of((arguments_if_running(script), sorted(reads.items()))))
     return digest(*surroundings.settings().values(), *contents).hex()

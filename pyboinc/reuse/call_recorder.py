@@ -37,7 +37,6 @@ _PATTERN_PREFIX = "the files "
 _LINK_PREFIX = "the link "
 _WRITTEN_PREFIX = "written "
 _VARIABLE_PREFIX = "$"
-_KINDS_BY_PREFIX = {_PATTERN_PREFIX: "patterns", _LINK_PREFIX: "links"}
 
 ARGUMENTS = "$ the program's arguments"
 _WORKING_DIRECTORY = "$ the working directory"
@@ -49,8 +48,8 @@ _SERVER_REPLY = "?"
 _CHANGED_MEANWHILE = "changed while the call may have read it"
 
 _MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
-_GLOB_ESCAPE = re.compile(r"\[([*?[])\]")
-_SHELL_SEPARATORS = re.compile(r"[\s'\"=<>|;&()]+")
+_GLOB_ESCAPE_PATTERN = re.compile(r"\[([*?[])\]")  # what `glob.escape` makes of *, ? and [
+_SHELL_SEPARATOR_PATTERN = re.compile(r"[\s'\"=<>|;&()]+")
 
 
 class CallRecorder(Recorder):
@@ -76,7 +75,7 @@ class CallRecorder(Recorder):
         # Taken now, because a call may change the working directory.
         self._initial_directory = state_of(_WORKING_DIRECTORY, self._home)
         self._reads: Reads = {}
-        self._changed: dict[str, None] = {}
+        self._changed: dict[str, None] = {}  # an ordered set of paths
         #: files that may be used unobserved, with their stat signatures before the call
         self._candidates: dict[str, object] = {}
         self._call_began = time.time_ns()
@@ -86,17 +85,25 @@ class CallRecorder(Recorder):
 
     def note_read(self, kind: str, name: str) -> None:
         """Record the state of a file, directory, glob pattern or variable before it is read."""
-        kind = "files" if kind == "code" else kind
-        key = _VARIABLE_PREFIX + name if kind == "variables" else name.removeprefix(self._home)
-        key = _LINK_PREFIX + key if kind == "links" else key
-        unescaped = _GLOB_ESCAPE.sub(r"\1", key)
-        is_folder = os.path.isdir(os.path.join(self._home, unescaped))
-        if kind == "patterns" and (is_folder or escape(unescaped) != key):
-            key = _PATTERN_PREFIX + key
-        elif kind == "patterns":  # an existence test for a file that the call may then create
-            key = unescaped
-        if key not in self._reads:
-            self._reads[key] = state_of(key, self._home)
+        relative_name = name.removeprefix(self._home)
+        if kind == "variables":
+            entry = _VARIABLE_PREFIX + name
+        elif kind == "links":
+            entry = _LINK_PREFIX + relative_name
+        elif kind == "patterns":
+            entry = self._entry_for_pattern(relative_name)
+        else:
+            entry = relative_name
+        if entry not in self._reads:
+            self._reads[entry] = state_of(entry, self._home)
+
+    def _entry_for_pattern(self, pattern: str) -> str:
+        """Return the name under which a glob *pattern* is recorded."""
+        path = _GLOB_ESCAPE_PATTERN.sub(r"\1", pattern)
+        has_wildcards = escape(path) != pattern
+        if has_wildcards or os.path.isdir(os.path.join(self._home, path)):
+            return _PATTERN_PREFIX + pattern
+        return path  # an existence test for a file that the call may then create
 
     def note_database(self, name: str) -> None:
         """Watch a database; its size and mtime will later show whether the call changed it."""
@@ -113,9 +120,9 @@ class CallRecorder(Recorder):
     def note_arguments(self, values: Iterable[Any]) -> None:
         """Watch the files named in *values*: a C library may read them without an audit event."""
         with self._listener.paused_in_this_thread():
-            for value in values:
-                path = os.path.abspath(value) if _may_be_file(value) else ""
-                if path and _may_be_input(path) and path not in self.written:
+            for value in filter(_may_be_file, values):
+                path = os.path.abspath(value)
+                if _may_be_input(path) and path not in self.written:
                     self._candidates.setdefault(path, _stat_signature(path))
 
     def note_relative_name(self, name: str) -> None:
@@ -137,40 +144,49 @@ class CallRecorder(Recorder):
         self, program: Any, arguments: Any = (), folder: Any = None, variables: Any = None
     ) -> None:
         """Record a subprocess's inputs: files named in its command line, and the environment."""
-        words = [] if isinstance(arguments, str | bytes) else map(os.fsdecode, arguments or ())
-        paths = {part for word in words for part in (word, *_SHELL_SEPARATORS.split(word))}
-        paths.add(os.fsdecode(program))
+        paths = {os.fsdecode(program)}
+        if arguments and not isinstance(arguments, str | bytes):
+            for word in map(os.fsdecode, arguments):
+                paths.add(word)
+                paths.update(_SHELL_SEPARATOR_PATTERN.split(word))  # it may be a shell command
         self.note_arguments(os.path.join(os.fsdecode(folder or ""), path) for path in paths)
         if folder is None:
             self.note_relative_name(os.getcwd())
-        if variables is None:
-            for name in (
-                os_hooks.ALL_VARIABLES,
-                *(os_hooks.variable_value(os_hooks.ALL_VARIABLES) or "").split("\0"),
-            ):
+        if variables is None:  # the subprocess inherits the whole environment
+            self.note_read("variables", os_hooks.ALL_VARIABLES)
+            all_names = os_hooks.variable_value(os_hooks.ALL_VARIABLES) or ""
+            for name in all_names.split("\0"):
                 self.note_read("variables", name)
 
     def take(self) -> Reads:
         """Return and clear everything recorded since the previous call."""
         with self._listener.paused_in_this_thread():
-            for path in self._own_files.opened_files() if self._own_files else ():
-                path = source_from_cache(path) if path.endswith(".pyc") else path
-                if _may_be_input(path) and path not in self.written:
-                    self._note_unobserved_read(path)
-            for path, signature in self._candidates.items():
-                if _stat_signature(path) == signature or self._is_untouched(path):
-                    self._note_unobserved_read(path)
-                elif path.removeprefix(self._home) not in self._reads:
-                    self._changed[path] = None  # it was written without an audit event
+            self._note_opened_files()
+            self._resolve_candidates()
             for path in filter(os.path.exists, self._changed):
-                own_files = self._own_files
-                is_in_result = own_files is not None and own_files.has_private_copy(path)
-                self._note_written(path.removeprefix(self._home), is_in_result)
+                self._note_written(path)
         reads = self._reads.copy()
         for records in (self._reads, self._changed, self._candidates):
             records.clear()
         self._call_began = time.time_ns()
         return reads
+
+    def _note_opened_files(self) -> None:
+        """Record the files that the kernel saw being opened, even by C libraries."""
+        if self._own_files is None:
+            return
+        for opened in self._own_files.opened_files():
+            path = source_from_cache(opened) if opened.endswith(".pyc") else opened
+            if _may_be_input(path) and path not in self.written:
+                self._note_unobserved_read(path)
+
+    def _resolve_candidates(self) -> None:
+        """Count each watched file as read if it is unchanged, and otherwise as written."""
+        for path, signature in self._candidates.items():
+            if _stat_signature(path) == signature or self._is_untouched(path):
+                self._note_unobserved_read(path)
+            elif path.removeprefix(self._home) not in self._reads:
+                self._changed[path] = None  # it was written without an audit event
 
     def _is_untouched(self, path: str) -> bool:
         return self._own_files is not None and self._own_files.is_untouched(path)
@@ -182,14 +198,16 @@ class CallRecorder(Recorder):
         if is_real_file and os.stat(path).st_ctime_ns > self._call_began:
             self._reads[path.removeprefix(self._home)] = _CHANGED_MEANWHILE
 
-    def _note_written(self, name: str, is_in_result: bool) -> None:
+    def _note_written(self, path: str) -> None:
         """Record the new state of a file that the call changed, or just that it must exist."""
+        name = path.removeprefix(self._home)
+        is_in_result = self._own_files is not None and self._own_files.has_private_copy(path)
         is_folder = os.path.isdir(os.path.join(self._home, name))  # others may add files to it
         state = _EXISTS if is_folder else state_of(name, self._home)
-        if name not in self._reads and not is_in_result:
-            self._reads[_WRITTEN_PREFIX + name] = _EXISTS
-        elif name in self._reads:
+        if name in self._reads:
             self._reads[name] = f"{self._reads[name]}|{state}" if is_in_result else state
+        elif not is_in_result:
+            self._reads[_WRITTEN_PREFIX + name] = _EXISTS
 
 
 def read_by_program(home: str) -> Reads:
@@ -198,19 +216,16 @@ def read_by_program(home: str) -> Reads:
     Files that it wrote are excluded, and so are databases, which calls may write to.
     """
     opened = (file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR))
-    files = (
-        {*PROGRAM_READS.files, *filter(_may_be_input, opened)}
-        - PROGRAM_READS.written
-        - {*PROGRAM_READS.databases}
-    )
+    files = {*PROGRAM_READS.files, *filter(_may_be_input, opened)}
+    files.difference_update(PROGRAM_READS.written, PROGRAM_READS.databases)
     names = [name.removeprefix(f"{home}/") for name in files if not name.startswith(STREAMS)]
     names += [_VARIABLE_PREFIX + name for name in PROGRAM_READS.variables]
-    state = Path(home, ".pyboinc")
-    load_digests(state)
-    found = {name: state_of(name, home) for name in names}
-    if state.exists():  # on the first run it does not exist yet
-        save_digests(state)
-    return found
+    state_folder = Path(home, ".pyboinc")
+    load_digests(state_folder)
+    reads = {name: state_of(name, home) for name in names}
+    if state_folder.exists():  # on the first run it does not exist yet
+        save_digests(state_folder)
+    return reads
 
 
 class _RecordingArgv(list[str]):
@@ -243,13 +258,11 @@ def _may_be_file(value: Any) -> bool:
     if not isinstance(value, str | PurePath):
         return False
     text = str(value)
-    is_short = 0 < len(text) < _MAX_PATH_LENGTH and "\0" not in text
-    return (
-        is_short
-        and ("." in text or "/" in text)
-        and os.path.isdir(os.path.dirname(text) or ".")
-        and not os.path.isdir(text)
-    )
+    if not 0 < len(text) < _MAX_PATH_LENGTH or "\0" in text:
+        return False
+    if "." not in text and "/" not in text:
+        return False
+    return os.path.isdir(os.path.dirname(text) or ".") and not os.path.isdir(text)
 
 
 def _stat_signature(path: str) -> object:
@@ -263,23 +276,22 @@ def _stat_signature(path: str) -> object:
 def state_of(name: str, home: str) -> str:
     """Return the current state of a *name* from :data:`Reads`."""
     if name == ARGUMENTS:
-        return os_hooks.short_digest(repr(list.__getitem__(sys.argv, slice(1, None))))
+        arguments = list.__getitem__(sys.argv, slice(1, None))  # unnoticed by _RecordingArgv
+        return os_hooks.short_digest(repr(arguments))
     if name == _WORKING_DIRECTORY:
         return os_hooks.short_digest(os.path.relpath(os.getcwd(), home))
     if name.startswith(_VARIABLE_PREFIX):
         return os_hooks.short_digest(os_hooks.variable_value(name[1:]))
     if name.startswith(_WRITTEN_PREFIX):
-        return (
-            _EXISTS
-            if os.path.exists(os.path.join(home, name[len(_WRITTEN_PREFIX) :]))
-            else _MISSING
-        )
-    kind = next(
-        (kind for prefix, kind in _KINDS_BY_PREFIX.items() if name.startswith(prefix)), "files"
-    )
+        path = os.path.join(home, name.removeprefix(_WRITTEN_PREFIX))
+        return _EXISTS if os.path.exists(path) else _MISSING
     path = os.path.join(home, name.removeprefix(_PATTERN_PREFIX).removeprefix(_LINK_PREFIX))
-    if kind == "files" and os.path.isdir(path):
-        kind = "folders"
+    if name.startswith(_PATTERN_PREFIX):
+        kind = "patterns"
+    elif name.startswith(_LINK_PREFIX):
+        kind = "links"
+    else:
+        kind = "folders" if os.path.isdir(path) else "files"
     return PathKeys(Path(home or os.sep)).key(kind, path) or _MISSING
 
 
@@ -288,16 +300,17 @@ def has_asked_server(reads: Reads) -> bool:
     return _SERVER_REPLY in reads.values()
 
 
-def first_change(reads: Reads, home: str, known: Reads) -> str | None:
-    """Return the first name whose state has changed, or None; *known* caches current states."""
+def first_change(reads: Reads, home: str, cache: Reads) -> str | None:
+    """Return the first name whose state has changed, or None; *cache* keeps current states."""
     for name, recorded in reads.items():
-        if name not in known:
-            known[name] = state_of(name, home)
-        states = recorded.split("|")
+        if name not in cache:
+            cache[name] = state_of(name, home)
         if recorded == _SERVER_REPLY:
             continue
-        only_had_to_exist = known[name] != _MISSING and _EXISTS in states
-        if known[name] not in states and not only_had_to_exist:
+        current, accepted = cache[name], recorded.split("|")
+        if _EXISTS in accepted and current != _MISSING:
+            continue
+        if current not in accepted:
             return name
     return None
 
@@ -314,7 +327,7 @@ def without_written(reads: Reads) -> Reads:
 def describe_change(name: str) -> str:
     """Return a message saying that *name*, from :data:`Reads`, has changed."""
     if name.startswith(_WRITTEN_PREFIX):
-        return f"{name[len(_WRITTEN_PREFIX) :]} is gone"
+        return f"{name.removeprefix(_WRITTEN_PREFIX)} is gone"
     if name == ARGUMENTS or name.startswith(_PATTERN_PREFIX):
         return f"{name.removeprefix('$ ')} were changed"
     if name == _WORKING_DIRECTORY:

@@ -20,14 +20,13 @@ from pyboinc.slave.calls.random_streams import Streams
 
 def reach(function: Callable[..., Any], initializer: object = None) -> Reached:
     """Return everything that the results of *function* may depend on, except its arguments."""
-    reached = Reached()
-    reached.times = []
+    reached = Reached(ignores_clock=True)
     called = function
     if isinstance(function, MethodType):
-        reached.note_object("its object", function.__self__)
+        reached.add_by_attribute("its object", function.__self__)
         called = function.__func__
     reached.add((called, initializer), function_name(function))
-    reached.add_unnamed()
+    reached.add_dynamic_lookups()
     settings = settings_of(reached.modules)
     reached.keys |= {name: key_of(value) for name, value in settings.items()}
     return reached
@@ -40,12 +39,14 @@ def function_name(function: Any) -> str:
     name = str(getattr(function, "__name__", type(function).__name__))
     if isinstance(function, MethodType):
         owner = function.__self__
-        return f"{(owner if isinstance(owner, type) else type(owner)).__name__}.{name}"
+        cls = owner if isinstance(owner, type) else type(owner)
+        return f"{cls.__name__}.{name}"
     return name
 
 
 def display_name(part: str) -> str:
     """Return a readable name for a *part* of the program, such as a function or a variable."""
+    # Remove the hash after a function's name, and the prefix before a command-line option.
     name = re.sub(r" [0-9a-f]{8}\b.*|^arguments \d+\.", "", part)
     return name.removeprefix("__main__").lstrip(".:").replace(":", ".")
 

@@ -24,7 +24,7 @@ from datetime import datetime
 from enum import Enum
 from hashlib import blake2b, sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyboinc.codec.class_checks import loaded
 from pyboinc.slave.calls import PLAIN_TYPES
@@ -36,20 +36,33 @@ _CO_NEWLOCALS = 0x2  # the code flag that distinguishes functions from modules a
 _STAT_START_TIME = 19  # the index of starttime in /proc/self/stat, counted after the command
 
 _IGNORED_CLASS_ATTRIBUTES = {
-    *("__dict__", "__weakref__", "__doc__", "__module__", "__firstlineno__", "_abc_impl"),
-    *("__static_attributes__", "__annotations__", "__annotations_cache__"),
+    "__annotations__",
+    "__annotations_cache__",
+    "__dict__",
+    "__doc__",
+    "__firstlineno__",
+    "__module__",
+    "__static_attributes__",
+    "__weakref__",
+    "_abc_impl",
     "__slotnames__",  # Python sets it when an instance is first copied
 }
+_GENERATOR_STAND_IN = b"random numbers"
 _LOCK_TYPES = ("_thread.lock", "_thread.RLock")
 _DYNAMIC_LOOKUPS = {"vars", "getattr", "globals", "eval", "exec", "import_module", "__import__"}
 """Functions that let code look up objects by computed names."""
 
+_GLOBAL_OPERATIONS = {"LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "IMPORT_NAME"}
+
 _DEFINITION_TYPES = types.FunctionType | types.ModuleType | type
+_DESCRIPTOR_TYPES = (property, classmethod, staticmethod, functools.cached_property)
 
 _VIEW_TYPES: dict[type, Callable[[Any], Any]] = {
     types.MappingProxyType: dict,
     memoryview: bytes,
-    **dict.fromkeys(map(type, ({}.keys(), {}.values(), {}.items())), list),
+    type({}.keys()): list,
+    type({}.values()): list,
+    type({}.items()): list,
 }
 """Maps each type that is only a view of another object to a function that copies its content."""
 
@@ -77,31 +90,37 @@ def key_of(value: Any) -> bytes:
 class Reached:
     """Collects the keys of everything that is reachable from a function or an argument.
 
-    When hashing a function's arguments, pass the attributes that the function reads as *names*.
+    When hashing a function's arguments, pass the function's *names_read*.  With *ignores_clock*,
+    all values that were read from a clock get the same key.
     """
 
-    def __init__(self, names: Iterable[str] = ()) -> None:
+    def __init__(self, names_read: Iterable[str] = (), *, ignores_clock: bool = False) -> None:
         self.keys: dict[str, bytes] = {}
         """The key of each function, class, variable and package, by its name."""
         self.variables: dict[tuple[str, str], Any] = {}
         """The user's variables, by module and name."""
+        self.names_read = set(names_read)
+        """The names of the variables and attributes that the reached functions read."""
         self.packages: set[str] = set()
         """The third-party packages reached."""
         self.modules: set[str] = set()
         """The third-party packages and standard library modules reached."""
+
+        # Objects whose state the keys leave out.
         self.generators: dict[str, Any] = {}
         """The random generators, by the name of the variable that holds each."""
         self.locks: dict[int, Any] = {}
-        self.is_shared = False
+        self.clock_readings: list[float | datetime] = []
+        self.argparse_objects: list[Any] = []
+        self.has_shared_memory = False
         """Whether shared memory was reached, in which a call might leave its result."""
         self.hides_files = False
         """Whether a cache or an open file may hold something that the program has read."""
-        self.times: list[Any] | None = None
-        """If a list, it collects the values read from a clock, which then all get the same key."""
-        self.names = set(names)
-        """The attribute names that the reached functions read."""
+
+        # The state of the search.
+        self._ignores_clock = ignores_clock
         self._pending: list[types.FunctionType | type] = []
-        self._argparse_objects: list[Any] = []
+        #: holds each object next to its name, so that its ``id`` is not reused
         self._names_by_id: dict[int, tuple[Any, str]] = {}
         self._name_counts: Counter[str] = Counter()
         self._current_name = ""
@@ -115,30 +134,32 @@ class Reached:
         """Add *value* under *name*, along with everything reachable from it."""
         self._add_value(name, value)
         self._add_pending()
-        # Only the command-line options that are read count: a new --output changes no key.
         name_count = -1
-        while name_count < len(self.names):  # an option may be a function that reads more options
-            name_count = len(self.names)
-            for number, options in enumerate(self._argparse_objects):
-                for option, setting in vars(options).items():
-                    if not self.names.isdisjoint({option, "vars", "__dict__"}):
-                        self._add_value(f"arguments {number}.{option}", setting)
+        while name_count < len(self.names_read):  # an option may be a function that reads others
+            name_count = len(self.names_read)
+            self._add_command_line_options()
             self._add_pending()
 
-    def add_unnamed(self) -> None:
+    def _add_command_line_options(self) -> None:
+        """Add only the options that are read, so that a new ``--output`` changes no key."""
+        reads_all = "vars" in self.names_read or "__dict__" in self.names_read
+        for number, options in enumerate(self.argparse_objects):
+            for option, value in vars(options).items():
+                if reads_all or option in self.names_read:
+                    self._add_value(f"arguments {number}.{option}", value)
+
+    def add_dynamic_lookups(self) -> None:
         """If the code looks up computed names, also add the definitions that no code mentions."""
         script = _code_of_script()
-        if script is None or self.names.isdisjoint(_DYNAMIC_LOOKUPS):
+        if script is None or self.names_read.isdisjoint(_DYNAMIC_LOOKUPS):
             return
         modules = [module for module in list(sys.modules.values()) if users_file(module)]
-        values = [value for module in modules for value in vars(module).values()]
-        codes = [value.__code__ for value in values if isinstance(value, types.FunctionType)]
-        named = {name for code in (script, *codes) for names in _names_used(code) for name in names}
+        mentioned = _names_mentioned(script, modules)
         for module in modules:
-            own = {name for name in vars(module) if not name.startswith("__")}
-            if module.__name__ == "__main__" or module.__name__.rpartition(".")[2] in named:
-                own -= named
-            self._add_names(frozenset(own), frozenset(), vars(module))
+            candidates = {name for name in vars(module) if not name.startswith("__")}
+            if module.__name__ == "__main__" or module.__name__.rpartition(".")[2] in mentioned:
+                candidates -= mentioned
+            self._add_globals(frozenset(candidates), frozenset(), vars(module))
         self._add_pending()
 
     def _add_pending(self) -> None:
@@ -152,21 +173,21 @@ class Reached:
     def _add_value(self, name: str, value: Any) -> None:
         if name not in self.keys:
             self.keys[name] = b""  # a placeholder that ends cycles
-            outer, self._current_name = self._current_name, name
+            outer_name, self._current_name = self._current_name, name
             self.keys[name] = self.key_of(value)
-            self._current_name = outer
+            self._current_name = outer_name
 
-    def note_object(self, name: str, value: Any) -> None:
+    def add_by_attribute(self, name: str, value: Any) -> None:
         """Add *value* one attribute at a time, so that a change can be reported by name."""
-        attributes = _attributes(value)
+        attributes = _instance_attributes(value)
         for attribute, item in attributes.items():
             self._add_value(f"{name}.{attribute}", item)
         self._add_value(name, type(value) if attributes else value)
 
     def key_of(self, value: Any) -> bytes:
         """Return the key of *value*; functions and classes inside it contribute only a name."""
-        if self.times is not None and _is_clock_reading(value):
-            self.times.append(value)
+        if self._ignores_clock and _is_clock_reading(value):
+            self.clock_readings.append(value)
             return digest(b"a time")
         if type(value) in PLAIN_TYPES:
             return digest(text_of(value))
@@ -174,13 +195,13 @@ class Reached:
         # distinct objects.  A cyclic value needs the memo, and an unpicklable one tolerant mode.
         for is_fast, is_tolerant in ((True, False), (False, False), (False, True)):
             file = _HashingFile()
-            pickler = _Pickler(file, self, is_tolerant)
+            pickler = _KeyPickler(file, self, is_tolerant)
             pickler.fast = is_fast
             try:
                 pickler.dump(value)
             except Exception:  # noqa: BLE001  # a cycle, or an unpicklable part
                 continue
-            return file.key.digest()
+            return file.hash.digest()
         return os.urandom(_KEY_BYTES)  # nested too deeply to inspect, so equal to nothing
 
     def name_of(self, item: Any) -> str:
@@ -190,17 +211,14 @@ class Reached:
         """
         if id(item) not in self._names_by_id:
             self._names_by_id[id(item)] = item, self._new_name(item)
-        return self._names_by_id[id(item)][1]
+        _, name = self._names_by_id[id(item)]
+        return name
 
     def _new_name(self, item: Any) -> str:
         module = item.__name__ if isinstance(item, types.ModuleType) else str(item.__module__)
         is_function = isinstance(item, types.FunctionType)
         if not is_users(module):
-            package = module.partition(".")[0]
-            self.modules.add(package)
-            if package in sys.modules.keys() - sys.stdlib_module_names:
-                self.packages.add(package)
-                self.keys[f"package {package}"] = _package_key(package)
+            self._add_package(module.partition(".")[0])
             if not is_function or loaded(module, item.__qualname__) is item:
                 return f"{module}:{getattr(item, '__qualname__', '')}"
         if isinstance(item, types.ModuleType):
@@ -210,110 +228,130 @@ class Reached:
             name += f" {_code_key(item.__code__).hex()[:8]}"  # lambdas share a name
         self._pending.append(item)
         self._name_counts[name] += 1  # a loop can create many closures with one name
-        return name if self._name_counts[name] == 1 else f"{name} {self._name_counts[name]}"
+        count = self._name_counts[name]
+        return name if count == 1 else f"{name} {count}"
 
-    def note_generator(self, generator: Any) -> bytes:
-        """Record a random generator, and return the placeholder that represents it in keys."""
+    def _add_package(self, package: str) -> None:
+        self.modules.add(package)
+        if package in sys.modules and package not in sys.stdlib_module_names:
+            self.packages.add(package)
+            self.keys[f"package {package}"] = _package_key(package)
+
+    def add_generator(self, generator: Any) -> None:
+        """Record a random generator under the name of the variable that is being hashed."""
         name = self._current_name
-        known = self._generators_by_name[name]
-        if id(generator) not in known:
-            known[id(generator)] = generator
-            self.generators[f"{name} {len(known)}" if len(known) > 1 else name] = generator
-        return b"random numbers"
+        generators = self._generators_by_name[name]
+        if id(generator) in generators:
+            return
+        generators[id(generator)] = generator
+        if len(generators) > 1:
+            name += f" {len(generators)}"
+        self.generators[name] = generator
 
     def _add_function(self, function: types.FunctionType) -> None:
-        name, module = self.name_of(function), str(function.__module__)
-        cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
-        for variable, cell in cells.items():
+        name, code = self.name_of(function), function.__code__
+        for variable, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             self._add_value(f"{name}.{variable}", _cell_value(cell))
         self._add_value(f"{name}.defaults", (function.__defaults__, function.__kwdefaults__))
         self._add_defaults(function)
         self._add_value(f"{name}.attributes", vars(function))
-        self.keys[name] = _code_key(function.__code__)
-        used, attributes = _names_used(function.__code__)
+        self.keys[name] = _code_key(code)
+        global_names, all_names = _names_used(code)
+        module = sys.modules.get(str(function.__module__))
         if is_users(function.__module__):
-            self._add_names(used, attributes, function.__globals__)
-        elif function.__globals__ is not getattr(sys.modules.get(module), "__dict__", None):
-            for variable in used & function.__globals__.keys():  # created by `exec`
+            self._add_globals(global_names, all_names, function.__globals__)
+        elif function.__globals__ is not getattr(module, "__dict__", None):  # created by `exec`
+            for variable in global_names & function.__globals__.keys():
                 self._add_value(f"{name}.{variable}", function.__globals__[variable])
 
     def _add_defaults(self, function: types.FunctionType) -> None:
         """Register the function's defaults as a variable if the program may have mutated them."""
         values = [value for value in function.__defaults__ or () if not callable(value)]
+        is_mutable = any(type(value) not in PLAIN_TYPES for value in values)
         has_name = loaded(function.__module__, function.__qualname__) is function
-        if has_name and not PLAIN_TYPES.issuperset(map(type, values)):
-            place = str(function.__module__), f"{function.__qualname__}.__defaults__"
-            self.variables[place] = function.__defaults__
+        if has_name and is_mutable:
+            variable = str(function.__module__), f"{function.__qualname__}.__defaults__"
+            self.variables[variable] = function.__defaults__
 
-    def _add_names(
-        self, variables: frozenset[str], attributes: frozenset[str], namespace: dict[str, Any]
+    def _add_globals(
+        self, names: frozenset[str], attributes: frozenset[str], namespace: dict[str, Any]
     ) -> None:
-        """Add the *variables* of *namespace*, and the *attributes* of any modules among them."""
-        self.names |= attributes
-        module = str(namespace.get("__name__"))
-        is_sent = not is_importable(module)
-        for name in variables:
+        """Add the *names* of *namespace*, and the *attributes* of any modules among them."""
+        self.names_read |= attributes
+        module_name = str(namespace.get("__name__"))
+        sends_all_variables = not is_importable(module_name)
+        for name in names:
             # Fall back to sys.modules, because a function may import a module locally.
             value: Any = namespace.get(name, sys.modules.get(name))
             if name not in namespace and value is None:
                 continue
-            if is_sent and name in namespace:
-                self.variables[module, name] = value
-            kind = type(value)  # `isinstance` would consult the object's __class__
-            if issubclass(kind, types.ModuleType):
-                used = attributes & vars(value).keys()
-                if self.name_of(value) in sys.modules and is_users(value.__name__):
-                    if used and value.__name__ != module:
-                        self._add_names(frozenset(used), attributes, vars(value))
-                else:
-                    self._add_options(value, used)
-            elif issubclass(kind, types.FunctionType | type):
-                self.keys[f"{module}.{name}"] = self.name_of(value).encode()
+            if sends_all_variables and name in namespace:
+                self.variables[module_name, name] = value
+            cls = type(value)  # `isinstance` would consult the object's __class__
+            if issubclass(cls, types.ModuleType):
+                self._add_module(value, attributes, importer=module_name)
+            elif issubclass(cls, types.FunctionType | type):
+                self.keys[f"{module_name}.{name}"] = self.name_of(value).encode()
                 is_alias = value.__name__ != name  # the program may have chosen among several
-                if is_alias or (value.__module__ == "__main__" and kind is types.FunctionType):
-                    self.variables[module, name] = value
+                if is_alias or (value.__module__ == "__main__" and cls is types.FunctionType):
+                    self.variables[module_name, name] = value
             else:
-                self.note_object(f"{module}.{name}", value)
-                self.variables[module, name] = value
+                self.add_by_attribute(f"{module_name}.{name}", value)
+                self.variables[module_name, name] = value
 
-    def _add_options(self, module: types.ModuleType, names: Iterable[str]) -> None:
+    def _add_module(
+        self, module: types.ModuleType, attributes: frozenset[str], importer: str
+    ) -> None:
+        """Add those *attributes* that *module* has; *importer* names the module that uses it."""
+        names = attributes & vars(module).keys()
+        if self.name_of(module) not in sys.modules or not is_users(module.__name__):
+            self._add_module_settings(module, names)
+        elif names and module.__name__ != importer:
+            self._add_globals(frozenset(names), attributes, vars(module))
+
+    def _add_module_settings(self, module: types.ModuleType, names: Iterable[str]) -> None:
         """Add the plain values that the program may have set in an installed *module*.
 
         Some live in an object whose methods are the module's functions, as in ``calendar``.
         """
         for name in names:
-            value = vars(module)[name]
-            options = {} if name.startswith("__") else {name: value}
-            if isinstance(value, types.MethodType) and not is_generator(value.__self__):
-                options = {**getattr(value.__self__, "__dict__", {})}
-            for option, setting in options.items():
-                if type(setting) in PLAIN_TYPES:
-                    self._add_value(f"{module.__name__}.{option}", setting)
+            attribute = vars(module)[name]
+            if isinstance(attribute, types.MethodType) and not is_generator(attribute.__self__):
+                settings = dict(getattr(attribute.__self__, "__dict__", {}))
+            elif name.startswith("__"):
+                continue
+            else:
+                settings = {name: attribute}
+            for setting, value in settings.items():
+                if type(value) in PLAIN_TYPES:
+                    self._add_value(f"{module.__name__}.{setting}", value)
 
     def _add_class(self, cls: type) -> None:
         name = self.name_of(cls)
         # A class that cannot be imported is sent whole, and the members of an enum never change.
         has_variables = is_importable(cls.__module__) and not issubclass(cls, Enum)
-        for key, item in vars(cls).items():
-            if key not in _IGNORED_CLASS_ATTRIBUTES:
-                self._add_value(f"{name}.{key}", item)
-                if has_variables and not (key.startswith("__") or hasattr(item, "__get__")):
-                    self.variables[str(cls.__module__), f"{cls.__qualname__}.{key}"] = item
-        self.keys[name] = digest(" ".join(map(self.name_of, cls.__mro__[1:])).encode())
+        for attribute, value in vars(cls).items():
+            if attribute in _IGNORED_CLASS_ATTRIBUTES:
+                continue
+            self._add_value(f"{name}.{attribute}", value)
+            if has_variables and not attribute.startswith("__") and not hasattr(value, "__get__"):
+                self.variables[str(cls.__module__), f"{cls.__qualname__}.{attribute}"] = value
+        base_names = [self.name_of(base) for base in cls.__mro__[1:]]
+        self.keys[name] = digest(" ".join(base_names).encode())
 
 
 class _HashingFile:
     """A file that only hashes what is written to it."""
 
     def __init__(self) -> None:
-        self.key = blake2b(digest_size=_KEY_BYTES)
+        self.hash = blake2b(digest_size=_KEY_BYTES)
 
     def write(self, data: Any) -> int:
-        self.key.update(data)
+        self.hash.update(data)
         return len(data)
 
 
-class _Pickler(pickle.Pickler):
+class _KeyPickler(pickle.Pickler):
     """A pickler whose output for a value is the same in every process."""
 
     fast: bool
@@ -331,48 +369,59 @@ class _Pickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if value is _token:
             return NotImplemented
+        stand_in = self._stand_in_for(value)
+        return NotImplemented if stand_in is None else (_token, stand_in)
+
+    def _stand_in_for(self, value: Any) -> tuple[Any, ...] | None:
+        """Return what to hash in place of *value*, or None if its ordinary pickle will do.
+
+        Pickle's memo sees whether two stand-ins are one tuple, so even that is part of a key.
+        """
+        reached, cls = self._reached, type(value)
         if isinstance(value, _DEFINITION_TYPES):
-            return _token, (self._reached.name_of(value).encode(),)
+            return (reached.name_of(value).encode(),)
         if is_generator(value):
-            return _token, (self._reached.note_generator(value),)
-        if _is_shared(value):
-            self._reached.is_shared = True
-            return _token, (b"shared",)
-        if type(value) in _VIEW_TYPES:
-            return _token, (_VIEW_TYPES[type(value)](value),)
+            reached.add_generator(value)
+            return (_GENERATOR_STAND_IN,)
+        if _is_shared_memory(value):
+            reached.has_shared_memory = True
+            return (b"shared",)
+        if cls in _VIEW_TYPES:
+            return (_VIEW_TYPES[cls](value),)
         if isinstance(value, functools._lru_cache_wrapper):
-            self._reached.hides_files |= value.cache_info().currsize > 0
-            return _token, (b"cached", value.__wrapped__)
-        if isinstance(value, property | classmethod | staticmethod | functools.cached_property):
-            parts = [getattr(value, name, None) for name in ("fget", "fset", "__func__", "func")]
-            return _token, (b"member", parts)
-        if type(value).__name__ == "ndarray" and value.dtype != object:
-            return _token, (_key_of_array(value),)
-        if type(value).__module__ == "argparse":
-            self._reached._argparse_objects.append(value)
-            return _token, (b"arguments",)
+            if value.cache_info().currsize > 0:
+                reached.hides_files = True
+            return b"cached", value.__wrapped__
+        if isinstance(value, _DESCRIPTOR_TYPES):
+            attributes = "fget", "fset", "__func__", "func"  # where each type keeps its functions
+            return b"member", [getattr(value, attribute, None) for attribute in attributes]
+        if cls.__name__ == "ndarray" and value.dtype != object:
+            return (_key_of_array(value),)
+        if cls.__module__ == "argparse":
+            reached.argparse_objects.append(value)
+            return (b"arguments",)
         if isinstance(value, threading.Condition):  # its other attributes only track waiters
-            return _token, (b"condition", value._lock)  # type: ignore[attr-defined]
+            return b"condition", value._lock  # type: ignore[attr-defined]
         if isinstance(value, threading.Thread):
-            return _token, (b"thread",)
-        kind = f"{type(value).__module__}.{type(value).__qualname__}"
-        if kind in _LOCK_TYPES:
-            self._reached.locks[id(value)] = value
-            return _token, (b"lock",)
+            return (b"thread",)
+        class_name = f"{cls.__module__}.{cls.__qualname__}"
+        if class_name in _LOCK_TYPES:
+            reached.locks[id(value)] = value
+            return (b"lock",)
         if self._is_tolerant:
             try:
                 value.__reduce_ex__(4)
             except Exception:  # noqa: BLE001  # an open file, say: use its attributes instead
-                self._reached.hides_files = True
-                return _token, (kind.encode(), getattr(value, "__dict__", None))
-        return NotImplemented
+                reached.hides_files = True
+                return class_name.encode(), getattr(value, "__dict__", None)
+        return None
 
 
 @functools.cache
 def _process_start_time() -> float:
     """Return the start time of this process, in seconds since boot."""
-    words = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
-    return int(words[_STAT_START_TIME]) / os.sysconf("SC_CLK_TCK")
+    fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
+    return int(fields[_STAT_START_TIME]) / os.sysconf("SC_CLK_TCK")
 
 
 def _is_clock_reading(value: Any) -> bool:
@@ -382,36 +431,36 @@ def _is_clock_reading(value: Any) -> bool:
     age = time.clock_gettime(time.CLOCK_BOOTTIME) - _process_start_time()
     if type(value) is datetime:
         return 0 <= (datetime.now(value.tzinfo) - value).total_seconds() <= age
-    has_fraction = not value.is_integer()  # a whole number was probably typed by the user
-    return has_fraction and any(
-        0 <= clock() - value <= age for clock in (time.time, time.monotonic)
-    )
+    if value.is_integer():  # a whole number was probably typed by the user
+        return False
+    return any(0 <= clock() - value <= age for clock in (time.time, time.monotonic))
 
 
-def _is_shared(value: Any) -> bool:
+def _is_shared_memory(value: Any) -> bool:
     """Whether other processes see writes to *value*, as with a shared array, queue or mmap."""
     while type(value).__name__ == "ndarray" and value.base is not None:
         value = value.base
-    value = value.obj if isinstance(value, memoryview) else value
+    if isinstance(value, memoryview):
+        value = value.obj
     if type(value).__name__ == "memmap":
         return bool(value.flags.writeable)
     module = type(value).__module__
-    is_multiprocessing = module.startswith("multiprocessing.") and not module.endswith(
-        ".synchronize"
-    )
-    return is_multiprocessing or "_wrapper" in getattr(value, "__dict__", ())  # a RawArray
+    if module.startswith("multiprocessing.") and not module.endswith(".synchronize"):
+        return True
+    return "_wrapper" in getattr(value, "__dict__", ())  # a RawArray
 
 
-def _attributes(value: Any) -> dict[str, Any]:
+def _instance_attributes(value: Any) -> dict[str, Any]:
     """Return the attributes of an instance of a user's class, if they are its whole state."""
     if not is_users(type(value).__module__):
         return {}
     try:
-        constructor, arguments, state, *others = value.__reduce_ex__(2)
+        constructor, arguments, state, *other_state = value.__reduce_ex__(2)
     except Exception:  # noqa: BLE001  # the class forbids copying, or reduces differently
         return {}
-    is_plain = constructor is copyreg.__newobj__ and arguments == (type(value),)  # type: ignore[attr-defined]
-    return state if is_plain and type(state) is dict and not any(others) else {}
+    if constructor is not copyreg.__newobj__ or arguments != (type(value),):  # type: ignore[attr-defined]
+        return {}
+    return state if type(state) is dict and not any(other_state) else {}
 
 
 def _token(*_: Any) -> None:
@@ -422,15 +471,17 @@ def _key_of_array(array: Any) -> bytes:
     # SHA-256 is hardware-accelerated on most processors.
     key = sha256(repr((array.dtype.descr, array.shape)).encode())
     if array.nbytes:
-        whole = array if array.flags.c_contiguous else array.copy()
-        key.update(whole.reshape(-1).view("u1").data)
+        contiguous = array if array.flags.c_contiguous else array.copy()
+        key.update(contiguous.reshape(-1).view("u1").data)
     return key.digest()
 
 
 @functools.cache
 def is_users(module: str | None) -> bool:
     """Whether *module* names the script, a notebook, or one of the user's own modules."""
-    return module in ("__main__", "__mp_main__") or users_file(sys.modules.get(module or "")) != ""
+    if module in ("__main__", "__mp_main__"):
+        return True
+    return bool(users_file(sys.modules.get(module or "")))
 
 
 def is_importable(module: str) -> bool:
@@ -447,23 +498,26 @@ def _package_key(package: str) -> bytes:
     """
     module = sys.modules.get(package)
     path = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", [])), "")
-    folder = Path(path).parent.parent if hasattr(module, "__path__") else Path(path).parent
-    record_line = re.compile(rb"^%b(\.py|/[^.,]+.*)," % re.escape(package).encode(), re.MULTILINE)
-    records = sorted(folder.glob("*.dist-info/RECORD"), key=lambda path: package not in str(path))
+    site_packages = Path(path).parent.parent if hasattr(module, "__path__") else Path(path).parent
+    # Matches a line of a RECORD that lists "package.py" or a file in "package/".
+    line_pattern = re.compile(rb"^%b(\.py|/[^.,]+.*)," % re.escape(package).encode(), re.MULTILINE)
+    records = list(site_packages.glob("*.dist-info/RECORD"))
+    records.sort(key=lambda record: package not in str(record))  # the likely ones first
     for record in records:
-        if record_line.search(text := record.read_bytes()):
-            return digest(text)
+        content = record.read_bytes()
+        if line_pattern.search(content):
+            return digest(content)
     return digest(Path(path).read_bytes()) if os.path.isfile(path) else b""
 
 
 def _code_of_script() -> types.CodeType | None:
     """Return the code object of the running script; None in a notebook."""
     frame = sys._current_frames().get(threading.main_thread().ident or 0)
-    while frame is not None and (
-        frame.f_globals is not vars(sys.modules["__main__"]) or frame.f_code.co_name != "<module>"
-    ):
+    while frame is not None:
+        if frame.f_globals is vars(sys.modules["__main__"]) and frame.f_code.co_name == "<module>":
+            return frame.f_code
         frame = frame.f_back
-    return frame and frame.f_code
+    return None
 
 
 def _cell_value(cell: Any) -> Any:
@@ -477,14 +531,12 @@ def _cell_value(cell: Any) -> Any:
 def _code_key(code: types.CodeType) -> bytes:
     """Return the key of compiled code, ignoring line numbers, file name and docstrings."""
     constants = list(code.co_consts)
-    if (
-        constants and type(constants[0]) is str and code.co_flags & _CO_NEWLOCALS
-    ):  # a function's docstring
-        constants[0] = None
-    texts = map(_constant_text, constants)
+    is_function = code.co_flags & _CO_NEWLOCALS
+    if is_function and constants and type(constants[0]) is str:
+        constants[0] = None  # the docstring
     names = repr((code.co_names, code.co_varnames, code.co_freevars, code.co_flags)).encode()
-    table = getattr(code, "co_exceptiontable", b"")
-    return digest(code.co_code, names, table, *texts)
+    exception_table = getattr(code, "co_exceptiontable", b"")
+    return digest(code.co_code, names, exception_table, *map(_constant_text, constants))
 
 
 def _constant_text(constant: Any) -> bytes:
@@ -495,28 +547,45 @@ def _constant_text(constant: Any) -> bytes:
     return text_of(constant)
 
 
-_GLOBAL_OPERATIONS = {"LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "IMPORT_NAME"}
+class _NamesUsed(NamedTuple):
+    global_names: frozenset[str]
+    """Global variables and imported modules."""
+    all_names: frozenset[str]
+    """Those, and attributes too."""
 
 
 @functools.cache
-def _names_used(code: types.CodeType) -> tuple[frozenset[str], frozenset[str]]:
-    """Return the globals and modules that *code* uses, and the set of all names that it uses.
+def _names_used(code: types.CodeType) -> _NamesUsed:
+    """Return the names that *code* and the functions nested in it use.
 
     If the code calls ``getattr``, its string constants count as names too.  A name that a script
     merely defines does not count as used.
     """
-    instructions = [*dis.get_instructions(code)]
-    used = {op.argval for op in instructions if op.opname in _GLOBAL_OPERATIONS}
-    named = [op for op in instructions if op.opcode in dis.hasname]
-    others = {op.argval for op in named if op.opname != "STORE_NAME"}
-    if "getattr" in others:
-        others.update(_strings_in(code.co_consts))
+    global_names: set[str] = set()
+    all_names: set[str] = set()
+    for instruction in dis.get_instructions(code):
+        if instruction.opname in _GLOBAL_OPERATIONS:
+            global_names.add(instruction.argval)
+        if instruction.opcode in dis.hasname and instruction.opname != "STORE_NAME":
+            all_names.add(instruction.argval)
+    if "getattr" in all_names:
+        all_names.update(_strings_in(code.co_consts))
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            inner, names = _names_used(constant)
-            used |= inner
-            others |= names
-    return frozenset(used), frozenset(others)
+            nested = _names_used(constant)
+            global_names |= nested.global_names
+            all_names |= nested.all_names
+    return _NamesUsed(frozenset(global_names), frozenset(all_names))
+
+
+def _names_mentioned(script: types.CodeType, modules: Iterable[types.ModuleType]) -> set[str]:
+    """Return every name that the *script* or a function of these *modules* uses."""
+    names = set(_names_used(script).all_names)
+    for module in modules:
+        for value in list(vars(module).values()):
+            if isinstance(value, types.FunctionType):
+                names |= _names_used(value.__code__).all_names
+    return names
 
 
 def _strings_in(constants: Iterable[Any]) -> Iterator[str]:
