@@ -266,17 +266,7 @@ class Emulator:
         workunit = create_workunit(
             identifier, f"{self.batch}_{call.sequence}", self.now(), batch=self.batch, **columns
         )
-        details = WorkunitDetails(
-            sequence=call.sequence,
-            slave=call.slave,
-            bundle=call.bundle,
-            offset=call.offset,
-            size=call.size,
-            crc32=call.crc32,
-            memory=limits.memory,
-            disk=limits.disk,
-            fpops=limits.fpops,
-        )
+        details = WorkunitDetails.from_call(call, limits)
         job = self._jobs[identifier] = StoredJob(workunit, (), details, {})
         self.tally.total += 1
         self.settle(job)

@@ -18,7 +18,9 @@ from itertools import count, starmap
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, DirectoryDamaged
+from pyboinc.jobdir.spool_and_journal import SpooledCall
 from pyboinc.project import (
     AssimilateState,
     Outcome,
@@ -49,6 +51,20 @@ class WorkunitDetails:
     memory: float
     disk: float
     fpops: float
+
+    @classmethod
+    def from_call(cls, call: SpooledCall, limits: Limits) -> WorkunitDetails:
+        return cls(
+            sequence=call.sequence,
+            slave=call.slave,
+            bundle=call.bundle,
+            offset=call.offset,
+            size=call.size,
+            crc32=call.crc32,
+            memory=limits.memory,
+            disk=limits.disk,
+            fpops=limits.fpops,
+        )
 
 
 class StoredCall(NamedTuple):
@@ -112,6 +128,10 @@ class Tally:
     done: int = 0
     failed: int = 0
     retries: int = 0
+
+    @property
+    def unfinished(self) -> int:
+        return self.total - self.done - self.failed
 
 
 _WORKUNIT_COLUMNS = [field.name for field in fields(Workunit)]

@@ -247,9 +247,9 @@ def _was_killed(master_exit: MasterExit, faults: FaultPlan) -> bool:
 
 def _master_flags(faults: FaultPlan) -> list[str]:
     """Return the master's flags.  ``master_killed`` is the only fault that it injects itself."""
-    master_faults: dict[FaultKind, float] = {
-        kind: p for kind, p in faults.probabilities.items() if kind is FaultKind.MASTER_KILLED
-    }
+    master_faults: dict[FaultKind, float] = {}
+    if FaultKind.MASTER_KILLED in faults.probabilities:
+        master_faults[FaultKind.MASTER_KILLED] = faults.probabilities[FaultKind.MASTER_KILLED]
     return [
         "--backend=simulated",
         f"--seed={faults.seed}",
@@ -271,13 +271,14 @@ def _describe_changed_call(
         difference = _describe_difference(project, expected, call)
         if difference is None:
             continue
-        why = (
-            "make_calls must make the same calls in every run: does it read the clock, random "
-            "numbers or the order of a set?"
-            if number < project.jobs_at_first_wait
-            else "calls that handle_result makes may depend on results, not on their order"
-        )
-        return f"call {number} is another than without faults: {difference}. {why}"
+        if number < project.jobs_at_first_wait:
+            advice = (
+                "make_calls must make the same calls in every run: does it read the clock, random "
+                "numbers or the order of a set?"
+            )
+        else:
+            advice = "calls that handle_result makes may depend on results, not on their order"
+        return f"call {number} is another than without faults: {difference}. {advice}"
     return None
 
 
@@ -302,18 +303,24 @@ def _temporary_modules(directory: Path) -> Iterator[None]:
     """
     names = {path.stem for path in directory.iterdir() if path.suffix == ".py" or path.is_dir()}
     names -= {"pyboinc", "pyboinc_simulator", *sys.stdlib_module_names}
-    path = list(sys.path)
-    hidden = _remove_modules(names)
+    original_path = list(sys.path)
+    original_modules = _remove_modules(names)
     try:
         yield
     finally:
         _remove_modules(names)
-        sys.modules.update(hidden)
-        sys.path[:] = path
+        sys.modules.update(original_modules)
+        sys.path[:] = original_path
 
 
 def _remove_modules(names: Set[str]) -> dict[str, ModuleType]:
     """Remove and return these modules from ``sys.modules``, except for installed packages."""
-    imported = [name for name in sys.modules if name.partition(".")[0] in names]
-    installed = [name for name in imported if "-packages" in str(sys.modules[name].__spec__)]
-    return {name: sys.modules.pop(name) for name in imported if name not in installed}
+    removed = {}
+    for name, module in list(sys.modules.items()):
+        if name.partition(".")[0] in names and not _is_installed(module):
+            removed[name] = sys.modules.pop(name)
+    return removed
+
+
+def _is_installed(module: ModuleType) -> bool:
+    return "-packages" in str(module.__spec__)  # site-packages or dist-packages

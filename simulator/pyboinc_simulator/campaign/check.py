@@ -77,9 +77,12 @@ class Case:
     kill_steps: tuple[int, ...] = ()
 
     def flags(self) -> list[str]:
-        kills = ["--master-crashes", str(self.kills)] if self.kills else []
-        steps = [word for number in self.kill_steps for word in ("--crash-at", str(number))]
-        return ["--seed", str(self.seed), *kills, *steps]
+        flags = ["--seed", str(self.seed)]
+        if self.kills:
+            flags += ["--master-crashes", str(self.kills)]
+        for step in self.kill_steps:
+            flags += ["--crash-at", str(step)]
+        return flags
 
     @property
     def master_starts(self) -> int:
@@ -154,7 +157,7 @@ class Options:
     processes: int = 1
 
     def __post_init__(self) -> None:
-        read_source(self.program)
+        read_source(self.program)  # raises if the program can't be read
         faults = self.settings.fault_plan(self.seed)
         if FaultKind.DISK_FULL in faults.kinds:
             raise ConfigurationError(
@@ -171,10 +174,13 @@ class Options:
         return Program(self.program.absolute(), self.arguments, flags)
 
     def repeat_command(self, case: Case) -> str:
-        rest = ["--", *self.arguments] if self.arguments else []
-        hosts = [word for text in self.hosts for word in ("--hosts", text)]
-        words = str(self.program), *hosts, *self.flags, *case.flags(), *rest
-        return shell_quote("pyboinc", "simulate", *words)
+        words = ["pyboinc", "simulate", str(self.program)]
+        for hosts in self.hosts:
+            words += ["--hosts", hosts]
+        words += [*self.flags, *case.flags()]
+        if self.arguments:
+            words += ["--", *self.arguments]
+        return shell_quote(*words)
 
 
 def make_campaign(options: Options) -> Campaign:
@@ -310,9 +316,13 @@ def settings_for(program: Path, flags: Sequence[str]) -> Settings:
 
 def summarise_run(run: Run) -> str:
     """Describe a run in a few words: jobs, retries, days and kills."""
-    jobs, retries = pluralize(len(run.calls), "job"), pluralize(run.retries, "retry", "retries")
-    failed = f", {run.failed} failed" if run.failed else ""
-    times = len(run.master_exits) - 1
-    kills = f", killed {'once' if times == 1 else f'{times} times'}" if times else ""
+    phrases = [pluralize(len(run.calls), "job")]
+    if run.failed:
+        phrases.append(f"{run.failed} failed")
+    phrases.append(pluralize(run.retries, "retry", "retries"))
     days = format_value(round(run.time / DAY, 1))
-    return f"{jobs}{failed}, {retries}, {days} day{'s' * (days != '1')}{kills}"
+    phrases.append("1 day" if days == "1" else f"{days} days")
+    kills = len(run.killed_before)
+    if kills:
+        phrases.append("killed once" if kills == 1 else f"killed {kills} times")
+    return ", ".join(phrases)

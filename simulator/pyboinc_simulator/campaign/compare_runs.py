@@ -16,10 +16,11 @@ import os
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from mimetypes import guess_type
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc.printed import excerpt, excerpt_line
 from pyboinc.slave.files_left import LOG_FILE_NAME
@@ -52,16 +53,18 @@ _LEFT_OUT_NOTE = (
 
 _PRINTED_OUTPUT = "what it printed"
 
-_NUMBER = re.compile(r"[-+]?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?", re.IGNORECASE)
+_NUMBER_PATTERN = re.compile(r"[-+]?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?", re.IGNORECASE)
 
 _ROUNDING_NOTE = (
     "only the last digits differ: a sum of fractions depends on the order in which results arrive; "
     "sort them before you add them up, or round what you print or write"
 )
 
-_USELESS_ADVICE = re.compile(
-    r"^  replay: .*\n| \(try it here: pyboinc replay .*?\)|^.*: pyboinc rerun .*(\nand then: .*)?",
-    re.M,
+_USELESS_ADVICE_PATTERN = re.compile(
+    r"^  replay: .*\n"
+    r"| \(try it here: pyboinc replay .*?\)"
+    r"|^.*: pyboinc rerun .*(\nand then: .*)?",
+    re.MULTILINE,
 )
 """Matches commands suggested on stderr that need the job directory, which a run deletes."""
 
@@ -123,10 +126,8 @@ def _compare_printed(comparison: Comparison, expected: str, actual: str, repeate
         return
     expected_lines, actual_lines = expected.splitlines(), actual.splitlines()
     varying = VaryingWords(expected_lines, repeated.splitlines(), ordered=True)
-    expected_masked, actual_masked = (
-        varying.leave_out(expected_lines),
-        varying.leave_out(actual_lines),
-    )
+    expected_masked = varying.leave_out(expected_lines)
+    actual_masked = varying.leave_out(actual_lines)
     # A match proves nothing if every line had words masked and no file was compared either.
     has_whole_line = any(line.strip() and LEFT_OUT not in line for line in expected_masked)
     is_conclusive = has_whole_line or bool(comparison.compared or comparison.differences)
@@ -150,19 +151,20 @@ def _compare_printed(comparison: Comparison, expected: str, actual: str, repeate
         differences.append(_LEFT_OUT_NOTE)
 
 
-def _differ_in_last_digits(lines: list[str], others: list[str]) -> bool:
+def _differ_in_last_digits(expected_lines: list[str], actual_lines: list[str]) -> bool:
     """Return whether two texts differ only by rounding errors in their numbers."""
-    first_text, second_text = "\n".join(lines), "\n".join(others)
-    if _NUMBER.sub("#", first_text) != _NUMBER.sub("#", second_text):
+    expected, actual = "\n".join(expected_lines), "\n".join(actual_lines)
+    if _NUMBER_PATTERN.sub("#", expected) != _NUMBER_PATTERN.sub("#", actual):
         return False
-    pairs = zip(_NUMBER.findall(first_text), _NUMBER.findall(second_text), strict=True)
+    pairs = zip(_NUMBER_PATTERN.findall(expected), _NUMBER_PATTERN.findall(actual), strict=True)
     return all(first == second or _is_close(first, second) for first, second in pairs)
 
 
 def _is_close(first: str, second: str) -> bool:
     """Return whether two numbers are equal up to rounding.  Two integers never qualify."""
-    close = math.isclose(float(first), float(second), rel_tol=1e-9, abs_tol=1e-12)
-    return close and not (first.isdigit() and second.isdigit())
+    if first.isdigit() and second.isdigit():
+        return False
+    return math.isclose(float(first), float(second), rel_tol=1e-9, abs_tol=1e-12)
 
 
 def _words_left_out(where: str, lines: Iterable[str]) -> Iterator[tuple[str, str]]:
@@ -173,22 +175,21 @@ def _words_left_out(where: str, lines: Iterable[str]) -> Iterator[tuple[str, str
 
 
 def _diff(expected: list[str], actual: list[str]) -> Iterator[str]:
-    lines = difflib.unified_diff(expected, actual, n=1, lineterm="")
-    for number, line in enumerate(lines):
-        if number >= 2 + MAX_LINES_SHOWN:
+    diff = difflib.unified_diff(expected, actual, n=1, lineterm="")
+    lines = islice(diff, 2, None)  # without the two header lines
+    for index, line in enumerate(lines):
+        if index == MAX_LINES_SHOWN:
             yield "..."
             return
-        if number >= 2:  # skip the two header lines
-            yield excerpt(line)
+        yield excerpt(line)
 
 
 # ---------------------------------------------------------------- written files
 
 
 def _compare_files(comparison: Comparison, fault_free: Run, run: Run, repeated: Run) -> None:
-    varying_names = {
-        _folder_and_suffix(name) for name in fault_free.files.keys() ^ repeated.files.keys()
-    }
+    names_in_one_run_only = fault_free.files.keys() ^ repeated.files.keys()
+    varying_names = {_folder_and_suffix(name) for name in names_in_one_run_only}
     for name in sorted({*fault_free.files, *run.files}):
         shown_name = excerpt_line(name)
         expected, actual = fault_free.files.get(name, REMOVED), run.files.get(name, REMOVED)
@@ -197,18 +198,19 @@ def _compare_files(comparison: Comparison, fault_free: Run, run: Run, repeated: 
         elif reason := _why_it_may_differ(name):
             comparison.not_compared[shown_name] = reason
         elif REMOVED not in (expected, actual):
-            files = expected, actual, repeated.files.get(name, REMOVED)
-            _compare_contents(comparison, shown_name, files)
+            versions = _FileVersions(expected, actual, repeated.files.get(name, REMOVED))
+            _compare_contents(comparison, shown_name, versions)
         elif _folder_and_suffix(name) in varying_names:
             comparison.not_compared[shown_name] = (
                 "a name that is another one in each run, also without faults"
             )
         else:
             comparison.compared.append(shown_name)
-            here, there = ("a", "none") if expected == REMOVED else ("no", "one")
-            comparison.differences.append(
-                f"there is {here} file {shown_name}, without faults there is {there}"
-            )
+            if expected == REMOVED:
+                difference = f"there is a file {shown_name}, without faults there is none"
+            else:
+                difference = f"there is no file {shown_name}, without faults there is one"
+            comparison.differences.append(difference)
 
 
 def _folder_and_suffix(name: str) -> tuple[str, str]:
@@ -225,21 +227,21 @@ def _why_it_may_differ(name: str) -> str | None:
     return None
 
 
-_Files = tuple[WrittenFile, WrittenFile, WrittenFile]
-"""The expected, actual and repeated versions of a file."""
+class _FileVersions(NamedTuple):
+    expected: WrittenFile
+    actual: WrittenFile
+    repeated: WrittenFile
 
 
-def _compare_contents(comparison: Comparison, name: str, files: _Files) -> None:
+def _compare_contents(comparison: Comparison, name: str, versions: _FileVersions) -> None:
     """Compare the differing versions of a file: by line if they are text, otherwise as bytes."""
-    expected_lines, actual_lines, repeated_lines = map(_lines_of_text, files)
+    expected_lines, actual_lines, repeated_lines = map(_lines_of_text, versions)
     if expected_lines is None or actual_lines is None or repeated_lines is None:
-        _compare_bytes(comparison, name, files)
+        _compare_bytes(comparison, name, versions)
         return
     varying = VaryingWords(expected_lines, repeated_lines, ordered=False)
-    expected_lines, actual_lines = (
-        varying.leave_out(expected_lines),
-        varying.leave_out(actual_lines),
-    )
+    expected_lines = varying.leave_out(expected_lines)
+    actual_lines = varying.leave_out(actual_lines)
     missing = Counter(expected_lines) - Counter(actual_lines)
     added = Counter(actual_lines) - Counter(expected_lines)
     if missing or added:
@@ -269,8 +271,8 @@ def _add_line_differences(
         comparison.has_grown_file = True
 
 
-def _compare_bytes(comparison: Comparison, name: str, files: _Files) -> None:
-    expected, actual, repeated = files
+def _compare_bytes(comparison: Comparison, name: str, versions: _FileVersions) -> None:
+    expected, actual, repeated = versions
     if expected != repeated:
         comparison.not_compared[name] = _VARIES_REASON
         return
@@ -289,15 +291,19 @@ def _compare_bytes(comparison: Comparison, name: str, files: _Files) -> None:
 
 def _lines_of_text(file: WrittenFile) -> list[str] | None:
     """Return the lines of a text file, or None if it is binary or too large."""
-    with suppress(UnicodeDecodeError):
-        return None if file.content is None else file.content.decode().splitlines()
-    return None
+    if file.content is None:
+        return None
+    try:
+        return file.content.decode().splitlines()
+    except UnicodeDecodeError:
+        return None
 
 
 def _sample_lines(sign: str, lines: Counter[str]) -> Iterator[str]:
     max_lines = MAX_LINES_SHOWN // 2
     for line, times in list(lines.items())[:max_lines]:
-        yield f"{sign}{excerpt_line(line)}" + f"  ({times} more)" * (times > 1)
+        repeats = f"  ({times} more)" if times > 1 else ""
+        yield f"{sign}{excerpt_line(line)}{repeats}"
     if len(lines) > max_lines:
         yield f"{sign} and {len(lines) - max_lines} other lines"
 
@@ -322,5 +328,5 @@ def _exit_text(code: int) -> str:
 
 def end_of_stderr(stderr: str) -> str:
     """Return the last lines of *stderr*, without advice that does not apply to a simulation."""
-    lines = _USELESS_ADVICE.sub("", stderr).rstrip().splitlines()
+    lines = _USELESS_ADVICE_PATTERN.sub("", stderr).rstrip().splitlines()
     return "\n".join(lines[-STDERR_LINES_SHOWN:])

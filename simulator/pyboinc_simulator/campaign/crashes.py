@@ -69,13 +69,14 @@ def _steps_of_first_start(steps: Sequence[StepCount]) -> list[StepCount]:
 def _steps_after_restart(steps: Sequence[StepCount]) -> list[StepCount]:
     """Return the kinds of steps that a master probably takes after a restart."""
     handlers_submit_jobs = any(count.step == "make jobs" and count.times > 1 for count in steps)
-    return [
-        count
-        for count in steps
-        if count.step not in _FIRST_START_STEPS
-        and "bundles" not in count.subject
-        and (handlers_submit_jobs or (count.step != "call" and count.subject != ".pyboinc/spool"))
-    ]
+    repeated_steps = []
+    for count in steps:
+        is_done_once = count.step in _FIRST_START_STEPS or "bundles" in count.subject
+        makes_call = count.step == "call" or count.subject == ".pyboinc/spool"
+        if is_done_once or (makes_call and not handlers_submit_jobs):
+            continue
+        repeated_steps.append(count)
+    return repeated_steps
 
 
 def downtime(seed: int, kill_index: int) -> float:

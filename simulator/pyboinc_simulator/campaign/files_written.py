@@ -27,6 +27,10 @@ MAX_KEPT_BYTES = 4 << 20
 MAX_UNPACKED_BYTES = 64 << 20
 """The size limit for unpacking, applied to both the file and its unpacked content."""
 
+_SQLITE_MAGIC = b"SQLite format 3\0"
+_ZIP_MAGIC = b"PK\3\4"
+_GZIP_MAGIC = b"\x1f\x8b"
+
 Stamps = Mapping[str, tuple[int, int]]
 """The size and modification time (ns) of each file, by name."""
 
@@ -70,16 +74,21 @@ def _find_files(directory: Path) -> Iterator[Path]:
     own_files = {directory.parent / name for name in ("stdout", "stderr")}
     for folder, subfolders, names in os.walk(directory.parent):
         if ".pyboinc" in subfolders:  # the job directory of the program, or of a pool
-            batches = known_batches(Path(folder))
-            for outcome_folder in (Path(folder, name) for name in OUTCOME_FOLDERS):
-                own_files.update(
-                    outcome_folder / name for name in names_of_outcomes(outcome_folder, batches)
-                )
+            own_files.update(_outcome_files(Path(folder)))
         subfolders[:] = [name for name in subfolders if name not in OWN_NAMES]
-        paths = (Path(folder, name) for name in names if name not in OWN_NAMES)
-        yield from (
-            path for path in paths if path not in own_files and not _is_sqlite_sidecar(path)
-        )
+        for name in names:
+            path = Path(folder, name)
+            is_own = name in OWN_NAMES or path in own_files
+            if not is_own and not _is_sqlite_sidecar(path):
+                yield path
+
+
+def _outcome_files(job_directory: Path) -> Iterator[Path]:
+    batches = known_batches(job_directory)
+    for folder_name in OUTCOME_FOLDERS:
+        folder = job_directory / folder_name
+        for name in names_of_outcomes(folder, batches):
+            yield folder / name
 
 
 def _is_sqlite_sidecar(path: Path) -> bool:
@@ -107,12 +116,12 @@ def _with_content(content: bytes) -> WrittenFile:
 def _unpack(data: bytes, path: Path) -> bytes:
     """Return the content of a SQLite, ZIP or gzip file; return any other *data* unchanged."""
     try:
-        if data.startswith(b"SQLite format 3\0"):
+        if data.startswith(_SQLITE_MAGIC):
             with closing(sqlite3.connect(path)) as database:
                 return "\n".join(database.iterdump()).encode("utf-8", "surrogateescape")
-        if data.startswith(b"PK\3\4"):
+        if data.startswith(_ZIP_MAGIC):
             return _unpack_archive(data)
-        if data.startswith(b"\x1f\x8b"):
+        if data.startswith(_GZIP_MAGIC):
             with gzip.open(BytesIO(data)) as file:
                 content = file.read(MAX_UNPACKED_BYTES + 1)
             return content if len(content) <= MAX_UNPACKED_BYTES else data

@@ -106,15 +106,13 @@ class ProgramJob:
         row = state.workunit.copy()
         row.id, row.name, row.priority = workunit.sequence, self.name, workunit.template.priority
         results = tuple(map(self._database_row, state.results))
-        call, limits = self.call, self.limits
-        spooled = call.sequence, call.slave, call.bundle, call.offset, call.size, call.crc32
-        details = WorkunitDetails(*spooled, limits.memory, limits.disk, limits.fpops)
-        executions = {
-            instance: replace(sent.end.execution, elapsed=sent.reported_at - sent.sent_at)
-            if results[instance].received_time is not None
-            else sent.end.execution
-            for instance, sent in self.sent_instances.items()
-        }
+        details = WorkunitDetails.from_call(self.call, self.limits)
+        executions = {}
+        for instance, sent in self.sent_instances.items():
+            execution = sent.end.execution
+            if results[instance].received_time is not None:
+                execution = replace(execution, elapsed=sent.reported_at - sent.sent_at)
+            executions[instance] = execution
         return StoredJob(row, results, details, executions)
 
     def _database_row(self, result_without_times: Result) -> Result:
@@ -156,17 +154,15 @@ class InstanceEnds:
         if FaultKind.CRASH in faults:
             signal = int(SIGSEGV if salt & 1 else SIGKILL)  # as in worker/slave_faults.py
             execution.signal, execution.stderr = 1, f"ended by signal {signal}\n"
-            return InstanceEnd(execution, faults, signal, None)
+            return InstanceEnd(execution, faults, exit_status=signal, label=None)
         if FaultKind.ERROR in faults:
             execution.stderr = f"RuntimeError: {INJECTED_ERROR_MESSAGE}\n"
-            return InstanceEnd(execution, faults, 1, None)
+            return InstanceEnd(execution, faults, exit_status=1, label=None)
         if not _UNREPORTED_FAULTS.isdisjoint(faults):
-            return InstanceEnd(execution, faults, 0, None)
-        distinct_job = (
-            job.distinct_job._replace(fault="wrong", salt=salt)
-            if FaultKind.WRONG in faults
-            else job.distinct_job
-        )
+            return InstanceEnd(execution, faults, label=None)
+        distinct_job = job.distinct_job
+        if FaultKind.WRONG in faults:
+            distinct_job = distinct_job._replace(fault="wrong", salt=salt)
         return self._run_slave(job, instance, distinct_job, InstanceEnd(execution, faults))
 
     def end_on_host(
@@ -192,15 +188,15 @@ class InstanceEnds:
         execution.signal, execution.stderr = int(slave_exit.by_signal), slave_exit.stderr
         if slave_exit.reached_time_limit:
             accompanying_faults = (kind for kind in faults if kind in ACCOMPANYING_KINDS)
-            return InstanceEnd(execution, (FaultKind.HANG, *accompanying_faults), 0, None)
+            return InstanceEnd(execution, (FaultKind.HANG, *accompanying_faults), label=None)
         if slave_exit.output_too_big or slave_exit.exit_status:
             self._note_error(job, instance, slave_exit.stderr)
             other_faults = tuple(kind for kind in faults if kind not in _OUTPUT_FAULTS)
             status, too_big = slave_exit.exit_status, slave_exit.output_too_big
-            return InstanceEnd(execution, other_faults, status, None, upload_failed=too_big)
+            return InstanceEnd(execution, other_faults, status, label=None, upload_failed=too_big)
         if FaultKind.GARBAGE in faults and self._garbage_is_oversized(job, instance):
             other_faults = tuple(kind for kind in faults if kind is not FaultKind.GARBAGE)
-            return InstanceEnd(execution, other_faults, 0, None, upload_failed=True)
+            return InstanceEnd(execution, other_faults, label=None, upload_failed=True)
         has_output = slave_exit.output_file is not None
         if FaultKind.GARBAGE in faults or FaultKind.LOST_UPLOAD in faults or not has_output:
             return end._replace(label=None)
@@ -226,10 +222,8 @@ class InstanceEnds:
         if distinct_job is job.distinct_job:
             return RIGHT_OUTPUT
         output = self._slaves.read_output(slave_exit)
-        right = self._slaves.run(job.distinct_job)
-        if right.output_file is not None and self.validator.same(
-            output, self._slaves.read_output(right)
-        ):
+        has_right_output = self._slaves.run(job.distinct_job).output_file is not None
+        if has_right_output and self.validator.same(output, self.output(job, RIGHT_OUTPUT)):
             return RIGHT_OUTPUT  # the fault found nothing to change, or changed too little
         for label, other in job.wrong_outputs.items():
             if self.validator.same(output, other):

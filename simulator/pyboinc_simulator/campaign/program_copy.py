@@ -43,8 +43,10 @@ class Program:
         for folder, subfolders, names in os.walk(self.path.parent):
             not_copied = _names_not_copied(folder, [*subfolders, *names])
             subfolders[:] = [name for name in subfolders if name not in not_copied]
-            for path in (os.path.join(folder, name) for name in names if name not in not_copied):
-                yield path, os.stat(path)
+            for name in names:
+                if name not in not_copied:
+                    path = os.path.join(folder, name)
+                    yield path, os.stat(path)
 
     def size(self) -> int:
         """Return the total size of :meth:`files` in bytes."""
@@ -61,10 +63,11 @@ class Program:
         packages_around = package_name_at(directory).removesuffix(directory.name).split(".")[:-1]
         parent = target.joinpath(*packages_around)
         self.copy_directory(parent / directory.name)
-        inits = (f"{'../' * number}__init__.py" for number in range(len(packages_around)))
-        needed = {name: directory.parent / name for name in inits}
-        needed = {**self._data_above(), **needed}
-        _copy_files(needed, parent)
+        files_above = self._data_above()
+        for levels_up in range(len(packages_around)):
+            name = "../" * levels_up + "__init__.py"
+            files_above[name] = directory.parent / name
+        _copy_files(files_above, parent)
         return (parent / directory.name).relative_to(target)
 
     def _find_data_files(self, start: Path) -> DataFiles:
@@ -83,28 +86,25 @@ class Program:
         current, original = Path.cwd(), self.path.parent.resolve()
         if current == original:
             return {}
-        arguments = [os.path.normpath(word.rpartition("=")[2]) for word in self.arguments]
-        relative = [name for name in arguments if not name.startswith((os.sep, os.pardir))]
-        files = {name: current / name for name in relative if (current / name).is_file()}
+        files = {}
+        for argument in self.arguments:
+            name = os.path.normpath(argument.rpartition("=")[2])  # also finds --data=NAME
+            if not name.startswith((os.sep, os.pardir)) and (current / name).is_file():
+                files[name] = current / name
         if not is_shared_folder(str(current)):
-            named = self._find_data_files(current).files_read()
-            files |= {
-                name: path for name, path in named.items() if not path.is_relative_to(original)
-            }
+            for name, path in self._find_data_files(current).files_read().items():
+                if not path.is_relative_to(original):
+                    files[name] = path
         return {name: path for name, path in files.items() if not (original / name).exists()}
 
     def _data_above(self) -> dict[str, Path]:
         """Return the files in the parent folder that the program names, such as ``../data.csv``."""
-        data = self._find_data_files(self.path.parent)
-        data_files = {
-            os.path.normpath(name): path for name, path in data.files_read_outside().items()
-        }
-        parent_prefix = os.path.join(os.pardir, "")
-        return {
-            name.removeprefix(parent_prefix): path
-            for name, path in data_files.items()
-            if name.startswith(parent_prefix) and not name.startswith(parent_prefix * 2)
-        }
+        files = {}
+        for name, path in self._find_data_files(self.path.parent).files_read_outside().items():
+            first_part, _, rest = os.path.normpath(name).partition(os.sep)
+            if first_part == os.pardir and rest and not rest.startswith(os.pardir + os.sep):
+                files[rest] = path
+        return files
 
     def copy_directory(self, target: Path) -> None:
         """Copy the program's directory to *target*, excluding PyBOINC's own files.
@@ -142,23 +142,29 @@ def copy_program_files(
 def _make_writable(target: Path) -> None:
     """Give the owner write access to *target*, recursively."""
     target.chmod(target.stat().st_mode | 0o700)
-    for folder, subfolders, names in os.walk(target):
-        for path in (Path(folder, name) for name in (*subfolders, *names)):
-            if not path.is_symlink():
-                path.chmod(path.stat().st_mode | (0o700 if path.is_dir() else 0o600))
+    for path in _paths_below(target):
+        if not path.is_symlink():
+            owner_access = 0o700 if path.is_dir() else 0o600
+            path.chmod(path.stat().st_mode | owner_access)
 
 
 def _redirect_links(original: Path, copy: Path) -> None:
     """Retarget the symlinks in *copy*: links into *original* now point into *copy*."""
     root = os.path.realpath(original)
-    for folder, subfolders, names in os.walk(copy):
-        for path in (Path(folder, name) for name in (*subfolders, *names)):
-            if path.is_symlink():
-                target = os.path.realpath(original / path.relative_to(copy))
-                if target.startswith(os.path.join(root, "")):
-                    target = os.path.relpath(copy / os.path.relpath(target, root), folder)
-                path.unlink()
-                path.symlink_to(target)
+    for link in filter(Path.is_symlink, _paths_below(copy)):
+        target = os.path.realpath(original / link.relative_to(copy))
+        if target.startswith(os.path.join(root, "")):
+            target_in_copy = copy / os.path.relpath(target, root)
+            target = os.path.relpath(target_in_copy, link.parent)
+        link.unlink()
+        link.symlink_to(target)
+
+
+def _paths_below(directory: Path) -> Iterator[Path]:
+    """Yield everything in *directory*, each folder before its contents; links are not followed."""
+    for folder, subfolders, names in os.walk(directory):
+        for name in (*subfolders, *names):
+            yield Path(folder, name)
 
 
 def link_if_large(source: str, target: str) -> None:

@@ -23,7 +23,11 @@ MEMORY_DIRECTORY = Path("/dev/shm")
 MIN_FREE_MEMORY_BYTES = 1 << 30
 """The free space required to use :data:`MEMORY_DIRECTORY`."""
 
-_NAME_PREFIX, _LOCK_NAME = "pyboinc-simulate-", "lock"
+_COPIES_THAT_MUST_FIT_IN_MEMORY = 50
+
+_NAME_PREFIX = "pyboinc-simulate-"
+_UNLOCKED_NAME_PREFIX = "pyboinc-simulate."
+_LOCK_NAME = "lock"
 
 
 class ScratchDirectory:
@@ -36,9 +40,10 @@ class ScratchDirectory:
         parent = _choose_parent(size)
         remove_abandoned(parent)
         # Lock it before giving it its final name, or another command could remove it as abandoned.
-        new_directory = Path(tempfile.mkdtemp(prefix=f"{_NAME_PREFIX[:-1]}.", dir=parent)).resolve()
+        new_directory = Path(tempfile.mkdtemp(prefix=_UNLOCKED_NAME_PREFIX, dir=parent)).resolve()
         self._lock = take_lock(new_directory / _LOCK_NAME)
-        self.path = new_directory.with_name(_NAME_PREFIX + new_directory.name[len(_NAME_PREFIX) :])
+        random_part = new_directory.name.removeprefix(_UNLOCKED_NAME_PREFIX)
+        self.path = new_directory.with_name(_NAME_PREFIX + random_part)
         new_directory.rename(self.path)
 
     def close(self) -> None:
@@ -52,7 +57,8 @@ class ScratchDirectory:
 
 def _choose_parent(size: int) -> Path:
     may_use_memory = "TMPDIR" not in os.environ and os.access(MEMORY_DIRECTORY, os.W_OK)
-    if may_use_memory and _free_bytes(MEMORY_DIRECTORY) > max(MIN_FREE_MEMORY_BYTES, 50 * size):
+    needed_memory = max(MIN_FREE_MEMORY_BYTES, _COPIES_THAT_MUST_FIT_IN_MEMORY * size)
+    if may_use_memory and _free_bytes(MEMORY_DIRECTORY) > needed_memory:
         return MEMORY_DIRECTORY
     directory = Path(tempfile.gettempdir())
     free = _free_bytes(directory)

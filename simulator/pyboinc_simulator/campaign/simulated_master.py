@@ -46,7 +46,11 @@ _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS
 END_STEP = "end"
 """The final step, taken after the program finishes and before its process exits."""
 
-_NUMBERS_AND_DIGESTS = re.compile(r"[0-9]+_[0-9]+(?=\.(out|error)|$)|[0-9a-f]{64}|^[0-9]+$")
+_JOB_SPECIFIC_PATTERN = re.compile(
+    r"[0-9]+_[0-9]+(?=\.(out|error)|$)"  # a job's name
+    r"|[0-9a-f]{64}"  # an archive's digest
+    r"|^[0-9]+$"  # a call's number
+)
 """Matches the job-specific parts of names, which are masked so that similar steps count as one."""
 
 
@@ -72,7 +76,7 @@ class Steps:
                 f"the program works in another job directory than its own ({path}), which a "
                 "simulation must not touch; let it leave out directory=... when it is simulated"
             )
-        self._step_counts[step, _NUMBERS_AND_DIGESTS.sub("*", subject)] += 1
+        self._step_counts[step, _JOB_SPECIFIC_PATTERN.sub("*", subject)] += 1
         self._step_number += 1
         if self._kill_point is not None:
             if _matches_patterns(self._kill_point, step, subject):
@@ -99,9 +103,8 @@ class Steps:
 
 
 def _matches_patterns(kill_point: KillPoint, step: str, subject: str) -> bool:
-    return fnmatchcase(step, kill_point.get("step", "*")) and fnmatchcase(
-        subject, kill_point.get("subject", "*")
-    )
+    step_pattern, subject_pattern = kill_point.get("step", "*"), kill_point.get("subject", "*")
+    return fnmatchcase(step, step_pattern) and fnmatchcase(subject, subject_pattern)
 
 
 def _count_calls() -> None:
@@ -162,14 +165,15 @@ def serve(orders: Channel) -> tuple[dict[str, Any], Channel] | None:
         order, descriptors = orders.wait_for_message_with(3)
         if order is None:
             return None
-        process = os.fork()
-        if not process:
+        pid = os.fork()
+        if pid == 0:
             orders.close()
             return order, _become_master(order, descriptors)
         for descriptor in descriptors:
             os.close(descriptor)
-        orders.send(process)
-        orders.send(os.waitstatus_to_exitcode(os.waitpid(process, 0)[1]))
+        orders.send(pid)
+        _, wait_status = os.waitpid(pid, 0)
+        orders.send(os.waitstatus_to_exitcode(wait_status))
 
 
 def _become_master(order: dict[str, Any], descriptors: list[int]) -> Channel:

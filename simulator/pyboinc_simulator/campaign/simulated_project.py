@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from dataclasses import asdict
 from itertools import count
 from pathlib import Path
@@ -29,7 +30,7 @@ from pyboinc.errors import BackendError, PyboincError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.draws import uniforms
 from pyboinc.jobdir import ownership
-from pyboinc.jobdir.spool_and_journal import read_calls, read_input
+from pyboinc.jobdir.spool_and_journal import SpooledCall, read_calls, read_input
 from pyboinc.worker.channel import Channel
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc_simulator.campaign.instance_ends import InstanceEnds, ProgramJob, SentInstance
@@ -110,7 +111,7 @@ class Project:
 
     @property
     def _has_unfinished_jobs(self) -> bool:
-        return any(_unfinished(tally) > 0 for tally in self._tallies.values())
+        return any(tally.unfinished > 0 for tally in self._tallies.values())
 
     def add_to_trace(self, text: str) -> None:
         """Append *text* to the trace, prefixed with the virtual time in seconds."""
@@ -119,7 +120,7 @@ class Project:
     @property
     def has_functions(self) -> bool:
         """Whether the jobs come from a ``pyboinc.Executor``."""
-        return any(job.call.slave.endswith(FUNCTION_SUFFIX) for job in self.jobs[:1])
+        return bool(self.jobs) and self.jobs[0].call.slave.endswith(FUNCTION_SUFFIX)
 
     @property
     def retries(self) -> int:
@@ -153,7 +154,7 @@ class Project:
                 master.send({"refused": str(error), "kind": type(error).__name__})
                 continue
             tally = self._tallies[self._batch]
-            queued, running = _unfinished(tally), 0
+            queued, running = tally.unfinished, 0
             counts = [tally.total, queued, running, tally.done, tally.failed, tally.retries]
             errors = self._instance_ends.first_errors.take()
             master.send({"answer": answer, "counts": counts, "errors": errors})
@@ -178,48 +179,43 @@ class Project:
 
     def _submit(
         self,
-        first: int,
-        last: int,
+        start: int,
+        stop: int,
         position: int,
         limits: dict[str, Any],
         preload: list[str],
         modules: list[str],
     ) -> None:
+        """Create jobs for the calls with start <= sequence < stop, at *position* in the spool."""
         self._instance_ends.validator.add(modules)
         self._slaves.boot(preload)
-        log = ReadOnlyLog(self._directory / ".pyboinc" / "spool")
-        common_limits = Limits(**limits)
+        batch_limits = Limits(**limits)
         jobs = []
-        try:
-            for call in read_calls(log, position, first, last):
-                job_limits = common_limits.replace(**call.limits) if call.limits else common_limits
+        with closing(ReadOnlyLog(self._directory / ".pyboinc" / "spool")) as spool:
+            for call in read_calls(spool, position, start, stop):
+                job_limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
                 earlier_job = self._current_jobs.get((self._batch, call.sequence))
-                if earlier_job is not None and (
-                    earlier_job.finished or earlier_job.limits == job_limits
-                ):
+                if earlier_job and (earlier_job.finished or earlier_job.limits == job_limits):
                     continue
                 check_quorum(job_limits.quorum, self._number_of_hosts)
-                data = read_input(log, call.sequence, call.offset, call.size, call.crc32)
-                archive = self._keep_archive(self._newer_archives.get(call.bundle, call.bundle))
-                distinct_job = DistinctJob(
-                    archive,
-                    call.slave,
-                    data,
-                    job_limits.delay_bound,
-                    job_limits.memory,
-                    job_limits.disk,
-                )
-                self._slaves.start(distinct_job)
+                distinct_job = self._start_slave(spool, call, job_limits)
                 jobs.append(ProgramJob(self._batch, call, distinct_job, job_limits))
-                if earlier_job is not None:
-                    self._replace(earlier_job)
-        finally:
-            log.close()
+                if earlier_job:
+                    self._discard(earlier_job)
         # Creating a job may wait for its script to finish, so all scripts were started first.
         for job in jobs:
             self._create(job)
 
-    def _replace(self, job: ProgramJob) -> None:
+    def _start_slave(self, spool: ReadOnlyLog, call: SpooledCall, limits: Limits) -> DistinctJob:
+        """Start computing *call*, with a copy of its code archive that all runs share."""
+        data = read_input(spool, call.sequence, call.offset, call.size, call.crc32)
+        digest = self._newer_archives.get(call.bundle, call.bundle)
+        archive = self._slaves.keep_archive(self._directory / f".pyboinc/bundles/{digest}.zip")
+        job = DistinctJob(archive, call.slave, data, limits.delay_bound, limits.memory, limits.disk)
+        self._slaves.start(job)
+        return job
+
+    def _discard(self, job: ProgramJob) -> None:
         """Cancel a job that is about to be recreated with different limits."""
         job.finished = job.failed = True
         self._tallies[job.batch].total -= 1
@@ -232,11 +228,6 @@ class Project:
         self._tallies[job.batch].total += 1
         job.workunit = self.world.create_job(number, JobTemplate.from_limits(job.limits))
 
-    def _keep_archive(self, digest: str) -> str:
-        """Copy a code archive to the cache shared by all runs, and return its path there."""
-        path = self._directory / ".pyboinc" / "bundles" / f"{digest}.zip"
-        return self._slaves.keep_archive(path)
-
     # Instances and outcomes.
 
     def _decide_end(self, workunit: Job, instance: int, record: HostRecord) -> EndOnHost:
@@ -246,8 +237,10 @@ class Project:
             self._tallies[job.batch].retries += 1
         end = self._instance_ends.draw(job, instance)
         job.sent_instances[instance] = SentInstance(host, end, self.world.now)
-        status = f" exit status {end.exit_status}" if end.exit_status else ""
-        self.add_to_trace(" ".join([f"sent {job.name}_{instance} to {host}", *end.faults]) + status)
+        words = [f"sent {job.name}_{instance} to {host}", *end.faults]
+        if end.exit_status:
+            words.append(f"exit status {end.exit_status}")
+        self.add_to_trace(" ".join(words))
         return self._instance_ends.end_on_host(job, instance, end, workunit.flops / record.flops)
 
     def _record_report(
@@ -267,7 +260,7 @@ class Project:
         tally = self._tallies[self._batch]
         if not self.jobs_at_first_wait:
             self.jobs_at_first_wait = tally.total
-        unfinished = _unfinished(tally)
+        unfinished = tally.unfinished
         if not unfinished:
             return
         outcomes = self.world.run_until_outcome()
@@ -286,11 +279,10 @@ class Project:
     def pass_time(self, seconds: float) -> None:
         """Advance virtual time by up to *seconds*, delivering outcomes as they arrive."""
         end = self.world.now + seconds
-        while (
-            self._has_unfinished_jobs
-            and self.world.now < end
-            and (outcomes := self.world.run_until_outcome(end))
-        ):
+        while self._has_unfinished_jobs and self.world.now < end:
+            outcomes = self.world.run_until_outcome(end)
+            if not outcomes:
+                return
             self._deliver(outcomes)
 
     def _deliver(self, outcomes: Sequence[JobOutcome]) -> None:
@@ -303,11 +295,12 @@ class Project:
                 self._change_tally(job, -1)
             job.finished, job.failed = True, instance is None
             self._change_tally(job, +1)
-            self.add_to_trace(f"decided {job.name} {'given up' if job.failed else instance}")
             if instance is None:
+                self.add_to_trace(f"decided {job.name} given up")
                 data = failure_to_bytes(failure_of(job.database_rows()))
                 disk.publish(self._directory / "new" / f"{job.name}.error", data)
             else:
+                self.add_to_trace(f"decided {job.name} {instance}")
                 label = job.sent_instances[instance].end.label or ""
                 job.is_wrong = label != RIGHT_OUTPUT
                 data = self._instance_ends.output(job, label)
@@ -333,19 +326,15 @@ class Project:
             self.world.reissue(job.workunit)
 
     def _has_outcome_file(self, job: ProgramJob) -> bool:
-        name = f"{job.name}.{'error' if job.failed else 'out'}"
+        name = f"{job.name}.error" if job.failed else f"{job.name}.out"
         return any((self._directory / place / name).exists() for place in ("new", "old"))
 
     def _cancel(self, sequences: Sequence[int] | None = None) -> int:
         """Cancel the unfinished jobs among *sequences* (default: all) and return their number."""
-        wanted_sequences = None if sequences is None else set(sequences)
-        unfinished = [
-            job
-            for job in self.jobs
-            if job.batch == self._batch
-            and not job.finished
-            and (wanted_sequences is None or job.call.sequence in wanted_sequences)
-        ]
+        unfinished = [job for job in self.jobs if job.batch == self._batch and not job.finished]
+        if sequences is not None:
+            wanted_sequences = set(sequences)
+            unfinished = [job for job in unfinished if job.call.sequence in wanted_sequences]
         for job in unfinished:
             self.world.cancel(job.workunit)
         return len(unfinished)
@@ -374,18 +363,11 @@ class Project:
 
     def _describe_retried(self) -> list[tuple[str, list[dict[str, Any]]]]:
         """Describe the jobs that have not failed, but had an instance that went wrong."""
-        attempts_by_job = [
-            (job.name, self._describe_attempts(job))
-            for job in self.jobs
-            if job.batch == self._batch and not job.failed
-        ]
-        return [
-            (name, attempts_made)
-            for name, attempts_made in attempts_by_job
-            if any(attempt["outcome"] not in _GOOD_OUTCOMES for attempt in attempts_made)
-        ]
-
-
-def _unfinished(tally: Tally) -> int:
-    """Return how many jobs have no outcome."""
-    return tally.total - tally.done - tally.failed
+        retried = []
+        for job in self.jobs:
+            if job.batch != self._batch or job.failed:
+                continue
+            attempts = self._describe_attempts(job)
+            if any(attempt["outcome"] not in _GOOD_OUTCOMES for attempt in attempts):
+                retried.append((job.name, attempts))
+        return retried

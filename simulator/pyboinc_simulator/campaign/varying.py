@@ -16,7 +16,7 @@ LEFT_OUT = "..."
 
 Lines = Sequence[str]
 
-_WORD = re.compile(r"[^\s,;|]+")
+_WORD_PATTERN = re.compile(r"[^\s,;|]+")
 
 
 class VaryingWords:
@@ -29,7 +29,7 @@ class VaryingWords:
         self._ordered = ordered
         self._positions: set[tuple[Hashable, int]] = set()
         for number, (line, other) in enumerate(zip_longest(fault_free, repeated, fillvalue="")):
-            words = zip_longest(_WORD.findall(line), _WORD.findall(other))
+            words = zip_longest(_WORD_PATTERN.findall(line), _WORD_PATTERN.findall(other))
             varying = [
                 position for position, (first, second) in enumerate(words) if first != second
             ]
@@ -51,18 +51,20 @@ class VaryingWords:
 
     def _leave_out_of_line(self, line_key: Hashable, line: str) -> str:
         positions = count()
-        return _WORD.sub(
-            lambda word: LEFT_OUT if (line_key, next(positions)) in self._positions else word[0],
-            line,
-        )
+
+        def mask_if_varying(word: re.Match[str]) -> str:
+            is_varying = (line_key, next(positions)) in self._positions
+            return LEFT_OUT if is_varying else word.group()
+
+        return _WORD_PATTERN.sub(mask_if_varying, line)
 
 
 def _row_pattern(line: str) -> Hashable:
     """Return a key shared by the rows of a table: the line's words, with numbers replaced by 0."""
-    words = _WORD.findall(line)
+    words = _WORD_PATTERN.findall(line)
     return tuple(0 if any(map(str.isdigit, word)) else word for word in words)
 
 
 def is_left_out_entirely(line: str) -> bool:
     """Return whether every word of *line* is masked."""
-    return all(word == LEFT_OUT for word in _WORD.findall(line))
+    return all(word == LEFT_OUT for word in _WORD_PATTERN.findall(line))

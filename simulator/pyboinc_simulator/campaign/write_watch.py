@@ -38,7 +38,9 @@ class WriteWatch:
         sys.addaudithook(self._on_event)
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event not in _PATH_ARGUMENTS or (event == "open" and not _is_for_writing(arguments[2])):
+        if event not in _PATH_ARGUMENTS:
+            return
+        if event == "open" and not _is_for_writing(flags=arguments[2]):
             return
         path = arguments[_PATH_ARGUMENTS[event]]
         if not isinstance(path, str | bytes | os.PathLike):
@@ -51,16 +53,17 @@ class WriteWatch:
 
     def _record_outside(self, path: str) -> None:
         """Record a file outside of the copy; raise if it is in the original directory."""
-        if path.startswith(self._original):
-            name = path[len(self._original) :]
-            if not any(part.startswith(".") for part in Path(name).parts):
-                raise ConfigurationError(
-                    f"the program writes the file {path} by its full name, and a simulation, which "
-                    "runs it in a copy of its directory, must leave yours alone; let the program "
-                    f'open it as "{name}" or Path(__file__).with_name("{name}")'
-                )
-        else:
+        if not path.startswith(self._original):
             self.files_outside[path] = None
+            return
+        name = path.removeprefix(self._original)
+        is_hidden = any(part.startswith(".") for part in Path(name).parts)
+        if not is_hidden:
+            raise ConfigurationError(
+                f"the program writes the file {path} by its full name, and a simulation, which "
+                "runs it in a copy of its directory, must leave yours alone; let the program "
+                f'open it as "{name}" or Path(__file__).with_name("{name}")'
+            )
 
 
 def _is_for_writing(flags: object) -> bool:

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from html import escape
+from itertools import pairwise
 
 from pyboinc_simulator.plan.figures import HOST_ON, HostActivity
 from pyboinc_simulator.volunteers.availability import DAY
@@ -21,6 +22,9 @@ COLOURS = (BLUE, ORANGE, GREEN, RED, PURPLE, SKY, GREY)
 
 WIDTH, HEIGHT = 760, 280
 _LEFT, _RIGHT, _TOP, _BOTTOM = 88, 16, 26, 44  # margins around the plot area
+
+_EPSILON = 1e-9
+"""Absorbs floating-point errors before a number is rounded to an integer."""
 
 Point = tuple[float, float]
 
@@ -38,12 +42,13 @@ def choose_ticks(low: float, high: float, wanted_count: int = 6) -> list[float]:
     """Return about *wanted_count* evenly spaced round numbers between *low* and *high*."""
     if high <= low:
         return [low]
-    rough = (high - low) / wanted_count
-    power = 10.0 ** math.floor(math.log10(rough))
-    step = next(m * power for m in (1, 2, 5, 10) if m * power >= rough * 0.999)
-    first = math.ceil(low / step - 1e-9)
-    last = math.floor(high / step + 1e-9)
-    return [i * step for i in range(first, last + 1)]
+    min_step = (high - low) / wanted_count
+    power_of_ten = 10.0 ** math.floor(math.log10(min_step))
+    round_steps = [factor * power_of_ten for factor in (1, 2, 5, 10)]
+    step = next(step for step in round_steps if step >= min_step * 0.999)  # allow for rounding
+    first = math.ceil(low / step - _EPSILON)
+    last = math.floor(high / step + _EPSILON)
+    return [multiple * step for multiple in range(first, last + 1)]
 
 
 def format_number(value: float) -> str:
@@ -58,10 +63,16 @@ def format_number(value: float) -> str:
 def _label_ticks(values: Sequence[float]) -> list[tuple[float, str]]:
     """Pair each tick with a label that has just enough digits to distinguish it."""
     step = values[1] - values[0] if len(values) > 1 else 1.0
-    digits = max(0, -math.floor(math.log10(step) + 1e-9))
-    if max(map(abs, values), default=0) >= 1e6 or (len(values) == 1 and values[0] % 1):
+    digits = max(0, -math.floor(math.log10(step) + _EPSILON))
+    has_millions = any(abs(value) >= 1e6 for value in values)
+    is_single_fraction = len(values) == 1 and values[0] % 1 != 0
+    if has_millions or is_single_fraction:
         return [(value, format_number(value)) for value in values]
     return [(value, f"{value:,.{digits}f}") for value in values]
+
+
+def _widen_if_empty(low: float, high: float) -> tuple[float, float]:
+    return (low, high) if high > low else (low, low + 1)
 
 
 class _Axes:
@@ -74,10 +85,10 @@ class _Axes:
         labels: tuple[str, str],
         height: int = HEIGHT,
     ) -> None:
-        (x_min, x_max), (y_min, y_max) = x_range, y_range
-        self.x_min, self.x_max = x_min, x_max if x_max > x_min else x_min + 1
-        self.y_min, self.y_max = y_min, y_max if y_max > y_min else y_min + 1
-        self.labels, self.height = labels, height
+        self.x_min, self.x_max = _widen_if_empty(*x_range)
+        self.y_min, self.y_max = _widen_if_empty(*y_range)
+        self.x_label, self.y_label = labels
+        self.height = height
 
     def x(self, value: float) -> float:
         share = (value - self.x_min) / (self.x_max - self.x_min)
@@ -92,21 +103,20 @@ class _Axes:
 
     def draw(self) -> str:
         bottom, right = self.height - _BOTTOM, WIDTH - _RIGHT
-        parts, (x_label, y_label) = [], self.labels
-        y_ticks = choose_ticks(self.y_min, self.y_max, 5) if y_label else []
+        parts = []
+        y_ticks = choose_ticks(self.y_min, self.y_max, 5) if self.y_label else []
         for value, label in _label_ticks(y_ticks):
             y = self.y(value)
-            line = f'<line x1="{_LEFT}" y1="{y}" x2="{right}" y2="{y}" stroke="{LIGHT_GREY}"/>'
-            parts.append(line)
+            parts.append(_horizontal_line(y, LIGHT_GREY))
             parts.append(_text(_LEFT - 7, y + 4, label, "end"))
         for value, label in _label_ticks(choose_ticks(self.x_min, self.x_max, 8)):
             parts.append(_text(self.x(value), bottom + 17, label, "middle"))
-        parts.append(f'<line x1="{_LEFT}" y1="{bottom}" x2="{right}" y2="{bottom}" stroke="#555"/>')
-        parts.append(_text((_LEFT + right) / 2, self.height - 8, x_label, "middle", "label"))
+        parts.append(_horizontal_line(bottom, "#555"))
+        parts.append(_text((_LEFT + right) / 2, self.height - 8, self.x_label, "middle", "label"))
         middle = (_TOP + bottom) / 2
         parts.append(
             f'<text class="label" text-anchor="middle" transform="translate(16 {middle}) '
-            f'rotate(-90)">{escape(y_label)}</text>'
+            f'rotate(-90)">{escape(self.y_label)}</text>'
         )
         return "".join(parts)
 
@@ -121,17 +131,27 @@ def _svg(height: int, title: str, *parts: str) -> str:
     )
 
 
-def _text(x: float, y: float, text: str, anchor: str = "start", kind: str = "tick") -> str:
-    return f'<text class="{kind}" x="{x}" y="{y}" text-anchor="{anchor}">{escape(text)}</text>'
+def _text(x: float, y: float, text: str, anchor: str = "start", css_class: str = "tick") -> str:
+    return f'<text class="{css_class}" x="{x}" y="{y}" text-anchor="{anchor}">{escape(text)}</text>'
 
 
-def _legend(names: Sequence[tuple[str, str]]) -> str:
-    """Draw a legend of ``(name, colour)`` pairs at the top left, unless there is only one."""
-    parts, x = [], float(_LEFT + 8)
-    for name, colour in names if len(names) > 1 else ():
-        parts.append(f'<rect x="{x}" y="{_TOP - 18}" width="10" height="10" fill="{colour}"/>')
-        parts.append(_text(x + 14, _TOP - 9, name))
-        x += 14 + 7 * len(name) + 16
+def _horizontal_line(y: float, colour: str) -> str:
+    return f'<line x1="{_LEFT}" y1="{y}" x2="{WIDTH - _RIGHT}" y2="{y}" stroke="{colour}"/>'
+
+
+def _legend(series: Sequence[Series]) -> str:
+    """Draw the names and colours of *series* at the top left, unless there is only one."""
+    if len(series) == 1:
+        return ""
+    swatch_width, character_width, gap = 14, 7, 16
+    parts = []
+    x = float(_LEFT + 8)
+    for entry in series:
+        parts.append(
+            f'<rect x="{x}" y="{_TOP - 18}" width="10" height="10" fill="{entry.colour}"/>'
+        )
+        parts.append(_text(x + swatch_width, _TOP - 9, entry.name))
+        x += swatch_width + character_width * len(entry.name) + gap
     return "".join(parts)
 
 
@@ -140,14 +160,16 @@ def _x_range(all_points: Iterable[Point]) -> tuple[float, float]:
     return (min(values), max(values)) if values else (0.0, 1.0)
 
 
-def _axis_end(values: Iterable[float]) -> float:
-    return max([*values, 0.0]) * 1.06 or 1.0
+def _y_range(points: Iterable[Point]) -> tuple[float, float]:
+    """Return a range from 0 to a little above the highest point."""
+    highest = max((y for _, y in points), default=0.0)
+    return 0.0, (highest * 1.06 if highest > 0 else 1.0)
 
 
 def draw_lines(series: Sequence[Series], labels: tuple[str, str], title: str) -> str:
     """Draw each series as a line, with the y axis starting at 0."""
     points = [point for line in series for point in line.points]
-    axes = _Axes(_x_range(points), (0.0, _axis_end(y for _, y in points)), labels)
+    axes = _Axes(_x_range(points), _y_range(points), labels)
     polylines = (
         f'<polyline points="{axes.svg_points(line.points)}" fill="none" stroke="{line.colour}" '
         f'stroke-width="1.8"><title>{escape(line.name)}</title></polyline>'
@@ -158,23 +180,22 @@ def draw_lines(series: Sequence[Series], labels: tuple[str, str], title: str) ->
 
 def draw_stacked_areas(series: Sequence[Series], labels: tuple[str, str], title: str) -> str:
     """Draw the series as stacked areas.  All series must have the same x values."""
-    xs = [x for x, _ in series[0].points]
-    bottoms = [0.0] * len(xs)
-    layers = []
+    baseline = [(x, 0.0) for x, _ in series[0].points]
+    edges = [baseline]  # each area lies between two successive edges
     for layer in series:
-        tops = [bottom + y for bottom, (_, y) in zip(bottoms, layer.points, strict=True)]
-        layers.append((layer, bottoms, tops))
-        bottoms = tops
-    axes = _Axes((min(xs), max(xs)), (0.0, max([*bottoms, 1.0])), labels)
+        pairs = zip(edges[-1], layer.points, strict=True)
+        edges.append([(x, bottom + height) for (x, bottom), (_, height) in pairs])
+    highest = max(y for _, y in edges[-1])
+    axes = _Axes(_x_range(baseline), (0.0, max(highest, 1.0)), labels)
     areas = []
-    for layer, bottoms, tops in layers:
-        outline = [*zip(xs, tops, strict=True), *reversed([*zip(xs, bottoms, strict=True)])]
+    for layer, (lower_edge, upper_edge) in zip(series, pairwise(edges), strict=True):
+        outline = [*upper_edge, *reversed(lower_edge)]
         areas.append(
             f'<polygon points="{axes.svg_points(outline)}" fill="{layer.colour}" '
             'fill-opacity="0.85">'
             f"<title>{escape(layer.name)}</title></polygon>"
         )
-    return axes.svg(*areas, _legend([(layer.name, layer.colour) for layer in series]), title=title)
+    return axes.svg(*areas, _legend(series), title=title)
 
 
 def draw_steps(
@@ -194,25 +215,28 @@ def draw_steps(
     margin = (high - low) * 0.08 or max(high * 0.05, 0.01)
     axes = _Axes((max(0.0, low - margin), high + margin), (0.0, 1.0), labels)
     points = [(axes.x_min, 0.0)]
-    for i, value in enumerate(ordered):
-        points += [(value, i / len(values)), (value, (i + 1) / len(values))]
+    dots = []
+    for rank, value in enumerate(ordered, 1):
+        step_bottom, step_top = (value, (rank - 1) / len(values)), (value, rank / len(values))
+        points += [step_bottom, step_top]
+        dots.append(_dot(axes, step_top, BLUE, format_number(value)))
     points.append((axes.x_max, len(ordered) / len(values)))
-    line = axes.svg_points(points)
-    parts = [f'<polyline points="{line}" fill="none" stroke="{BLUE}" stroke-width="2"/>']
-    parts += [
-        _dot(axes, (v, (i + 1) / len(values)), BLUE, format_number(v))
-        for i, v in enumerate(ordered)
+    staircase = axes.svg_points(points)
+    line = f'<polyline points="{staircase}" fill="none" stroke="{BLUE}" stroke-width="2"/>'
+    mark_lines = [
+        _mark(axes, value, ", ".join(names), row)
+        for row, (value, names) in enumerate(names_at.items())
     ]
-    for i, (value, names) in enumerate(names_at.items()):
-        x, top = axes.x(value), axes.y(1.0)
-        parts.append(
-            f'<line x1="{x}" y1="{top}" x2="{x}" y2="{axes.y(0)}" stroke="{RED}" '
-            f'stroke-dasharray="4 3"/>'
-        )
-        parts.append(
-            _text(x - 4, top + 24 + 16 * i, f"{', '.join(names)}: {format_number(value)}", "end")
-        )
-    return axes.svg(*parts, title=title)
+    return axes.svg(line, *dots, *mark_lines, title=title)
+
+
+def _mark(axes: _Axes, value: float, name: str, row: int) -> str:
+    """Draw a dashed vertical line at *value*; labels in different rows don't overlap."""
+    x, top, bottom = axes.x(value), axes.y(1.0), axes.y(0.0)
+    line = (
+        f'<line x1="{x}" y1="{top}" x2="{x}" y2="{bottom}" stroke="{RED}" stroke-dasharray="4 3"/>'
+    )
+    return line + _text(x - 4, top + 24 + 16 * row, f"{name}: {format_number(value)}", "end")
 
 
 def _dot(axes: _Axes, point: Point, colour: str, title: str, radius: float = 3) -> str:
@@ -225,18 +249,19 @@ def _dot(axes: _Axes, point: Point, colour: str, title: str, radius: float = 3) 
 
 def draw_bars(values: Sequence[tuple[str, float]], title: str, unit: str = "") -> str:
     """Draw a labelled horizontal bar for each ``(name, value)`` pair."""
-    left, row_height = 200, 26
+    left, right_margin, row_height = 200, 150, 26
     height = row_height * max(len(values), 1) + 12
     max_value = max([value for _, value in values], default=0.0) or 1.0
     parts = []
-    for i, (name, value) in enumerate(values):
-        y, width = 6 + i * row_height, round((WIDTH - left - 150) * value / max_value, 1)
+    for row, (name, value) in enumerate(values):
+        y = 6 + row * row_height
+        width = round((WIDTH - left - right_margin) * value / max_value, 1)
         parts.append(_text(left - 8, y + 15, name, "end", "label"))
         parts.append(
             f'<rect x="{left}" y="{y}" width="{max(width, 1)}" height="{row_height - 7}" '
-            f'fill="{COLOURS[i % len(COLOURS)]}" fill-opacity="0.85"/>'
+            f'fill="{COLOURS[row % len(COLOURS)]}" fill-opacity="0.85"/>'
         )
-        parts.append(_text(left + width + 8, y + 15, f"{format_number(value)}{unit}", kind="label"))
+        parts.append(_text(left + width + 8, y + 15, format_number(value) + unit, "start", "label"))
     return _svg(height, title, *parts)
 
 
@@ -244,20 +269,22 @@ def draw_points(
     named_points: Sequence[tuple[str, Point]], labels: tuple[str, str], title: str
 ) -> str:
     """Draw a scatter plot with a numbered dot for each ``(name, (x, y))`` pair."""
-    finite_points = [
-        (i, name, point)
-        for i, (name, point) in enumerate(named_points, 1)
-        if all(map(math.isfinite, point))
-    ]
-    low, high = _x_range(point for *_, point in finite_points)
+    finite_points = [point for _, point in named_points if _is_finite(point)]
+    low, high = _x_range(finite_points)
     margin = (high - low) * 0.12 or max(high * 0.1, 0.1)
-    top = _axis_end(y for *_, (_, y) in finite_points)
-    axes = _Axes((max(0.0, low - margin), high + margin), (0.0, top), labels, HEIGHT + 60)
+    x_range = max(0.0, low - margin), high + margin
+    axes = _Axes(x_range, _y_range(finite_points), labels, HEIGHT + 60)
     parts = []
-    for i, name, point in finite_points:
-        parts.append(_dot(axes, point, COLOURS[(i - 1) % len(COLOURS)], name, 5))
-        parts.append(_text(axes.x(point[0]) + 8, axes.y(point[1]) - 5, str(i)))
+    for index, (name, point) in enumerate(named_points):
+        if _is_finite(point):
+            x, y = point
+            parts.append(_dot(axes, point, COLOURS[index % len(COLOURS)], name, radius=5))
+            parts.append(_text(axes.x(x) + 8, axes.y(y) - 5, str(index + 1)))
     return axes.svg(*parts, title=title)
+
+
+def _is_finite(point: Point) -> bool:
+    return all(map(math.isfinite, point))
 
 
 def draw_timeline(
@@ -268,15 +295,14 @@ def draw_timeline(
     height = row_height * max(len(rows), 1) + _TOP + _BOTTOM
     axes = _Axes((0.0, end / DAY), (0.0, 1.0), ("days", ""), height)
     parts = []
-    for i, (name, activities) in enumerate(rows.items()):
-        y = _TOP + i * row_height
+    for row, (name, activities) in enumerate(rows.items()):
+        y = _TOP + row * row_height
         parts.append(_text(_LEFT - 7, y + 12, name, "end"))
         for activity in activities:
             x = axes.x(activity.start / DAY)
             width = max(round(axes.x(min(activity.end, end) / DAY) - x, 1), 0.4)
-            top, bar_height = (
-                (y + 1, row_height - 3) if activity.kind == HOST_ON else (y + 4, row_height - 9)
-            )
+            padding = 1 if activity.kind == HOST_ON else 4  # a job's bar lies within the uptime's
+            top, bar_height = y + padding, row_height - 2 * padding - 1
             parts.append(
                 f'<rect x="{x}" y="{top}" width="{width}" height="{bar_height}" '
                 f'fill="{colours[activity.kind]}"><title>{escape(activity.description)}</title></rect>'

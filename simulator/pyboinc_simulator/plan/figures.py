@@ -12,6 +12,7 @@ import operator
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import product
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import DAYS, SHARE, Units, parse_number
@@ -37,8 +38,11 @@ FIGURES: dict[str, str] = {
 }
 
 _UNITS: dict[str, Units] = {
-    **dict.fromkeys(("days", "tail_days"), DAYS),
-    **dict.fromkeys(("wasted", "server_load", "data_load"), SHARE),
+    "days": DAYS,
+    "tail_days": DAYS,
+    "wasted": SHARE,
+    "server_load": SHARE,
+    "data_load": SHARE,
 }
 
 #: Causes of wasted work, and what they mean.
@@ -174,6 +178,11 @@ _COMPARISONS: dict[str, Callable[[float, float], bool]] = {
     "<": operator.lt,
 }
 
+_CONDITION_PATTERN = re.compile(
+    r"(?:p(?P<percent>\d+(?:\.\d+)?)_)?"
+    r"(?P<figure>\w+)\s*(?P<comparison>>=|<=|>|<)\s*(?P<threshold>\S.*)"
+)
+
 
 @dataclass(frozen=True)
 class Condition:
@@ -188,27 +197,23 @@ class Condition:
     @classmethod
     def parse(cls, text: str) -> Condition:
         """Parse a condition; raise ``ConfigurationError`` if *text* is invalid."""
-        match = re.fullmatch(r"\s*(?:p(\d+(?:\.\d+)?)_)?(\w+)\s*(>=|<=|>|<)\s*(\S.*?)\s*", text)
-        try:
-            if match is None:
-                raise ValueError
-            percent, name, comparison, number = match.groups()
-            threshold = parse_number(number, _UNITS.get(name, {}), whole=True)
-            if threshold is None:
-                raise ValueError
-        except ValueError:
+        match = _CONDITION_PATTERN.fullmatch(text.strip())
+        threshold = _parse_threshold(match["threshold"], match["figure"]) if match else None
+        if match is None or threshold is None:
             raise ConfigurationError(
                 f'--fail-if {text!r} can not be read; write for example "p95_days>7" or "wrong>0"'
-            ) from None
+            )
+        name = match["figure"]
+        percent = float(match["percent"]) if match["percent"] else None
         if name not in FIGURES:
             raise ConfigurationError(
                 f"--fail-if {text}: there is no figure {name!r}; {suggest_name(name, FIGURES)}"
             )
-        if percent is not None and not 0 < float(percent) <= 100:
+        if percent is not None and not 0 < percent <= 100:
             raise ConfigurationError(
                 f"--fail-if {text}: give a number, and a percentile above p0 and at most p100"
             )
-        return cls(text.strip(), name, float(percent) if percent else None, comparison, threshold)
+        return cls(text.strip(), name, percent, match["comparison"], threshold)
 
     def value(self, summary: Summary) -> float:
         if self.percent is None:
@@ -220,12 +225,18 @@ class Condition:
         return _COMPARISONS[self.comparison](self.value(summary), self.threshold)
 
 
+def _parse_threshold(text: str, figure: str) -> float | None:
+    try:
+        return parse_number(text, _UNITS.get(figure, {}), whole=True)
+    except ValueError:
+        return None
+
+
 def find_failures(conditions: Sequence[Condition], summaries: Sequence[Summary]) -> list[str]:
     """Return a message, with the offending value, for each condition that a summary meets."""
-    return [
-        f"{condition.text}: it is {condition.value(summary):.6g}"
-        + (f" with {summary.name}" if summary.name else "")
-        for condition in conditions
-        for summary in summaries
-        if condition.holds(summary)
-    ]
+    messages = []
+    for condition, summary in product(conditions, summaries):
+        if condition.holds(summary):
+            which_plan = f" with {summary.name}" if summary.name else ""
+            messages.append(f"{condition.text}: it is {condition.value(summary):.6g}{which_plan}")
+    return messages

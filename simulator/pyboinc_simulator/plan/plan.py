@@ -36,6 +36,10 @@ MAX_SWEEP_PLANS = 1_000
 _POLICIES = tuple(policy.name for policy in fields(Policies))
 
 _GFLOP = {name: (factor, 10**9) for name, (factor, _) in OPERATIONS.items() if "flop" in name}
+"""The units of work, such as TFLOP, for a number that is counted in GFLOP."""
+
+_THOUSANDS_GROUP_PATTERN = re.compile(r"0\d\d")
+"""Matches what remains of a number such as 1,000 that was split at its comma."""
 
 _NUMERIC_FIELDS: dict[str, tuple[float, float, Units]] = {
     "jobs": (1, MAX_JOBS, COUNT),
@@ -79,8 +83,9 @@ class Plan:
     def __post_init__(self) -> None:
         for name, (min_value, max_value, units) in _NUMERIC_FIELDS.items():
             value = getattr(self, name)
-            is_possible = min_value <= value <= max_value  # false for NaN
-            if not is_possible or (units is COUNT and value % 1):
+            is_in_range = min_value <= value <= max_value  # false for NaN
+            is_fractional_count = units is COUNT and value % 1 != 0
+            if is_fractional_count or not is_in_range:
                 kind = "a whole number" if units is COUNT else "a number"
                 raise ConfigurationError(
                     f"{name}: {value:.15g} can not be; give {kind} from {min_value:g} to "
@@ -110,16 +115,12 @@ class Plan:
         """Return a copy in which the field or policy *name* is set to the parsed *text*."""
         if name == "hosts":
             return dataclasses.replace(self, hosts=(str(text),))
-        _, _, units = _NUMERIC_FIELDS.get(name, (0, 0, COUNT))
-        try:
-            value = parse_number(text, units, whole=name in _NUMERIC_FIELDS)
-        except ValueError as error:
-            raise ConfigurationError(f"{name}: {text!r} {error}") from None
-        if value is None:
-            raise ConfigurationError(f"{name}: {text!r} is not a number")
         if name in _NUMERIC_FIELDS:
+            _, _, units = _NUMERIC_FIELDS[name]
+            value = _parse_value(name, text, units, whole=True)
             change: dict[str, Any] = {name: value if units is COUNT else float(value)}
             return dataclasses.replace(self, **change)
+        value = _parse_value(name, text, COUNT, whole=False)
         if name not in _POLICIES:
             possible = [*_NUMERIC_FIELDS, "hosts", *_POLICIES]
             raise ConfigurationError(
@@ -134,19 +135,31 @@ class Plan:
         return Population(read_hosts(self.hosts), seed)
 
 
+def _parse_value(name: str, text: str | float, units: Units, whole: bool) -> float:
+    try:
+        value = parse_number(text, units, whole=whole)
+    except ValueError as error:
+        raise ConfigurationError(f"{name}: {text!r} {error}") from None
+    if value is None:
+        raise ConfigurationError(f"{name}: {text!r} is not a number")
+    return value
+
+
 # ---------------------------------------------------------------- sweeps
 
 
 def read_sweep(text: str) -> tuple[str, tuple[str, ...]]:
     """Parse ``NAME=V1,V2`` into the name and its values."""
     name, equals, rest = text.partition("=")
-    values = tuple(value.strip() for value in rest.split(";" if ";" in rest else ","))
-    if any(re.fullmatch(r"0\d\d", value) for value in values):
+    separator = ";" if ";" in rest else ","
+    values = tuple(value.strip() for value in rest.split(separator))
+    if any(_THOUSANDS_GROUP_PATTERN.fullmatch(value) for value in values):
         raise ConfigurationError(
             f"--sweep {text}: commas stand between the values; write thousands without them, as in"
             " jobs=1000,2000"
         )
-    if not equals or not all(values) or len(set(values)) < len(values):
+    has_duplicates = len(set(values)) < len(values)
+    if not equals or "" in values or has_duplicates:
         raise ConfigurationError(
             f"--sweep {text}: write NAME=V1,V2 with different values, as in quorum=1,2,3"
         )
@@ -160,7 +173,7 @@ def plans_of_sweeps(plan: Plan, texts: Iterable[str]) -> list[tuple[SweepValues,
     for name in names:
         if names.count(name) > 1:
             raise ConfigurationError(f"--sweep {name} is given twice; give all its values in one")
-    combinations = list(product(*[[(name, value) for value in values] for name, values in sweeps]))
+    combinations = list(product(*(values for _, values in sweeps)))
     if len(combinations) > MAX_SWEEP_PLANS:
         raise ConfigurationError(
             f"--sweep: {len(combinations)} combinations are too many; at most {MAX_SWEEP_PLANS} are"
@@ -168,10 +181,11 @@ def plans_of_sweeps(plan: Plan, texts: Iterable[str]) -> list[tuple[SweepValues,
         )
     plans = []
     for combination in combinations:
+        sweep_values = tuple(zip(names, combination, strict=True))
         swept_plan = plan
-        for name, value in combination:
+        for name, value in sweep_values:
             swept_plan = swept_plan.with_value(name, value)
-        plans.append((combination, swept_plan))
+        plans.append((sweep_values, swept_plan))
     return plans
 
 
@@ -228,7 +242,8 @@ def days_text(days: float) -> str:
         return "not in time"
     if days < 1:
         return span_text(days * DAY)
-    return f"{float(f'{days:.3g}'):,.15g} day{'s' * (days != 1)}"
+    rounded = float(f"{days:.3g}")
+    return "1 day" if days == 1 else f"{rounded:,.15g} days"
 
 
 def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[str] = ()) -> str:
@@ -242,9 +257,9 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
     kinds = "" if "hosts" in swept_names else f" ({names})"
     jobs = "jobs" if "jobs" in swept_names else f"{plan.jobs:,} jobs"
     size = "" if "job_gflop" in swept_names else f" of {plan.job_gflop:,.15g} GFLOP"
-    rest = {
-        "quorum": f"quorum {plan.quorum}",
-        "delay_bound_days": f"delay bound {plan.delay_bound_days:g} days",
-    }
-    details = [text for name, text in rest.items() if name not in swept_names]
-    return ", ".join([f"{jobs}{size} on {hosts} hosts{kinds}", *details])
+    description = f"{jobs}{size} on {hosts} hosts{kinds}"
+    if "quorum" not in swept_names:
+        description += f", quorum {plan.quorum}"
+    if "delay_bound_days" not in swept_names:
+        description += f", delay bound {plan.delay_bound_days:g} days"
+    return description

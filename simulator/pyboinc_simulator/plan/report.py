@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from html import escape
-from itertools import pairwise
 
 import numpy as np
 
@@ -61,6 +60,8 @@ details{border-top:1px solid #e3e6ea;padding:.6rem 0}summary{cursor:pointer;font
 footer{color:#777;font-size:.85rem;margin-top:3rem}
 """
 
+_OTHER_SEEDS_COLOUR = "#c9ced6"
+
 _COLOUR_OF_END = {
     "success": BLUE,
     "wrong": PURPLE,
@@ -80,10 +81,10 @@ def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str
         body.append(_plan_section(summaries[0]))
     else:
         body.append(_sweep_section(summaries))
-        for number, summary in enumerate(summaries):
-            head = f"<summary>{number + 1}. {escape(summary.name)}</summary>"
-            opened = " open" if not number else ""
-            body.append(f"<details{opened}>{head}{_plan_section(summary)}</details>")
+        for number, summary in enumerate(summaries, 1):
+            start_tag = "<details open>" if number == 1 else "<details>"
+            heading = f"<summary>{number}. {escape(summary.name)}</summary>"
+            body.append(f"{start_tag}{heading}{_plan_section(summary)}</details>")
     body.append(_glossary())
     return (
         '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'
@@ -158,39 +159,32 @@ def _headline_figures(summary: Summary) -> str:
 
 def _throughput_chart(summary: Summary) -> str:
     series = [
-        Series(f"seed {run.seed}", _jobs_per_day(run), "#c9ced6" if number else BLUE)
-        for number, run in enumerate(summary.runs[:MAX_THROUGHPUT_LINES])
+        Series(f"seed {run.seed}", _jobs_per_day(run), BLUE if index == 0 else _OTHER_SEEDS_COLOUR)
+        for index, run in enumerate(summary.runs[:MAX_THROUGHPUT_LINES])
     ]
-    return charts.draw_lines(series[::-1], ("days", "jobs done per day"), "throughput")
+    series.reverse()  # so that the first seed is drawn on top
+    return charts.draw_lines(series, ("days", "jobs done per day"), "throughput")
 
 
 def _jobs_per_day(run: Run) -> list[tuple[float, float]]:
     """Return the run's throughput as ``(day, jobs per day)``, interpolated from its samples."""
     times = [sample.time / DAY for sample in run.samples]
     done = [float(sample.done) for sample in run.samples]
-    end = times[-1] or 1.0
-    interval_ends = [end * i / THROUGHPUT_INTERVALS for i in range(THROUGHPUT_INTERVALS + 1)]
-    counts = np.interp(interval_ends, times, done).tolist()
-    interval_days = end / THROUGHPUT_INTERVALS
-    return [
-        ((start + end) / 2, (done_at_end - done_at_start) / interval_days)
-        for (start, end), (done_at_start, done_at_end) in zip(
-            pairwise(interval_ends), pairwise(counts), strict=True
-        )
-    ]
+    total_days = times[-1] or 1.0
+    interval_days = total_days / THROUGHPUT_INTERVALS
+    boundaries = total_days * np.arange(THROUGHPUT_INTERVALS + 1) / THROUGHPUT_INTERVALS
+    middles = (boundaries[:-1] + boundaries[1:]) / 2
+    rates = np.diff(np.interp(boundaries, times, done)) / interval_days
+    return list(zip(middles.tolist(), rates.tolist(), strict=True))
 
 
 def _job_states_chart(run: Run) -> str:
-    times = [sample.time / DAY for sample in run.samples]
-    layers = [
-        ("done", GREEN, [sample.done for sample in run.samples]),
-        ("failed", RED, [sample.failed for sample in run.samples]),
-        ("in progress", SKY, [sample.running for sample in run.samples]),
-        ("nothing sent yet", LIGHT_GREY, [sample.waiting for sample in run.samples]),
-    ]
+    samples = [(sample.time / DAY, sample) for sample in run.samples]
     series = [
-        Series(name, list(zip(times, map(float, values), strict=True)), colour)
-        for name, colour, values in layers
+        Series("done", [(day, jobs.done) for day, jobs in samples], GREEN),
+        Series("failed", [(day, jobs.failed) for day, jobs in samples], RED),
+        Series("in progress", [(day, jobs.running) for day, jobs in samples], SKY),
+        Series("nothing sent yet", [(day, jobs.waiting) for day, jobs in samples], LIGHT_GREY),
     ]
     return charts.draw_stacked_areas(series, ("days", "jobs"), "jobs by state")
 
@@ -214,17 +208,17 @@ def _host_activity_chart(run: Run) -> str:
 
 # ---------------------------------------------------------------- tables
 
-_COLUMNS = (
-    ("days", "days"),
-    ("tail_days", "tail"),
-    ("jobs_per_day", "jobs/day"),
-    ("results_per_job", "sent/job"),
-    ("wasted", "wasted"),
-    ("wrong", "wrong"),
-    ("failed", "failed"),
-    ("unfinished", "left"),
-    ("missed", "missed"),
-)
+# The heading of each figure's column.
+_SWEEP_HEADINGS = {
+    "jobs_per_day": "jobs/day",
+    "results_per_job": "sent/job",
+    "wasted": "wasted",
+    "wrong": "wrong",
+    "failed": "failed",
+    "unfinished": "left",
+    "missed": "missed",
+}
+_SEED_HEADINGS = {"days": "days", "tail_days": "tail", **_SWEEP_HEADINGS}
 
 
 def _format_figure(name: str, value: float) -> str:
@@ -233,45 +227,48 @@ def _format_figure(name: str, value: float) -> str:
     return charts.format_number(value) if math.isfinite(value) else "-"
 
 
-def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    cells = "".join(f"<th>{name}</th>" for name in head)
-    lines = "".join(f"<tr>{''.join(f'<td>{cell}</td>' for cell in row)}</tr>" for row in rows)
-    return f'<div class="wide"><table><tr>{cells}</tr>{lines}</table></div>'
+def _table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    body = "".join(_table_row("td", row) for row in rows)
+    return f'<div class="wide"><table>{_table_row("th", headings)}{body}</table></div>'
+
+
+def _table_row(tag: str, cells: Sequence[str]) -> str:
+    elements = "".join(f"<{tag}>{cell}</{tag}>" for cell in cells)
+    return f"<tr>{elements}</tr>"
 
 
 def _seeds_table(summary: Summary) -> str:
-    rows = [
-        [str(run.seed), *[_format_figure(name, run.figures[name]) for name, _ in _COLUMNS]]
-        for run in summary.runs
-    ]
-    return _table(["seed", *[head for _, head in _COLUMNS]], rows)
+    rows = []
+    for run in summary.runs:
+        figures = [_format_figure(name, run.figures[name]) for name in _SEED_HEADINGS]
+        rows.append([str(run.seed), *figures])
+    return _table(["seed", *_SEED_HEADINGS.values()], rows)
 
 
 def _sweep_section(summaries: Sequence[Summary]) -> str:
     """Compare the plans of a sweep, in a table and two charts."""
-    rows = [
-        [
-            f"{i}. {escape(summary.name)}",
-            *[_format_figure("days", value) for value in summary.percentiles("days").values()],
-            *[_format_figure(figure, summary.mean(figure)) for figure, _ in _COLUMNS[2:]],
-        ]
-        for i, summary in enumerate(summaries, 1)
-    ]
-    names = [f"days, {name}" for name in summaries[0].percentiles("days")]
-    head = ["", *names, *[head for _, head in _COLUMNS[2:]]]
-    compared_figures = [
-        ("results_per_job", "instances sent per job"),
-        ("wrong", "wrong outputs accepted"),
-    ]
-    scatter_plots = [
-        charts.draw_points(
-            [(plan.name, (plan.percentile("days", 90), plan.mean(figure))) for plan in summaries],
-            (f"days to finish, {percentile_name(90, len(summaries[0].runs))}", label),
-            label,
-        )
-        for figure, label in compared_figures
-    ]
-    return "<h2>Trade-off</h2>" + _table(head, rows) + "".join(scatter_plots)
+    return (
+        f"<h2>Trade-off</h2>{_sweep_table(summaries)}"
+        + _trade_off_chart(summaries, "results_per_job", "instances sent per job")
+        + _trade_off_chart(summaries, "wrong", "wrong outputs accepted")
+    )
+
+
+def _sweep_table(summaries: Sequence[Summary]) -> str:
+    rows = []
+    for number, summary in enumerate(summaries, 1):
+        days = [_format_figure("days", value) for value in summary.percentiles("days").values()]
+        means = [_format_figure(name, summary.mean(name)) for name in _SWEEP_HEADINGS]
+        rows.append([f"{number}. {escape(summary.name)}", *days, *means])
+    days_headings = [f"days, {percentile}" for percentile in summaries[0].percentiles("days")]
+    return _table(["", *days_headings, *_SWEEP_HEADINGS.values()], rows)
+
+
+def _trade_off_chart(summaries: Sequence[Summary], figure: str, label: str) -> str:
+    """Plot each plan's mean of *figure* against its time to finish."""
+    points = [(plan.name, (plan.percentile("days", 90), plan.mean(figure))) for plan in summaries]
+    days_label = f"days to finish, {percentile_name(90, len(summaries[0].runs))}"
+    return charts.draw_points(points, (days_label, label), title=label)
 
 
 def _glossary() -> str:

@@ -36,6 +36,9 @@ MAX_SAMPLES = 400
 MAX_RECORDED_HOSTS = 12
 """The most hosts whose activity is recorded for the report."""
 
+_MAX_UP_PERIODS = 2_000
+"""The most up-times recorded per host; a chart can't resolve more."""
+
 PROGRESS_SECONDS = 0.2
 """The real time between progress reports."""
 
@@ -107,6 +110,7 @@ class _Simulation:
         end = min(world.now, time_limit)
         if len(self.finished) == plan.jobs:
             end = max(self.finished.values())
+        recorder = self.host_recorder
         return Run(
             seed=self.seed,
             hosts=self.population.size,
@@ -114,9 +118,7 @@ class _Simulation:
             waste=self._waste(),
             samples=tuple(self.samples),
             events=self.world.clock.event_count,
-            host_activities={}
-            if self.host_recorder is None
-            else self.host_recorder.activities_until(end),
+            host_activities=recorder.activities_until(end) if recorder else {},
         )
 
     def _record_outcome(self, job: Job, assimilation: Assimilation) -> None:
@@ -133,12 +135,16 @@ class _Simulation:
         self.samples.append(JobCounts(self.world.now, waiting, running, done, failed))
 
     def _figures(self, end: float) -> dict[str, float]:
-        measures, jobs, now = self.world.measures, self.plan.jobs, max(self.world.now, 1.0)
-        days = end / DAY or 1 / DAY
+        measures, jobs = self.world.measures, self.plan.jobs
+        # Rates are divided by these times, so an instant run counts as one second.
+        now = max(self.world.now, 1.0)
+        days = (end or 1.0) / DAY
         days_to_finish = tail_days = math.inf
         if len(self.finished) == jobs:
             days_to_finish = end / DAY
-            tail_days = (end - list(self.finished.values())[math.ceil(0.9 * jobs) - 1]) / DAY
+            finish_times = list(self.finished.values())
+            tail_start = finish_times[math.ceil(0.9 * jobs) - 1]
+            tail_days = (end - tail_start) / DAY
         return {
             "days": days_to_finish,
             "tail_days": tail_days,
@@ -182,9 +188,8 @@ class _HostRecorder:
     def __init__(self, population: Population, world: World) -> None:
         self.population, self.world = population, world
         step = max(population.size // MAX_RECORDED_HOSTS, 1)
-        self.instances: dict[int, list[HostActivity]] = {  # by host number
-            host: [] for host in range(0, population.size, step)[:MAX_RECORDED_HOSTS]
-        }
+        sampled_hosts = range(0, population.size, step)[:MAX_RECORDED_HOSTS]
+        self.instances: dict[int, list[HostActivity]] = {host: [] for host in sampled_hosts}
         self.sent_at: dict[tuple[int, int], float] = {}  # by job and instance number
 
     def record(self, event: str, job: Job, instance: int | None, host: HostRecord) -> None:
@@ -212,7 +217,7 @@ class _HostRecorder:
         availability = self.population.availability(host)
         description = f"on ({self.population.flops[host] / GIGA:.3g} GFLOPS a core)"
         start = availability.next_up_time()
-        for _ in range(2_000):  # a chart can't resolve more periods
+        for _ in range(_MAX_UP_PERIODS):
             if start >= end:
                 return
             availability.advance_to(start)

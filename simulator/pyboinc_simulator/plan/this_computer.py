@@ -31,8 +31,9 @@ def describe_time_alone(*batches: tuple[float, float]) -> str:
     days = [
         max(total / count_cores(), largest) / measure_gflops() / DAY for total, largest in batches
     ]
-    times = dict.fromkeys(map(days_text, (min(days), max(days))))
-    return f"{' to '.join(times)} on this computer's {pluralize(count_cores(), 'core')}"
+    shortest, longest = days_text(min(days)), days_text(max(days))
+    times = shortest if shortest == longest else f"{shortest} to {longest}"
+    return f"{times} on this computer's {pluralize(count_cores(), 'core')}"
 
 
 @cache

@@ -33,6 +33,9 @@ FOREVER = 2.0**30
 _MAX_CACHED_CYCLES = 16
 """The most future cycles that a host caches."""
 
+_DRAW_OF_DAY_ZERO = 1_000_000
+"""The index of the random number for day 0; the days before it need positive indexes, too."""
+
 TICKS_PER_SECOND = 2.0**20
 _TICKS_PER_HOUR = HOUR * TICKS_PER_SECOND
 _MAX_HOURS = FOREVER / HOUR
@@ -86,8 +89,12 @@ class Availability:
         up_until, down_until = self._model.cycle(self._stream, n, start)
         leaves_at = self._leaves_at
         if down_until >= leaves_at:
-            return (up_until if up_until < leaves_at else max(leaves_at, start)), math.inf
-        return up_until, (down_until if down_until < FOREVER else math.inf)
+            if up_until >= leaves_at:
+                up_until = max(leaves_at, start)
+            return up_until, math.inf
+        if down_until >= FOREVER:
+            return up_until, math.inf
+        return up_until, down_until
 
     def _later_cycle(self, index: int, start: float) -> tuple[float, float]:
         """Return the future cycle that begins at *start*; *index* 0 is the next cycle."""
@@ -164,12 +171,13 @@ class RandomUpTimes:
 
     def cycle(self, stream: int, n: int, start: float) -> tuple[float, float]:
         """Draw an up-time and a down-time, each at least one tick so that time advances."""
-        up = self.up.quantile(uniform(stream, 2 * n))
-        down = self.down.quantile(uniform(stream, 2 * n + 1))
-        up = up if up < _MAX_HOURS else _MAX_HOURS
-        end = start + (int(up * _TICKS_PER_HOUR) + 1) / TICKS_PER_SECOND
-        down = down if down < _MAX_HOURS else _MAX_HOURS
-        return end, end + (int(down * _TICKS_PER_HOUR) + 1) / TICKS_PER_SECOND
+        up_hours = self.up.quantile(uniform(stream, 2 * n))
+        down_hours = self.down.quantile(uniform(stream, 2 * n + 1))
+        # This runs for every cycle of every host, and calling min() would be slower.
+        up_hours = up_hours if up_hours < _MAX_HOURS else _MAX_HOURS
+        down_hours = down_hours if down_hours < _MAX_HOURS else _MAX_HOURS
+        up_until = start + (int(up_hours * _TICKS_PER_HOUR) + 1) / TICKS_PER_SECOND
+        return up_until, up_until + (int(down_hours * _TICKS_PER_HOUR) + 1) / TICKS_PER_SECOND
 
 
 @dataclass(frozen=True)
@@ -209,7 +217,7 @@ class DailyWindow:
     def _window(self, stream: int, week_start: float, day: int) -> tuple[float, float]:
         if day % 7 >= self.days:
             return -math.inf, -math.inf
-        delay = min(1.0, 24 - self.hours) * HOUR * uniform(stream, day + 1_000_000)
+        delay = min(1.0, 24 - self.hours) * HOUR * uniform(stream, day + _DRAW_OF_DAY_ZERO)
         start = _round_to_tick(week_start + day * DAY + delay)
         return start, start + _round_to_tick(self.hours * HOUR)
 

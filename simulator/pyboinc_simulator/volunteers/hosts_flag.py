@@ -64,7 +64,7 @@ _EXAMPLES = (
 def read_hosts(texts: Iterable[str]) -> tuple[HostGroup, ...]:
     """Parse ``--hosts`` values into host groups; raise ``ConfigurationError`` if invalid."""
     groups = [group for text in texts for group in _read_groups(text.strip())]
-    if not sum(group.count for group in groups):
+    if all(group.count == 0 for group in groups):
         raise ConfigurationError(f"--hosts: there are no hosts; {_EXAMPLES}")
     return tuple(groups)
 
@@ -81,10 +81,14 @@ def _read_groups(text: str) -> list[HostGroup]:
 
 
 def _read_group(text: str) -> HostGroup:
-    head, colon, count = text.rpartition(":")
-    if not colon:
-        head, count = (presets.DEFAULT_HOSTS, text) if _is_number(text) else (text, "")
-    name, slash, availability = head.partition("/")
+    """Parse ``PRESET[/AVAILABILITY]:COUNT``, or a bare count."""
+    if ":" in text:
+        kind, _, count = text.rpartition(":")
+    elif _is_number(text):
+        kind, count = presets.DEFAULT_HOSTS, text
+    else:
+        kind, count = text, ""
+    name, slash, availability = kind.partition("/")
     group = find_preset(name)
     if slash:
         group = dataclasses.replace(group, availability=read_availability(availability))
@@ -104,7 +108,7 @@ def find_preset(name: str) -> HostGroup:
 
 def read_availability(text: str) -> AvailabilityModel:
     """Parse an availability: a preset or a fraction of time up, with an optional ``@24h`` cap."""
-    name, at, max_down = text.partition("@")
+    name, at_sign, max_down = text.partition("@")
     share = _number_or_none(name)
     if share is not None:
         if not 0 < share <= 1:
@@ -118,11 +122,14 @@ def read_availability(text: str) -> AvailabilityModel:
         raise ConfigurationError(
             f"there is no availability {name!r}; {suggest_name(name, presets.AVAILABILITY)}"
         )
-    return _limit_down_times(model, _read_max_down_hours(max_down), text) if at else model
+    if at_sign:
+        return _limit_down_times(model, _read_max_down_hours(max_down), text)
+    return model
 
 
 def _read_max_down_hours(text: str) -> float:
-    number = None if _is_number(text, {}) else _number_or_none(text, HOURS)
+    lacks_unit = _is_number(text, {})
+    number = None if lacks_unit else _number_or_none(text, HOURS)
     if number is None or not 0 < number < math.inf:
         raise ConfigurationError(
             f"@{text}: this is not the longest down-time; write for example @24h or @7d"
@@ -180,13 +187,15 @@ class _Property(NamedTuple):
 
     min_value: float
     max_value: float
-    unit: str
+    unit_name: str
     units: Units
 
 
+_MAX_CORES = 4096
+
 _PROPERTIES = {
     "speed_gflops": _Property(1e-6, 1e6, "GFLOPS of one core", {}),
-    "cores": _Property(1, 4096, "cores", {}),
+    "cores": _Property(1, _MAX_CORES, "cores", {}),
     "joining_days": _Property(0, 36_500, "days", DAYS),
     "lifetime_days": _Property(0, math.inf, "days", DAYS),
     "error_rate": _Property(0, 1, "a probability", SHARE),
@@ -258,7 +267,7 @@ class _HostTable:
 
     def _read_distribution(self, key: str) -> Distribution:
         value = self.table[key]
-        min_value, max_value, unit, units = _PROPERTIES[key]
+        min_value, max_value, unit_name, units = _PROPERTIES[key]
         if key == "cores" and isinstance(value, dict):
             return self._read_core_counts(value)
         number = _number_or_none(value, units)
@@ -268,20 +277,21 @@ class _HostTable:
             )
         distribution = constant(number) if number is not None else parse(str(value), units)
         # Check the 1st and 99th percentiles only, because a normal distribution is unbounded.
-        ends = [distribution.quantile(u) for u in (0.01, 0.99)]
-        if not all(min_value <= end <= max_value for end in ends):
+        extremes = distribution.quantile(0.01), distribution.quantile(0.99)
+        if not all(min_value <= extreme <= max_value for extreme in extremes):
             raise ConfigurationError(
-                f"{key} = {value!r} can not be; give {min_value:g} to {max_value:g}, {unit}"
+                f"{key} = {value!r} can not be; give {min_value:g} to {max_value:g}, {unit_name}"
             )
         return distribution if number is not None else distribution.clipped(min_value, max_value)
 
     def _read_core_counts(self, value: dict[str, Any]) -> Distribution:
-        parts = {_number_or_none(cores): _number_or_none(share) for cores, share in value.items()}
-        shares = {
-            int(cores): share
-            for cores, share in parts.items()
-            if cores and share and 1 <= cores <= 4096 and share > 0
-        }
+        shares = {}
+        for cores_text, share_text in value.items():
+            cores, share = _number_or_none(cores_text), _number_or_none(share_text)
+            if cores is None or share is None:
+                continue
+            if 1 <= cores <= _MAX_CORES and share > 0:
+                shares[int(cores)] = share
         if not shares or len(shares) < len(value):
             raise ConfigurationError(
                 f"cores = {value!r} can not be; write for example {{4 = 0.6, 8 = 0.4}}"
@@ -311,15 +321,14 @@ class _HostTable:
         if key == "up_hours":
             if "down_hours" not in self.table:
                 raise ConfigurationError("up_hours needs down_hours beside it")
-            up, down = (parse(str(hours), HOURS) for hours in (value, self.table["down_hours"]))
+            up = parse(str(value), HOURS)
+            down = parse(str(self.table["down_hours"]), HOURS)
             if up.quantile(0.99) <= 0:
                 raise ConfigurationError(f"up_hours = {value!r} can not be; give more than 0 hours")
             return RandomUpTimes(up.clipped(0, math.inf), down.clipped(0, math.inf))
         if key == "daily_hours":
-            hours, days = (
-                self._read_number(key, 0, 24, HOURS),
-                self._read_number("days_a_week", 1, 7, {}),
-            )
+            hours = self._read_number(key, 0, 24, HOURS)
+            days = self._read_number("days_a_week", 1, 7, {})
             return DailyWindow(hours or 0.0, 7 if days is None else int(days))
         if key == "trace":
             period = self._read_number("trace_period_days", 0, 36_500, DAYS)

@@ -122,11 +122,12 @@ class _GroupDraws:
         group = self.group
         joins_at = self._round_to_ticks(self._draw(group.joining_days, draws.JOINING) * DAY)
         lifetime = self._draw(group.lifetime_days, draws.LIFETIME) * DAY
+        # Round to 1,000 FLOPS, to hide last-bit differences between platforms' logarithms.
+        kiloflops = np.rint(self._draw(group.speed_gflops, draws.SPEED) * 1e6)
+        cores = np.rint(self._draw(group.cores, draws.CORES))
         return {
-            # Round to 1,000 FLOPS, to hide last-bit differences between platforms' logarithms.
-            "flops": np.maximum(np.rint(self._draw(group.speed_gflops, draws.SPEED) * 1e6), 1)
-            * 1e3,
-            "cores": np.maximum(np.rint(self._draw(group.cores, draws.CORES)), 1).astype(np.int32),
+            "flops": np.maximum(kiloflops, 1) * 1e3,
+            "cores": np.maximum(cores, 1).astype(np.int32),
             "joins_at": joins_at,
             "leaves_at": self._round_to_ticks(joins_at + lifetime),
             "error_rate": self._draw(group.error_rate, draws.RELIABILITY, 0).clip(0, 1),

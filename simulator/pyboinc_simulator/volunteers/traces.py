@@ -20,6 +20,7 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, time
 from itertools import islice
 from pathlib import Path
@@ -45,7 +46,11 @@ _MAX_UNIX_SECONDS = 1e11
 _SPREADSHEET_DAYS = 36_526, 73_050
 """The years 2000 to 2099 as spreadsheet serial day numbers."""
 
-_DATE = re.compile(r"(\d{1,4})([-./])(\d{1,2})\2(\d{1,4})(?:[T ,]+(\d.*))?")
+_DATE_PATTERN = re.compile(
+    r"(?P<first>\d{1,4})(?P<separator>[-./])(?P<month>\d{1,2})(?P=separator)(?P<last>\d{1,4})"
+    r"(?:[T ,]+(?P<clock>\d.*))?"
+)
+"""Matches a date, such as 2024-01-31 or 31.1.2024, and an optional time of day."""
 
 
 class _UpTime(NamedTuple):
@@ -71,40 +76,49 @@ class _Header(NamedTuple):
 def read_traces(path: Path, period: float | None = None) -> HostTraces:
     """Read the traces in *path*.  A ``ConfigurationError`` names the file and the faulty line."""
     rows = list(_read_up_times(path))
-    if rows and all(map(_has_spreadsheet_days, rows)):
+    if not rows:
+        raise ConfigurationError(f"{path}: there is no up-time in it; write lines host,start,stop")
+    if all(map(_has_spreadsheet_days, rows)):
         raise _error_at(
             path,
             rows[0].line,
             f"{rows[0].written} may be the dates of a spreadsheet, which counts days; name the"
             " columns host,start_days,stop_days",
         )
-    up_times: dict[str, list[tuple[float, float]]] = {}
-    for line, host, start, stop, written in _count_from_first_start(rows):
-        if not 0 <= start < stop <= FOREVER:  # also rejects NaN
-            raise _error_at(
-                path,
-                line,
-                f"an up-time from {written} can not be;"
-                " it starts at 0 or later, and ends after its start",
-            )
-        spans = up_times.setdefault(host, [])
-        if spans and start < spans[-1][1]:
-            raise _error_at(
-                path,
-                line,
-                f"host {host} was up until {spans[-1][1]:g} s and can not begin at {start:g} s;"
-                " put its lines in order of time, without overlaps",
-            )
-        spans.append((start, stop))
-    if not up_times:
-        raise ConfigurationError(f"{path}: there is no up-time in it; write lines host,start,stop")
-    last = max(spans[-1][1] for spans in up_times.values())
-    if period is not None and period < last:
+    up_times = _count_from_first_start(rows)
+    by_host = _group_by_host(path, up_times)
+    last_stop = max(up_time.stop for up_time in up_times)
+    if period is None:
+        period = last_stop
+    if period < last_stop:
         raise ConfigurationError(
-            f"{path}: the period of {period:g} s ends before the last stop, {last:g} s;"
+            f"{path}: the period of {period:g} s ends before the last stop, {last_stop:g} s;"
             " give a longer one, or none"
         )
-    return HostTraces(tuple(_trace_of_host(spans, period or last) for spans in up_times.values()))
+    return HostTraces(tuple(_trace_of_host(of_host, period) for of_host in by_host.values()))
+
+
+def _group_by_host(path: Path, up_times: list[_UpTime]) -> dict[str, list[_UpTime]]:
+    """Return each host's up-times; raise if one is impossible or out of order."""
+    by_host: dict[str, list[_UpTime]] = {}
+    for up_time in up_times:
+        if not 0 <= up_time.start < up_time.stop <= FOREVER:  # also rejects NaN
+            raise _error_at(
+                path,
+                up_time.line,
+                f"an up-time from {up_time.written} can not be;"
+                " it starts at 0 or later, and ends after its start",
+            )
+        earlier = by_host.setdefault(up_time.host, [])
+        if earlier and up_time.start < earlier[-1].stop:
+            raise _error_at(
+                path,
+                up_time.line,
+                f"host {up_time.host} was up until {earlier[-1].stop:g} s and can not begin at"
+                f" {up_time.start:g} s; put its lines in order of time, without overlaps",
+            )
+        earlier.append(up_time)
+    return by_host
 
 
 def _has_spreadsheet_days(up_time: _UpTime) -> bool:
@@ -113,13 +127,15 @@ def _has_spreadsheet_days(up_time: _UpTime) -> bool:
     return first <= up_time.start < up_time.stop < last and up_time.stop - up_time.start < 31
 
 
-def _trace_of_host(spans: list[tuple[float, float]], period: float) -> HostTrace:
-    return HostTrace(tuple(start for start, _ in spans), tuple(stop for _, stop in spans), period)
+def _trace_of_host(up_times: list[_UpTime], period: float) -> HostTrace:
+    starts = tuple(up_time.start for up_time in up_times)
+    stops = tuple(up_time.stop for up_time in up_times)
+    return HostTrace(starts, stops, period)
 
 
 def _count_from_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
     """Convert absolute times (dates or Unix timestamps) to seconds since the first start."""
-    first = min((up_time.start for up_time in up_times), default=0.0)
+    first = min(up_time.start for up_time in up_times)
     if not _MAX_START_SECONDS < first < float("inf"):
         return up_times
     unit = 1.0
@@ -159,9 +175,7 @@ def _find_header(path: Path, lines: list[str]) -> _Header:
     for number, line in enumerate(lines[:_MAX_TITLE_LINES], 1):
         for delimiter in _DELIMITERS:
             row = next(csv.reader([line], delimiter=delimiter), [])
-            names = [
-                re.sub(r"[^a-z]+", "_", plain_characters(name).lower()).strip("_") for name in row
-            ]
+            names = [_column_name(cell) for cell in row]
             for suffix, unit in _UNITS.items():
                 columns = ("host", f"start{suffix}", f"stop{suffix}")
                 if set(columns) <= set(names):
@@ -169,6 +183,11 @@ def _find_header(path: Path, lines: list[str]) -> _Header:
                     return _Header(number, names, (host, start, stop), unit, delimiter)
     first = lines[0].strip()[:80]
     raise _error_at(path, 1, f"it should name the columns host,start,stop, not {first!r}")
+
+
+def _column_name(cell: str) -> str:
+    """Normalise a cell of the header: "Start (hours)" becomes "start_hours"."""
+    return re.sub(r"[^a-z]+", "_", plain_characters(cell).lower()).strip("_")
 
 
 def _parse_row(path: Path, line: int, row: list[str], header: _Header) -> _UpTime:
@@ -179,12 +198,9 @@ def _parse_row(path: Path, line: int, row: list[str], header: _Header) -> _UpTim
             f"it has {len(row)} columns, more than the header; where decimals have a comma, put"
             " semicolons between the columns",
         )
-    try:
-        host, start, stop = (row[column].strip() for column in header.columns)
-    except IndexError:
-        raise _error_at(
-            path, line, f"it has {len(row)} columns, too few for the header's"
-        ) from None
+    if len(row) <= max(header.columns):
+        raise _error_at(path, line, f"it has {len(row)} columns, too few for the header's")
+    host, start, stop = (row[column].strip() for column in header.columns)
     if not host:
         raise _error_at(path, line, "it names no host")
     try:
@@ -200,12 +216,10 @@ def _parse_row(path: Path, line: int, row: list[str], header: _Header) -> _UpTim
 def _parse_time(text: str, header: _Header) -> float:
     """Parse a cell as seconds.  A ``ValueError`` carries a suffix for the caller's message."""
     if header.delimiter == ",":
-        try:
+        with suppress(ValueError):
             return float(text) * header.unit
-        except ValueError:
-            pass
-    if date := _DATE.fullmatch(plain_characters(text).strip()):
-        return _parse_date(text, *date.groups())
+    if date := _DATE_PATTERN.fullmatch(plain_characters(text).strip()):
+        return _parse_date(text, **date.groupdict())
     try:
         number = parse_number(text, {}, whole=header.delimiter != ",")
     except ValueError as error:
@@ -219,14 +233,16 @@ def _parse_date(
     text: str, first: str, separator: str, month: str, last: str, clock: str | None
 ) -> float:
     """Return the seconds since year 1 of a date and time, assuming UTC if no zone is given."""
-    year, day = (first, last) if len(first) == 4 else (last, first)
-    if len(year) != 4 or (len(first) != 4 and separator != "."):
+    if len(first) == 4:
+        year, day = first, last
+    elif len(last) == 4 and separator == ".":  # with other separators, the month may come first
+        day, year = first, last
+    else:
         raise ValueError(f": {text!r} can be two dates; write it as 2024-01-31 15:00")
+    iso_clock = re.sub(r"^(\d):", r"0\1:", (clock or "00:00").strip())  # 9:30 becomes 09:30
     try:
-        hour = re.sub(r"^(\d):", r"0\1:", (clock or "00:00").strip())
-        moment = datetime.combine(
-            datetime(int(year), int(month), int(day)), time.fromisoformat(hour)
-        )
+        midnight = datetime(int(year), int(month), int(day))
+        moment = datetime.combine(midnight, time.fromisoformat(iso_clock))
     except ValueError as error:
         raise ValueError(f": {text!r} is no date and time ({error})") from None
     if moment.tzinfo is None:

@@ -90,7 +90,7 @@ class Policies:
             value = getattr(self, policy.name)
             if not value >= 0:  # also true of NaN
                 raise ConfigurationError(f"{policy.name}: {value!r} is below 0; give 0 or more")
-            if value == inf != policy.default:
+            if value == inf and policy.default != inf:
                 raise ConfigurationError(f"{policy.name}: it is infinite; give a number")
         for name in ("feeder_slots", "max_wus_to_send", "servers"):
             if getattr(self, name) < 1:
@@ -156,7 +156,7 @@ def _with_type_of(default: object, name: str, value: float) -> Any:
     if isinstance(default, bool):
         return bool(value)
     if isinstance(default, int):
-        if value != value or value % 1:  # also rejects infinity, as inf % 1 is NaN
+        if value % 1 != 0:  # also true of NaN and infinity
             raise ConfigurationError(f"{name}: {value!r} is not a whole number; give one")
         return int(value)
     return value
