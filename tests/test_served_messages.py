@@ -188,8 +188,8 @@ def test_texts_that_are_not_closed_cost_no_more_than_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Strangers: the same for tasks' texts; a thousand of them took a minute of all clients."""
-    end_of_text = mock.Mock(wraps=scheduler_request._STDERR_END)
-    monkeypatch.setattr(scheduler_request, "_STDERR_END", end_of_text)
+    end_of_text = mock.Mock(wraps=scheduler_request._STDERR_END_PATTERN)
+    monkeypatch.setattr(scheduler_request, "_STDERR_END_PATTERN", end_of_text)
     closed = "<stderr_out><![CDATA[said]]></stderr_out>"
     request = parse_request(wrap(f"<result>{closed}</result>" + "<![CDATA[]]>" * 1000))
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from pyboinc import disk
-from pyboinc.backends.local.finding_shared_server import refuse_beside
+from pyboinc.backends.local.finding_shared_server import refuse_if_running
 from pyboinc.cli.options import confirm, directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import CheckpointMismatch, ConfigurationError, DirectoryDamaged
@@ -32,7 +32,7 @@ def command(directory: Path, yes: bool) -> None:
         return
     with closing(job_directory):
         job_directory.lock(make_folders=False)
-        refuse_beside(
+        refuse_if_running(
             state / "local", f"run pyboinc clean{directory_suffix(job_directory.path)} again"
         )
         batch = _load_batch(directory, job_directory)

@@ -219,7 +219,7 @@ class LocalBackend(Backend):
         return locks.lock_holder(self._local_folder / "lock") is not None
 
     def _has_shared_server(self) -> bool:
-        return finding_shared_server.server_process(self._local_folder) is not None
+        return finding_shared_server.find_pid(self._local_folder) is not None
 
     # Messages to and from the server.
 
@@ -231,9 +231,10 @@ class LocalBackend(Backend):
 
     def wait_for_news(self, timeout: float) -> bool:
         server = self._server
-        if server is not None:
-            server.channel.wait(timeout)
-        return server is not None
+        if server is None:
+            return False
+        server.channel.wait(timeout)
+        return True
 
     def _run_on_server(self, command: dict[str, Any]) -> None:
         """Send *command* to the server, and wait until its changes are durable."""
@@ -265,7 +266,8 @@ class LocalBackend(Backend):
         """Apply a server message; :mod:`~pyboinc.backends.local.server` lists the format."""
         if "counts" in message:
             self._counts = Counts(*message["counts"])
-        del self._pending_commands[: message.get("ack", 0)]
+        acknowledged = message.get("ack", 0)
+        del self._pending_commands[:acknowledged]
         self.first_errors += message.get("errors", ())
         if "given_up" in message and not self._settings.quiet:
             say(
@@ -354,17 +356,18 @@ class LocalBackend(Backend):
             "master": os.getpid(),
             "place": copies.identity_of(self._directory.state),
             "options": asdict(self.options()),
-            "given": finding_shared_server.settings_of_user(self._settings),
+            "given": finding_shared_server.explicit_settings(self._settings),
         }
         server = finding_shared_server.connect(self._local_folder, first_message)
-        if server is not None:
-            self._use_server(server)
-        return server is not None
+        if server is None:
+            return False
+        self._use_server(server)
+        return True
 
     def _announce_shared_server(self) -> None:
         if not self._settings.quiet:
-            process = finding_shared_server.server_process(self._local_folder) or "?"
-            say(f"pyboinc: the server that stands here is used: pyboinc serve, process {process}")
+            pid = finding_shared_server.find_pid(self._local_folder) or "?"
+            say(f"pyboinc: the server that stands here is used: pyboinc serve, process {pid}")
 
     def close(self) -> None:
         server, self._server = self._server, None

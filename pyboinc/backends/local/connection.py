@@ -98,7 +98,7 @@ class ServerConnection:
     """
 
     def __init__(
-        self, channel: Channel, process: ServerProcess | None = None, lock: int = -1
+        self, channel: Channel, process: ServerProcess | None = None, lock: int | None = None
     ) -> None:
         locks.close_in_forks(channel.fileno())  # a fork's copy would keep the server alive
         self.channel = channel
@@ -118,7 +118,8 @@ class ServerConnection:
         self.channel.end()
         if self.process is None:
             return None
-        disk.close(self._lock)
+        if self._lock is not None:
+            disk.close(self._lock)
         try:
             return self.process.wait()
         except OSError:

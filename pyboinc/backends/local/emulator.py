@@ -198,9 +198,10 @@ class Emulator:
     def _record_disagreement(self, job: StoredJob) -> None:
         """Record an error for the progress display if the job's outputs disagree."""
         workunit = job.workunit
-        if workunit.succeeded or not len(job.results) > workunit.min_quorum > 1:
+        if workunit.succeeded or workunit.min_quorum < 2:
             return
-        if outputs_differ(attempts_of(job)):
+        has_retries = len(job.results) > workunit.min_quorum
+        if has_retries and outputs_differ(attempts_of(job)):
             suffix = GIVEN_UP if workunit.finished else ""
             self.first_errors.note(f"{workunit.name}{suffix}", OUTPUTS_DIFFER)
 
@@ -309,9 +310,8 @@ class Emulator:
                 self._restart_with_new_archive(job)
             self.forget_job(identifier)
         self.add_to_commit("replaced", "delete from replaced", ())
-        for old_and_new in replacements.items():
-            statement = "insert into replaced values (?, ?)"
-            self.add_to_commit(old_and_new, statement, old_and_new)
+        for row in replacements.items():
+            self.add_to_commit(key=row, statement="insert into replaced values (?, ?)", values=row)
 
     def _restart_with_new_archive(self, job: StoredJob) -> None:
         """Restart a job's instances on emulated hosts, and withdraw those held by clients."""
@@ -347,21 +347,21 @@ class Emulator:
         results = [restarted if other is result else other for other in job.results]
         self._update(job, workunit, results)
 
-    def upload(self, slot: str, result: str) -> bytes | None:
-        """Move the output of *result* out of its working directory; return its digest, or None.
+    def upload(self, slot: str, result_name: str) -> bytes | None:
+        """Move a result's output out of its working directory; return its digest, or None.
 
         An invalid output is stored too.  The validator rejects it later, and
         :meth:`refusal_of_examined` gives the reason.
         """
         try:
-            self.uploads.take_from_slot(slot, result)
+            self.uploads.take_from_slot(slot, result_name)
         except FileNotFoundError:
             return None
-        return self.examine_output(result)
+        return self.examine_output(result_name)
 
-    def examine_output(self, result: str) -> bytes | None:
+    def examine_output(self, result_name: str) -> bytes | None:
         """Return the digest of an uploaded output, and remember whether it is valid."""
-        data = self.uploads.read(result, "", self._max_output)
+        data = self.uploads.read(result_name, "", self._max_output)
         if data is None:
             return None
         output = output_digest(data)
@@ -519,8 +519,8 @@ class Emulator:
         deliveries = []
         for name in self.uploads.upload_names():
             is_report = name.endswith(".error")
-            workunit, _, instance = name.rpartition("." if is_report else "_")
-            job = self._find_job(workunit)
+            workunit_name, _, instance = name.rpartition("." if is_report else "_")
+            job = self._find_job(workunit_name)
             if job is None:  # from an abandoned batch, or a stray file
                 self.uploads.delete(name)
             elif not job.workunit.delivered:
@@ -528,7 +528,7 @@ class Emulator:
             elif is_report and not job.workunit.succeeded:
                 deliveries.append((name, name))
             elif instance == str(job.workunit.canonical_instance):
-                deliveries.append((name, f"{workunit}.out"))
+                deliveries.append((name, f"{workunit_name}.out"))
             else:
                 self.uploads.delete(name)
         self.uploads.deliver(deliveries)
@@ -545,14 +545,14 @@ class Emulator:
             if _outcome_name(f"{self.batch}_{sequence}", has_succeeded) not in names
         ]
 
-    def _find_job(self, workunit: str) -> StoredJob | None:
+    def _find_job(self, workunit_name: str) -> StoredJob | None:
         """Return the job with this workunit name, or None if it is not in this batch."""
-        batch, _, sequence = workunit.partition("_")
+        batch, _, sequence = workunit_name.partition("_")
         if batch != str(self.batch) or not re.fullmatch("[0-9]{1,12}", sequence):
             return None
-        return self.store.find_job(workunit)
+        return self.store.find_job(workunit_name)
 
 
 def _outcome_name(workunit: str, has_succeeded: bool) -> str:
     """Return the name of the file in new/ with the outcome of *workunit*."""
-    return f"{workunit}.{'out' if has_succeeded else 'error'}"
+    return f"{workunit}.out" if has_succeeded else f"{workunit}.error"

@@ -53,6 +53,7 @@ SERVER_SETTINGS = (
 )
 """Settings that belong to the server; a master that joins a shared server can't change them."""
 
+_LOCK = "standing"
 _SOCKET = "channel"
 _OLD_SOCKET = "socket"
 """The socket's name in earlier versions, which used an incompatible line-based protocol."""
@@ -61,7 +62,7 @@ _MAX_SOCKET_PATH = 100
 """The longest portable socket path, in bytes; some systems allow 108."""
 
 
-def settings_of_user(settings: Settings) -> dict[str, str]:
+def explicit_settings(settings: Settings) -> dict[str, str]:
     """Return the server settings that the user set explicitly, formatted as text."""
     names = [name for name in SERVER_SETTINGS if settings.origin(name) != "default"]
     return {name: format_value(getattr(settings, name)) for name in names}
@@ -72,40 +73,40 @@ def settings_of_user(settings: Settings) -> dict[str, str]:
 
 def lock_for_own_server(local_folder: Path) -> int | None:
     """Take the lock that blocks shared servers; return None if one is already running."""
-    return locks.lock_shared(local_folder / "standing")
+    return locks.lock_shared(local_folder / _LOCK)
 
 
-def server_process(local_folder: Path) -> int | None:
+def find_pid(local_folder: Path) -> int | None:
     """Return the shared server's PID (0 if unknown), or None if no shared server is running."""
-    return locks.lock_holder(local_folder / "standing")
+    return locks.lock_holder(local_folder / _LOCK)
 
 
 def lock_for_shared_server(local_folder: Path) -> int:
     """Return the lock of a shared server; raises :class:`DirectoryBusy` if any server runs."""
-    path = local_folder / "standing"
+    path = local_folder / _LOCK
     descriptor = locks.lock_alone(path)
     if descriptor is not None:
         disk.remove(local_folder / _OLD_SOCKET)
         return descriptor
-    directory, process = local_folder.parent.parent, server_process(local_folder)
-    if process is not None:
+    directory, pid = local_folder.parent.parent, find_pid(local_folder)
+    if pid is not None:
         raise DirectoryBusy(
-            f"{directory} is served already, by process {process or 'unknown'}: masters that are "
+            f"{directory} is served already, by process {pid or 'unknown'}: masters that are "
             "started there use it; to end it: ^C, or kill it"
         )
-    master = locks.lock_holder(local_folder.parent / "lock")
+    master_pid = locks.lock_holder(local_folder.parent / "lock")
     raise DirectoryBusy(
-        f"a master (process {master or 'unknown'}) is at work in {directory} with a server of its "
-        "own; stop it with ^C (nothing is lost), serve, and start it again"
+        f"a master (process {master_pid or 'unknown'}) is at work in {directory} with a server "
+        "of its own; stop it with ^C (nothing is lost), serve, and start it again"
     )
 
 
-def refuse_beside(local_folder: Path, action: str) -> None:
+def refuse_if_running(local_folder: Path, action: str) -> None:
     """Raise :class:`DirectoryBusy` if a shared server is running, which prevents *action*."""
-    process = server_process(local_folder)
-    if process is not None:
+    pid = find_pid(local_folder)
+    if pid is not None:
         raise DirectoryBusy(
-            f"pyboinc serve (process {process or 'unknown'}) is at work in "
+            f"pyboinc serve (process {pid or 'unknown'}) is at work in "
             f"{local_folder.parent.parent}; stop it with ^C or kill, then {action}"
         )
 
@@ -139,12 +140,12 @@ def listen(local_folder: Path) -> socket.socket:
 
 def connect(local_folder: Path, first_message: Mapping[str, Any]) -> ServerConnection | None:
     """Connect to the shared server and send *first_message*; None if no server listens now."""
-    process = server_process(local_folder)
-    if process is None:
+    pid = find_pid(local_folder)
+    if pid is None:
         return None
     if (local_folder / _OLD_SOCKET).exists():
         raise DirectoryBusy(
-            f"pyboinc serve (process {process or 'unknown'}) is at work in "
+            f"pyboinc serve (process {pid or 'unknown'}) is at work in "
             f"{local_folder.parent.parent}, and is of an earlier version; stop it with ^C or kill "
             "(nothing is lost), and start it again"
         )

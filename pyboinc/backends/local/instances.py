@@ -164,15 +164,18 @@ class InstanceRunner:
 
     def assign_instances(self) -> None:
         """Fill the workers' queues, unless an injected server outage is in progress."""
-        is_server_up = time.monotonic() >= self._outage_until
-        while is_server_up and (computer := self._workers.computer_with_room()) is not None:
+        if time.monotonic() >= self._outage_until:
+            self._fill_queues()
+        self._workers.rebalance()
+
+    def _fill_queues(self) -> None:
+        while (computer := self._workers.computer_with_room()) is not None:
             if self._to_resume:
                 self._resume_instance(computer, *self._to_resume.pop())
             elif (unsent := self._emulator.take_unsent()) is not None:
                 self._send_instance(computer, *unsent)
             else:
-                break
-        self._workers.rebalance()
+                return
 
     def _send_instance(self, computer: Computer, job: StoredJob, result: Result) -> None:
         """Send an instance to the host that was drawn for it, and let *computer* run it."""
@@ -224,9 +227,8 @@ class InstanceRunner:
             suspended=FaultKind.SUSPEND in plan.faults,
             sent=job.results[instance].sent_time or 0.0,
         )
-        running = self._instances[request.name] = RunningInstance(
-            job.workunit.id, instance, plan, slot, request
-        )
+        running = RunningInstance(job.workunit.id, instance, plan, slot, request)
+        self._instances[request.name] = running
         self._workers.assign(computer, request)
         log.debug(
             "%s goes to %s, worker %d, slot %d", request.name, plan.host, computer.number, slot
@@ -262,19 +264,16 @@ class InstanceRunner:
     def handle_ended(self, computer: Computer) -> None:
         """Report the instances that have ended at *computer*."""
         for ended in self._workers.take_ended(computer):
-            log.debug(
-                "%s ended after %.3f s: %s",
-                ended.name,
-                ended.elapsed,
-                ended.reason or f"{'signal' if ended.signal else 'status'} {ended.exit_status}",
-            )
+            kind = "signal" if ended.signal else "status"
+            cause = ended.reason or f"{kind} {ended.exit_status}"
+            log.debug("%s ended after %.3f s: %s", ended.name, ended.elapsed, cause)
             running = self._instances.pop(ended.name)
             result = self._emulator.job(running.workunit).results[running.instance]
             if not result.reported:  # a cancelled instance was reported at once
-                self._handle_end(running, ended)
+                self._report_end(running, ended)
             self._used_slots.discard(running.slot)
 
-    def _handle_end(self, running: RunningInstance, ended: EndedInstance) -> None:
+    def _report_end(self, running: RunningInstance, ended: EndedInstance) -> None:
         """Report how an instance ended, unless one of its faults prevents or delays that."""
         plan = running.plan
         expire = partial(self._emulator.expire, running.workunit, running.instance)

@@ -47,16 +47,16 @@ class JobMaker:
         """Whether any submitted calls are still unprocessed."""
         return bool(self._submissions)
 
-    def submit(self, first: int, last: int, position: int, limits: Limits) -> None:
-        """Queue the calls with first <= sequence < last for :meth:`make_some`.
+    def submit(self, start: int, stop: int, position: int, limits: Limits) -> None:
+        """Queue the calls with start <= sequence < stop for :meth:`process_chunk`.
 
-        The calls start at *position* in the spool.  Unfinished workunits that already exist are
+        The calls begin at *position* in the spool.  Unfinished workunits that already exist are
         updated to the new *limits*.
         """
         self._emulator.batch_limits = limits
-        self._submissions.append(self._handle_calls(first, last, position, limits))
+        self._submissions.append(self._handle_calls(start, stop, position, limits))
 
-    def make_some(self) -> bool:
+    def process_chunk(self) -> bool:
         """Process the next chunk of calls; return whether that completed a :meth:`submit`."""
         if not self._submissions:
             return False
@@ -67,15 +67,15 @@ class JobMaker:
         return is_complete
 
     def _handle_calls(
-        self, first: int, last: int, position: int, batch_limits: Limits
+        self, start: int, stop: int, position: int, batch_limits: Limits
     ) -> Iterator[None]:
         """Create or verify the workunit of each call, yielding after every call."""
         store, batch = self._emulator.store, self._emulator.batch
-        stored_calls = store.find_calls(batch, first, last)
+        stored_calls = store.find_calls(batch, start, stop)
         with_old_limits: set[int] = set()
         if stored_calls:
             with_old_limits = new_limits.find_jobs_with_other_limits(store, batch, batch_limits)
-        for call in read_calls(self._spool, position, first, last):
+        for call in read_calls(self._spool, position, start, stop):
             limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
             if call.sequence not in stored_calls:
                 self._check_quorum(limits.quorum)

@@ -27,8 +27,9 @@ def find_jobs_with_other_limits(store: Store, batch: int, limits: Limits) -> set
 
 
 def _compared_values(limits: Limits) -> tuple[float, ...]:
-    names = ("priority", "delay_bound", "quorum", "memory", "disk", "fpops")
-    return tuple(getattr(limits, name) for name in names)
+    scheduling = limits.priority, limits.delay_bound, limits.quorum
+    resources = limits.memory, limits.disk, limits.fpops
+    return scheduling + resources
 
 
 def change_limits(emulator: Emulator, identifier: int, limits: Limits) -> None:
@@ -65,9 +66,7 @@ def change_limits(emulator: Emulator, identifier: int, limits: Limits) -> None:
 
 def _has_limits(job: StoredJob, limits: Limits, disregarded: DisregardedCounts) -> bool:
     workunit, details = job.workunit, job.details
-    values = (
-        *(workunit.priority, workunit.delay_bound, workunit.min_quorum),
-        *(details.memory, details.disk, details.fpops),
-    )
+    scheduling = workunit.priority, workunit.delay_bound, workunit.min_quorum
+    resources = details.memory, details.disk, details.fpops
     max_errors = workunit.max_error_results - disregarded.errors
-    return values == _compared_values(limits) and max_errors == limits.max_errors
+    return scheduling + resources == _compared_values(limits) and max_errors == limits.max_errors

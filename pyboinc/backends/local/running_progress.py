@@ -57,20 +57,25 @@ def progress_of(instances: Iterable[SentInstance]) -> RunningProgress:
     A slave that reports no progress is assumed to be as fast as the average of the others.
     """
     running = list(filter(is_running, instances))
-    known = [(sent, progress) for sent in running if (progress := read_progress(sent.slot))]
-    partial = sum(progress.fraction / sent.quorum for sent, progress in known)
-    paces = [progress.pace / sent.quorum for sent, progress in known if progress.pace]
+    fractions, paces = [], []
+    for instance in running:
+        progress = read_progress(instance.slot)
+        if progress is None:
+            continue
+        fractions.append(progress.fraction / instance.quorum)
+        if progress.pace:
+            paces.append(progress.pace / instance.quorum)
     pace = sum(paces) / len(paces) * len(running) if paces else 0.0
-    return RunningProgress(len({sent.workunit for sent in running}), partial, pace)
+    workunits = {instance.workunit for instance in running}
+    return RunningProgress(len(workunits), sum(fractions), pace)
 
 
 def counts_of(tally: Tally, progress: RunningProgress) -> Counts:
     """Combine a batch's *tally* with the *progress* of its running instances."""
-    unfinished = tally.total - tally.done - tally.failed
-    running = min(progress.running, unfinished)
+    running = min(progress.running, tally.unfinished)
     return Counts(
         total=tally.total,
-        queued=unfinished - running,
+        queued=tally.unfinished - running,
         running=running,
         done=tally.done,
         failed=tally.failed,
@@ -88,14 +93,13 @@ def sent_instances(store: Store, batch: int, slots_folder: str) -> list[SentInst
         "and w.canonical_instance is null",
         (batch, int(ServerState.IN_PROGRESS)),
     )
-    return [
+    instances = []
+    for workunit, sent_time, host, slot_number, quorum in rows:
         # An emulated instance whose report is delayed has already released its slot.  Its path then
         # ends in "None" and does not exist, so the instance counts as not running.
-        SentInstance(
-            workunit, sent or 0.0, f"{slots_folder}/{slot}" if is_emulated(host) else None, quorum
-        )
-        for workunit, sent, host, slot, quorum in rows
-    ]
+        slot = f"{slots_folder}/{slot_number}" if is_emulated(host) else None
+        instances.append(SentInstance(workunit, sent_time or 0.0, slot, quorum))
+    return instances
 
 
 def read_progress(slot: str | None) -> SlaveProgress | None:
@@ -104,9 +108,10 @@ def read_progress(slot: str | None) -> SlaveProgress | None:
         return None
     try:
         text = disk.read_bounded(f"{slot}/{FRACTION_DONE}", _MAX_FILE_SIZE)
-        fraction, pace, *_ = [*map(float, text.split()), 0.0]  # a slave may not know its pace
+        fraction, *optional = map(float, text.split())
     except (OSError, ValueError, RejectedResult):  # a slave may write anything into its slot
         return None
+    pace = optional[0] if optional else 0.0  # a slave may not know its pace
     is_valid = 0.0 <= fraction <= 1.0 and 0.0 <= pace < math.inf
     return SlaveProgress(fraction, pace) if is_valid else None
 

@@ -197,8 +197,10 @@ class Store:
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
         self.path = path
-        mode = _read_only_mode(path) if read_only else "rwc"
-        if not read_only:
+        if read_only:
+            mode = _read_only_mode(path)
+        else:
+            mode = "rwc"
             with suppress(FileNotFoundError):  # SQLite will say what is wrong
                 path.touch(0o600)  # only the owner may read the inputs in it
         with ExitStack() as on_error:
@@ -211,7 +213,7 @@ class Store:
                 )
                 on_error.callback(self.close)
                 if not read_only:
-                    self._prepare()
+                    self._create_tables()
                 (version,) = self._database.execute("select version from project").fetchone()
             except sqlite3.Error as error:
                 raise self._wrap_error(error) from error
@@ -222,7 +224,7 @@ class Store:
                 )
             on_error.pop_all()
 
-    def _prepare(self) -> None:
+    def _create_tables(self) -> None:
         database = self._database
         database.execute("pragma journal_mode = wal")
         database.execute("pragma synchronous = full")
@@ -259,13 +261,14 @@ class Store:
         """
         query = "select id from batch where token = ?"
         if not self.execute(query, (token,)):
-            new_id = earlier_id
-            if new_id is None:
-                ((last_id,),) = self.execute("select coalesce(max(id), 0) from batch")
-                new_id = next(number for number in count(last_id + 1) if number not in taken_ids)
+            new_id = self._next_batch_id(taken_ids) if earlier_id is None else earlier_id
             self.execute("insert into batch values (?, ?)", (new_id, token))
         ((batch_id,),) = self.execute(query, (token,))
         return int(batch_id)
+
+    def _next_batch_id(self, taken_ids: Container[int]) -> int:
+        ((last_id,),) = self.execute("select coalesce(max(id), 0) from batch")
+        return next(number for number in count(int(last_id) + 1) if number not in taken_ids)
 
     def time_of_last_commit(self) -> float:
         """Return the project's time at the last commit (s), 0 if there was none."""
@@ -294,12 +297,12 @@ class Store:
         except sqlite3.Error as error:
             raise self._wrap_error(error) from error
 
-    def find_calls(self, batch: int, first: int, last: int) -> dict[int, StoredCall]:
-        """Return the stored calls with first <= sequence < last, keyed by sequence."""
+    def find_calls(self, batch: int, start: int, stop: int) -> dict[int, StoredCall]:
+        """Return the stored calls with start <= sequence < stop, keyed by sequence."""
         rows = self.execute(
             "select sequence, slave, size, crc32, offset, bundle from workunit "
             "where id >= ? and id < ?",
-            (workunit_id(batch, first), workunit_id(batch, last)),
+            (workunit_id(batch, start), workunit_id(batch, stop)),
         )
         return {sequence: StoredCall(*call) for sequence, *call in rows}
 
@@ -307,10 +310,10 @@ class Store:
         """Return the jobs whose workunits have these IDs."""
         ids = f"({','.join(map(str, workunits))})"
         jobs: dict[int, StoredJob] = {}
-        first_detail = len(_WORKUNIT_COLUMNS)
+        details_start = len(_WORKUNIT_COLUMNS)
         for row in self.execute(f"{_SELECT_WORKUNITS} where id in {ids}"):
-            workunit = Workunit(*row[:first_detail])
-            details = WorkunitDetails(*row[first_detail:])
+            workunit = Workunit(*row[:details_start])
+            details = WorkunitDetails(*row[details_start:])
             jobs[workunit.id] = StoredJob(workunit, (), details, {})
         execution_start = len(_RESULT_COLUMNS)
         query = f"{_SELECT_RESULTS} where workunit in {ids} order by workunit, instance"
@@ -456,8 +459,8 @@ def count_retries(workunit: Workunit, results: Results) -> int:
     """
     if len(results) <= workunit.min_quorum:
         return 0
-    made = sum(
+    instance_count = sum(
         result.outcome != Outcome.DIDNT_NEED and result.exit_status != EXIT_ABORTED_BY_PROJECT
         for result in results
     )
-    return max(0, made - workunit.min_quorum)
+    return max(0, instance_count - workunit.min_quorum)

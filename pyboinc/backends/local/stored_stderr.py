@@ -13,7 +13,8 @@ from pyboinc.worker.worker import EndedInstance
 _EXIT_STATUSES = {"memory limit": 198, "disk limit": 196, "killed": 203, "stderr flood": 196}
 """BOINC's exit status for each reason to abort a task (lib/error_numbers.h)."""
 
-_BEGINNING_LENGTH, _END_LENGTH = 2_000, 6_000
+_BEGINNING_LENGTH = 2_000
+_END_LENGTH = 6_000
 """How many leading and trailing characters of a successful instance's stderr are kept."""
 
 _NAMES_OF_LIMITS = {
@@ -49,7 +50,8 @@ def stderr_to_store(
     if ended.reason in _NAMES_OF_LIMITS:
         name, attribute = _NAMES_OF_LIMITS[ended.reason]
         limit = getattr(request, attribute)
-        is_in_program = name in in_program or getattr(batch_limits, name, limit) != limit
+        is_set_by_call = getattr(batch_limits, name, limit) != limit
+        is_in_program = name in in_program or is_set_by_call
         text += f"{limit_message(name, limit, ended.used, is_in_program)}\n"
     elif ended.reason:
         text += f"ended by the emulated client: {ended.reason}\n"

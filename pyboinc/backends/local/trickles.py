@@ -31,7 +31,7 @@ _DELETE_OLD_TRICKLES = (
     "select time from trickle where workunit = ? and instance = ? "
     f"order by time desc limit {MAX_TRICKLES})"
 )
-_VARIETY = re.compile(r"\s*<variety>([^<]{0,255})</variety>\n?")
+_VARIETY_PATTERN = re.compile(r"\s*<variety>([^<]{0,255})</variety>\n?")
 
 
 class Trickle(NamedTuple):
@@ -45,9 +45,9 @@ class Trickle(NamedTuple):
 
 def parse(instance: int, time: float, content: str) -> Trickle:
     """Parse the *content* of a trickle file: an optional variety tag, followed by text."""
-    first_line = _VARIETY.match(content)
-    variety = first_line.group(1) if first_line else ""
-    text = content[first_line.end() :] if first_line else content
+    variety, text = "", content
+    if match := _VARIETY_PATTERN.match(content):
+        variety, text = match.group(1), content[match.end() :]
     return Trickle(instance, time, unescape(variety), unescape(text.strip())[:MAX_TRICKLE_BYTES])
 
 

@@ -71,8 +71,7 @@ class WorkerPool:
     """All workers of an emulated project; there are none before :meth:`start`."""
 
     def __init__(self, options: ServerOptions) -> None:
-        arguments = options.isolation, options.preload, options.directory
-        self._make_worker = partial(Worker, *arguments)
+        self._make_worker = partial(Worker, options.isolation, options.preload, options.directory)
         self._worker_count = options.workers
         self.computers: list[Computer] = []
         self._assignments: dict[str, _Assignment] = {}
@@ -90,9 +89,11 @@ class WorkerPool:
     def computer_with_room(self) -> Computer | None:
         """Return the computer that should get the next instance; None if all queues are full."""
         computer = self._least_loaded()
-        instances_in_time = int(QUEUE_SECONDS / max(self._mean_seconds, 1e-4))
+        instances_in_time = int(QUEUE_SECONDS / max(self._mean_seconds, 1e-4))  # never divide by 0
         queue_length = min(_MAX_QUEUE_LENGTH, max(1, instances_in_time))
-        return computer if computer is not None and computer.instance_count < queue_length else None
+        if computer is None or computer.instance_count >= queue_length:
+            return None
+        return computer
 
     def _least_loaded(self) -> Computer | None:
         return min(self._available(), key=attrgetter("instance_count"), default=None)

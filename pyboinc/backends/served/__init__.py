@@ -56,8 +56,8 @@ class ServedOptions(ServerOptions):
     signing_key: str = ""
     public_url: str = ""
     tls_files: tuple[str, ...] = ()
-    listener: int = -1
-    lifeline: int = -1
+    listener: int | None = None
+    lifeline: int | None = None
 
 
 class ServedBackend(LocalBackend):

@@ -85,7 +85,8 @@ _SCHEMA = (
     "create table if not exists served (name text primary key, value)",
 )
 
-_UPSERT_ACCOUNT, _UPSERT_HOST = upsert("account", _ACCOUNT_COLUMNS), upsert("host", _HOST_COLUMNS)
+_UPSERT_ACCOUNT = upsert("account", _ACCOUNT_COLUMNS)
+_UPSERT_HOST = upsert("host", _HOST_COLUMNS)
 _UPSERT_VALUE = upsert("served", ["name", "value"])
 
 
@@ -170,10 +171,9 @@ class Registry:
                 return True
         return False
 
-    def _delete_row(self, table: str, number: int) -> None:
-        self._emulator.add_to_commit(
-            (table, number), f"delete from {table} where id = ?", (number,)
-        )
+    def _delete_row(self, table: str, row_id: int) -> None:
+        statement = f"delete from {table} where id = ?"
+        self._emulator.add_to_commit((table, row_id), statement, (row_id,))
 
     # Hosts.
 
@@ -198,11 +198,14 @@ class Registry:
         BOINC's own server).
         """
         host = self.hosts.get(request.hostid)
-        if host is None or host.account != account.id:
-            newest_first = reversed(self.hosts_of_account(account) if request.cpid else [])
-            return next((other for other in newest_first if other.cpid == request.cpid), None)
-        is_same = request.rpc_seqno >= host.rpc_seqno or request.cpid == host.cpid
-        return host if is_same else None
+        if host is not None and host.account == account.id:
+            is_copy = request.rpc_seqno < host.rpc_seqno and request.cpid != host.cpid
+            return None if is_copy else host
+        if request.cpid:
+            for host in reversed(self.hosts_of_account(account)):
+                if host.cpid == request.cpid:
+                    return host
+        return None
 
     def _add_host(self, account: Account, has_work: Callable[[Host], bool]) -> Host | None:
         if len(self.hosts) >= MAX_HOSTS and not self._evict_host(has_work):
@@ -237,5 +240,7 @@ class Registry:
     def host_named(self, name: str | None) -> Host | None:
         """Return the host with this *name*; None if there is none."""
         number = (name or "").removeprefix(HOST_PREFIX)
-        host = self.hosts.get(int(number)) if number.isdecimal() and number.isascii() else None
+        if not (number.isascii() and number.isdecimal()):
+            return None
+        host = self.hosts.get(int(number))
         return host if host is not None and host.name == name else None

@@ -20,7 +20,9 @@ from pyboinc.log import say
 
 _BACKLOG = 1024
 
-_HOST_HEADER = re.compile(r"([a-z0-9.-]+|\[[0-9a-f:.]+\])(?::[0-9]*)?", re.IGNORECASE | re.ASCII)
+_HOST_HEADER_PATTERN = re.compile(
+    r"([a-z0-9.-]+|\[[0-9a-f:.]+\])(?::[0-9]*)?", re.IGNORECASE | re.ASCII
+)
 """A host name or address with an optional port; any port is accepted, to allow for tunnels."""
 
 
@@ -47,9 +49,8 @@ class Address:
     @property
     def is_private(self) -> bool:
         """Whether only this computer can reach the project."""
-        return ipaddress.ip_address(self.host).is_loopback and is_loopback(
-            urlsplit(self.url).netloc
-        )
+        listens_on_loopback = ipaddress.ip_address(self.host).is_loopback
+        return listens_on_loopback and is_loopback(urlsplit(self.url).netloc)
 
 
 def split_address(address: str) -> tuple[str, int]:
@@ -60,8 +61,10 @@ def split_address(address: str) -> tuple[str, int]:
 
 def is_loopback(host: str) -> bool:
     """Whether *host*, the value of a Host header, names localhost or a loopback address."""
-    match = _HOST_HEADER.fullmatch(host)
-    name = match[1].strip("[]") if match else ""
+    match = _HOST_HEADER_PATTERN.fullmatch(host)
+    if match is None:
+        return False
+    name = match[1].strip("[]")
     try:
         return name.lower() == "localhost" or ipaddress.ip_address(name).is_loopback
     except ValueError:

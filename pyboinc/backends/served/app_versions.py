@@ -21,8 +21,8 @@ from pyboinc.app.versions import Version, key_in, slave_half, versions_in
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError
 
-_PLATFORM = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
-FILE_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.+-]{0,199}", re.ASCII)
+_PLATFORM_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
+FILE_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_.+-]{0,199}", re.ASCII)
 """The file names allowed in an app version."""
 
 _MAX_KEY_OFFSET = 4096
@@ -55,7 +55,7 @@ def built_versions(directory: Path, app: str) -> dict[Path, AppVersion]:
 
 
 def _read_version(app: str, version: Version, folder: Path) -> AppVersion:
-    if not _PLATFORM.fullmatch(version.platform) or "__" in version.platform:
+    if not _PLATFORM_PATTERN.fullmatch(version.platform) or "__" in version.platform:
         raise ConfigurationError(
             f"{folder} is not named after a platform; plan classes are not served: move it out "
             "of apps/"
@@ -68,12 +68,12 @@ def _read_version(app: str, version: Version, folder: Path) -> AppVersion:
         raise ConfigurationError(f"{folder}/version.xml must name one main_program: build it anew")
     program = files.pop(main_flags.index(True))
     return AppVersion(
-        app,
-        version.number,
-        version.platform,
-        (program, *files),
-        _find_trusted_key(folder, program.name),
-        root.findtext("api_version", "").strip() or "7.0.0",
+        app=app,
+        number=version.number,
+        platform=version.platform,
+        files=(program, *files),
+        trusted_key=_find_trusted_key(folder, program.name),
+        api_version=root.findtext("api_version", "").strip() or "7.0.0",
     )
 
 
@@ -90,7 +90,7 @@ def _read_version_xml(folder: Path) -> ElementTree.Element:
 def _read_file_element(folder: Path, element: ElementTree.Element) -> DownloadFile:
     name = element.findtext("physical_name", "").strip()
     path = folder / name
-    if not FILE_NAME.fullmatch(name) or not path.is_file():
+    if not FILE_NAME_PATTERN.fullmatch(name) or not path.is_file():
         raise ConfigurationError(f"{folder}/version.xml names {name!r}, which is no file beside it")
     return DownloadFile(
         name,

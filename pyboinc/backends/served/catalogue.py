@@ -16,7 +16,7 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.served.accounts_and_hosts import Registry
-from pyboinc.backends.served.app_versions import FILE_NAME, built_versions, make_script
+from pyboinc.backends.served.app_versions import FILE_NAME_PATTERN, built_versions, make_script
 from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.backends.served.keys import load_or_make_key
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
@@ -34,10 +34,10 @@ _FIRST_VERSION = 100
 _BUILT_FOLDER = "built"
 """Holds immutable copies of the files from ``pyboinc build``, which clients may have cached."""
 
-_PLATFORMS_WITHOUT_SHELL = re.compile("windows|android")
-"""Platforms whose clients can't run the generated shell script."""
+_SYSTEMS_WITHOUT_SHELL = ("windows", "android")
+"""Systems whose clients can't run the generated shell script."""
 
-_OWN_FILE_NAME = re.compile(
+_OWN_FILE_NAME_PATTERN = re.compile(
     "(pyb_slave_[0-9a-f]{32}[.]zip|pyboinc_[0-9a-f]{32}([.][a-z0-9_-]{1,64})?)"
 )
 """Matches the names of code archives and of generated programs, including older ones."""
@@ -54,8 +54,8 @@ class Catalogue:
         self.code_sign = load_or_make_key(keys / "code_sign")
         self._apps_folder = state_folder / "local" / "apps"
         self._signer = ArchiveSigner(state_folder / "bundles", keys, signing_key)
-        self._app_versions: dict[str, AppVersion] = {}
-        """The versions by platform; the key "" holds the script, which suits any platform."""
+        self._built_versions: dict[str, AppVersion] = {}  # by platform
+        self._script_version: AppVersion | None = None
         self._archive_files: dict[tuple[str, str, str], DownloadFile] = {}
 
     # Adding files.
@@ -63,7 +63,7 @@ class Catalogue:
     @property
     def platforms(self) -> tuple[str, ...]:
         """The platforms with a built app version; empty if the script serves all platforms."""
-        return tuple(filter(None, sorted(self._app_versions)))
+        return tuple(sorted(self._built_versions))
 
     def add_script(self, python: str, registry: Registry) -> None:
         """Offer a shell script, which starts *python*, to clients of all platforms.
@@ -71,7 +71,8 @@ class Catalogue:
         A changed script gets a new version number, or clients would keep using the old one.
         """
         data = make_script(self._signer.public_key, python)
-        digest, last_digest = sha256(data).hexdigest(), registry.load_or_store("program", "")
+        digest = sha256(data).hexdigest()
+        last_digest = registry.load_or_store("program", "")
         version = int(registry.load_or_store("version", str(_FIRST_VERSION)))
         if digest != last_digest:
             if last_digest:
@@ -82,12 +83,12 @@ class Catalogue:
         signature = self.code_sign.sign(data)
         program = replace(file, md5="", signature=signature, executable=True)
         trusted_key = key_id(self._signer.public_key)
-        self._app_versions[""] = AppVersion(OWN_APP, version, "", (program,), trusted_key)
+        self._script_version = AppVersion(OWN_APP, version, "", (program,), trusted_key)
 
     def add_built_version(self, folder: Path, version: AppVersion) -> None:
         """Offer *version*, whose files are in *folder*, to clients of its platform."""
         files = tuple(self._copy_and_sign(folder / file.name, file) for file in version.files)
-        self._app_versions[version.platform] = replace(version, files=files)
+        self._built_versions[version.platform] = replace(version, files=files)
 
     def _copy_and_sign(self, path: Path, file: DownloadFile) -> DownloadFile:
         """Make an immutable copy of the built file at *path*; return *file* with its signature.
@@ -136,9 +137,10 @@ class Catalogue:
         default picks the fastest version, but all our versions have the same estimated speed.
         """
         for platform in platforms:
-            version = self._app_versions.get(platform)
-            if version is None and not _PLATFORMS_WITHOUT_SHELL.search(platform):
-                version = self._app_versions.get("")
+            version = self._built_versions.get(platform)
+            lacks_shell = any(system in platform for system in _SYSTEMS_WITHOUT_SHELL)
+            if version is None and not lacks_shell:
+                version = self._script_version
             if version is not None:
                 return replace(version, platform=platform)
         return None
@@ -149,10 +151,10 @@ class Catalogue:
         Files from earlier runs remain available, because a client may still be downloading them.
         """
         built = self._apps_folder / _BUILT_FOLDER / name
-        if FILE_NAME.fullmatch(name) and built.is_file():
+        if FILE_NAME_PATTERN.fullmatch(name) and built.is_file():
             return built
         path = self._apps_folder / name
-        return path if _OWN_FILE_NAME.fullmatch(name) and path.is_file() else None
+        return path if _OWN_FILE_NAME_PATTERN.fullmatch(name) and path.is_file() else None
 
 
 def link_built_files(state_folder: Path, app: str) -> None:

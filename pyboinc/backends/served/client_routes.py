@@ -41,10 +41,13 @@ _USUAL_PLATFORMS = (
 )
 """The platforms advertised when a single app version serves all platforms."""
 
-_NO_ACCOUNT, _BAD_PASSWORD, _BAD_EMAIL, _NO_NEW_ACCOUNTS = -136, -206, -205, -208
-"""BOINC's error numbers (``lib/error_numbers.h``)."""
+# BOINC's error numbers (lib/error_numbers.h).
+_NO_ACCOUNT = -136
+_BAD_EMAIL = -205
+_BAD_PASSWORD = -206
+_NO_NEW_ACCOUNTS = -208
 
-_PASSWORD_HASH = re.compile("[0-9a-f]{32}", re.ASCII)
+_PASSWORD_HASH_PATTERN = re.compile("[0-9a-f]{32}", re.ASCII)
 
 
 class ClientRoutes:
@@ -161,7 +164,7 @@ def create_account(project: ServedProject, query: Mapping[str, str]) -> str:
         return _error_xml(_NO_NEW_ACCOUNTS, "accounts are not made here; ask for the account key")
     if "@" not in email:
         return _error_xml(_BAD_EMAIL, "no e-mail address")
-    if not _PASSWORD_HASH.fullmatch(password):
+    if not _PASSWORD_HASH_PATTERN.fullmatch(password):
         return _error_xml(_BAD_PASSWORD, "no hash of a password")
     name = clean_line(query.get("user_name")) or email.partition("@")[0]
     account = registry.add_account_of_person(name, email, password)

@@ -62,9 +62,9 @@ def max_connections() -> int:
     project needs the rest.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    descriptors = (
-        _MAX_DESCRIPTORS if hard == resource.RLIM_INFINITY else min(hard, _MAX_DESCRIPTORS)
-    )
+    descriptors = _MAX_DESCRIPTORS
+    if hard != resource.RLIM_INFINITY:
+        descriptors = min(descriptors, hard)
     if soft != resource.RLIM_INFINITY and soft < descriptors:
         resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, hard))
     return descriptors // 3
@@ -186,9 +186,8 @@ class Connections:
         while True:
             await asyncio.sleep(_SILENCE_CHECK_SECONDS)
             for connection, since in list(self._silent.items()):
-                is_timed_out = (
-                    since < loop.time() - MAX_SILENCE_SECONDS and connection not in self._active
-                )
+                is_idle = connection not in self._active
+                is_timed_out = is_idle and since < loop.time() - MAX_SILENCE_SECONDS
                 if is_timed_out:
                     _close(connection)
                 if is_timed_out or connection.transport is None:
@@ -208,7 +207,8 @@ class Connections:
         """Run *handler* within the limits on concurrent requests and on time."""
         protocol = request.protocol
         # Reserve a quarter of the connections for answering with 503.
-        if len(self._active - self._silent.keys()) >= self._max_connections * 3 // 4:
+        busy = self._active - self._silent.keys()
+        if len(busy) >= self._max_connections * 3 // 4:
             raise service_unavailable()
         self._silent.pop(protocol, None)
         self._active.add(protocol)

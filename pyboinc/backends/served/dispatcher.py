@@ -157,13 +157,12 @@ class Dispatcher:
         active_cpus = sum(map(_counted_cpus, self._active_hosts()))
         # Some managed clients may not have sent their first request yet.
         all_cpus = max(active_cpus, cpus * self._managed_clients)
-        tally = self._emulator.tally
-        unfinished = tally.total - tally.done - tally.failed
-        share = math.ceil(unfinished * cpus / all_cpus)
+        share = math.ceil(self._emulator.tally.unfinished * cpus / all_cpus)
         # Volunteers' hosts may vanish without notice, so a host gets one result per CPU even if
         # that exceeds its share.  Managed clients don't vanish, so they need no such minimum.
         minimum = 1 if self._managed_clients else cpus
-        return min(_MAX_RESULTS_PER_CPU * cpus, max(minimum, share)) - len(self.results_at(host))
+        allowed = min(_MAX_RESULTS_PER_CPU * cpus, max(minimum, share))
+        return allowed - len(self.results_at(host))
 
     def _seconds_to_add(self, host: Host) -> float:
         """Return how many more seconds of work the host should be given."""
@@ -243,11 +242,15 @@ class Dispatcher:
         if job.workunit.error_mask or host.name in quorum_hosts(job.results):
             return False
         tried = self._hosts_that_tried(job)
-        return host.name not in tried or not any(
-            other.name not in tried and self._matches_quorum_os(other.platform, job)
-            for other in self._project.registry.hosts.values()
-            if self._request_expected_until.get(other.name, 0.0) >= self._emulator.now()
-        )
+        if host.name not in tried:
+            return True
+        now = self._emulator.now()
+        for other in self._project.registry.hosts.values():
+            is_expected = self._request_expected_until.get(other.name, 0.0) >= now
+            is_candidate = is_expected and other.name not in tried
+            if is_candidate and self._matches_quorum_os(other.platform, job):
+                return False
+        return True
 
     def _hosts_that_tried(self, job: StoredJob) -> set[str | None]:
         """Return the hosts that have computed a job, or are computing it.

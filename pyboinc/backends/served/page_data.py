@@ -37,6 +37,8 @@ from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 _RATE_SECONDS = 60.0
 """The window over which the rate of finished jobs is averaged."""
 
+_MIN_JOBS_FOR_RATE = 3
+
 _BAR_COUNT = 48
 """The number of bars in the histogram of results over time."""
 
@@ -118,8 +120,8 @@ class BatchQueries:
             )
             # The query fetched one extra job, to find out whether there is a next page.
             jobs = store.load_jobs([identifier for (identifier,) in rows])
-            following = jobs[limit].details.sequence if len(jobs) > limit else None
-            return {"jobs": list(map(self._list_entry, jobs[:limit])), "next": following}
+            next_sequence = jobs.pop().details.sequence if len(jobs) > limit else None
+            return {"jobs": [self._list_entry(job) for job in jobs], "next": next_sequence}
 
     def job(self, sequence: int) -> dict[str, Any] | None:
         """Return a job's details, with each instance's stderr and messages; None if not found."""
@@ -136,7 +138,9 @@ class BatchQueries:
         return {
             **_program_and_folder(self._job_directory),
             **self._summary(job),
-            **{name: getattr(texts, name) for name in ("input", "output", "calls")},
+            "input": texts.input,
+            "output": texts.output,
+            "calls": texts.calls,
             "fraction": self._fraction_done(job),
             "quorum": job.workunit.min_quorum,
             "delay_bound": job.workunit.delay_bound,
@@ -154,6 +158,7 @@ class BatchQueries:
         now = max(time.time(), store.time_of_last_commit())  # the clock never goes back
         rate = self._rate(store, now) or counts.pace or None
         done = counts.done + counts.failed + min(counts.partial, counts.running)
+        is_finished = counts.done + counts.failed == counts.total
         return {
             **_program_and_folder(self._job_directory),
             "batch": self._batch,
@@ -164,21 +169,23 @@ class BatchQueries:
             "time_left": time_left(counts.total - done, rate),
             "fraction_done": done / max(1, counts.total),
             "at_work": self._running_jobs(store, running),
-            "results": self._histogram(store, now, counts.done + counts.failed == counts.total),
+            "results": self._histogram(store, now, is_finished),
             "hosts": self._hosts(store),
             "errors": self._errors(store),
         }
 
     def _rate(self, store: Store, now: float) -> float | None:
         """Return the jobs per second in the last minute, or since the first instance was sent."""
-        ((first, recent),) = store.execute(
+        ((first_sent, recently_done),) = store.execute(
             "select min(r.sent_time), sum(r.instance = w.canonical_instance"
             " and r.received_time > ?) from result r join workunit w on w.id = r.workunit"
             " where w.batch = ?",
             (now - _RATE_SECONDS, self._batch),
         )
-        window = min(_RATE_SECONDS, now - first) if first is not None else 0.0
-        return recent / window if window >= 1.0 and (recent or 0) >= 3 else None
+        if recently_done is None or recently_done < _MIN_JOBS_FOR_RATE or first_sent is None:
+            return None
+        window = min(_RATE_SECONDS, now - first_sent)
+        return recently_done / window if window >= 1.0 else None
 
     def _running_instances(self, store: Store) -> list[running_progress.SentInstance]:
         """Return the running instances; those at BOINC clients always count as running."""
@@ -189,21 +196,22 @@ class BatchQueries:
         self, store: Store, sent: Sequence[running_progress.SentInstance]
     ) -> list[dict[str, Any]]:
         """Return the running jobs, ordered by progress and then by the time they were sent."""
-        fractions: dict[int, float] = {}  # -1 if it is not known
+        first_sent: dict[int, float] = {}  # both by workunit ID
+        fractions: dict[int, float] = {}
         for instance in sorted(sent, key=lambda instance: instance.sent):
-            progress = running_progress.read_progress(instance.slot)
-            fraction = -1.0 if progress is None else progress.fraction
-            fractions[instance.workunit] = max(fraction, fractions.get(instance.workunit, -1.0))
-        furthest = sorted(fractions, key=lambda workunit: -fractions[workunit])
+            first_sent.setdefault(instance.workunit, instance.sent)
+            if progress := running_progress.read_progress(instance.slot):
+                best_so_far = fractions.get(instance.workunit, 0.0)
+                fractions[instance.workunit] = max(best_so_far, progress.fraction)
+        # Jobs that report no progress come last, even behind those that report 0.
+        ranked = sorted(first_sent, key=lambda workunit: fractions.get(workunit, -1), reverse=True)
         return [
             {
                 **self._list_entry(job),
-                "fraction": max(0.0, fractions[job.workunit.id]),
-                "sent": min(
-                    instance.sent for instance in sent if instance.workunit == job.workunit.id
-                ),
+                "fraction": fractions.get(job.workunit.id, 0.0),
+                "sent": first_sent[job.workunit.id],
             }
-            for job in store.load_jobs(furthest[:_MAX_RUNNING_JOBS])
+            for job in store.load_jobs(ranked[:_MAX_RUNNING_JOBS])
         ]
 
     def _histogram(self, store: Store, now: float, is_finished: bool) -> dict[str, Any]:
@@ -286,14 +294,14 @@ class BatchQueries:
             "order by r.received_time desc limit ?",
             (self._batch, _MAX_FAILURES),
         )
-        kinds, causes = ErrorKinds(), dict[str, dict[str, Any]]()
+        kinds = ErrorKinds()
+        entries: dict[str, dict[str, Any]] = {}  # by the kind of error
         for sequence, outcome, status, by_signal, stderr in rows:
             cause = _cause(outcome, status, bool(by_signal), stderr or "")
-            entry = causes.setdefault(
-                kinds.classify(cause), {"cause": cause, "instances": 0, "job": sequence}
-            )
+            kind = kinds.classify(cause)
+            entry = entries.setdefault(kind, {"cause": cause, "instances": 0, "job": sequence})
             entry["instances"] += 1
-        return sorted(causes.values(), key=lambda cause: (-cause["instances"], cause["job"]))
+        return sorted(entries.values(), key=lambda entry: (-entry["instances"], entry["job"]))
 
 
 def _program_and_folder(directory: Path) -> dict[str, str]:
@@ -342,10 +350,14 @@ def _cause(outcome: int, status: int, by_signal: bool, stderr: str) -> str:
 def _real_hosts(store: Store) -> dict[str, dict[str, Any]]:
     """Return the self-descriptions of the BOINC clients' computers, keyed by host name."""
     rows = store.execute("select id, cpus, system, version from host")
-    names = ("cpus", "system", "client")
     return {
-        f"{HOST_PREFIX}{number}": {"kind": "client", **dict(zip(names, row, strict=True))}
-        for number, *row in rows
+        f"{HOST_PREFIX}{number}": {
+            "kind": "client",
+            "cpus": cpus,
+            "system": system,
+            "client": version,
+        }
+        for number, cpus, system, version in rows
     }
 
 
@@ -360,12 +372,12 @@ def _state_of(job: StoredJob, attempts: Sequence[Attempt]) -> str:
 
 def _describe_instance(attempt: Attempt, trickles_of_job: list[Trickle]) -> dict[str, Any]:
     """Return an instance's fields, with the trickles (progress messages) that it sent."""
-    own = [
+    sent_trickles = [
         {"time": trickle.time, "variety": trickle.variety, "text": trickle.text}
         for trickle in trickles_of_job
         if trickle.instance == attempt.instance
     ]
-    return {**asdict(attempt), "trickles": own}
+    return {**asdict(attempt), "trickles": sent_trickles}
 
 
 def _host_of(attempts: Sequence[Attempt]) -> str:

@@ -86,10 +86,8 @@ class Pages:
     def render_snapshot(self) -> str:
         """Return the page as a self-contained file, with style, script and data inlined."""
         lists = {state: self.queries.jobs(state, 0, _JOBS_PER_PAGE) for state in ("", *STATES)}
-        # Escape "<", so that text from a job can't close the script element.
-        data = json.dumps({"batch": self.queries.overview(), "lists": lists}).replace(
-            "<", "\\u003c"
-        )
+        data = json.dumps({"batch": self.queries.overview(), "lists": lists})
+        data = data.replace("<", "\\u003c")  # so that a job's text can't close the script element
         return self._render(
             f"<style>{self._files['page.css']}</style>\n"
             f'<script id="snapshot" type="application/json">{data}</script>\n'
@@ -113,7 +111,8 @@ class Pages:
 
     async def _log_in(self, request: web.Request) -> web.Response:
         async with self._transfers.read_body(request, _MAX_FORM_SIZE) as body:
-            (key, *_) = parse_qs(body.decode(errors="replace")).get("key", [""])
+            form = parse_qs(body.decode(errors="replace"))
+        key = form.get("key", [""])[0]
         if not self._project.registry.is_key(key):
             raise web.HTTPForbidden(text="this is no account key of the project\n")
         response = web.json_response({}, headers=SECURITY_HEADERS)

@@ -98,9 +98,8 @@ class Scheduler:
             self._send_work(host, reply)
         if not request.knows_key:
             reply.code_sign_key = catalogue.code_sign.public
-        reply.max_delay = self._dispatcher.request_seconds or _seconds_to_next_request(
-            request.share
-        )
+        fixed_interval = self._dispatcher.request_seconds
+        reply.max_delay = fixed_interval or _seconds_to_next_request(request.share)
         self._dispatcher.expect_request(host, reply.max_delay, request.work_seconds > 0)
 
     def _identify_host(self, account: Account, request: Request, reply: Reply) -> Host | None:
@@ -220,7 +219,8 @@ class Scheduler:
             elif abort is AbortRequest.IF_NOT_STARTED:
                 reply.results_to_abort_if_not_started.append(name)
         present = {*other_tasks, *(reported.name for reported in request.results)}
-        for name in [name for name in self._dispatcher.results_at(host) if name not in present]:
+        lost = [name for name in self._dispatcher.results_at(host) if name not in present]
+        for name in lost:
             self._resend(host, name, reply)
 
     def _abort_request(self, host: Host, name: str) -> AbortRequest:
@@ -250,11 +250,10 @@ class Scheduler:
         if job.workunit.finished:
             del self._dispatcher.results_at(host)[name]
             self._emulator.expire(job.workunit.id, result.instance)
-        elif (
-            len(reply.assignments) < _MAX_RESULTS_PER_REPLY
-            and version is not None
-            and self._dispatcher.is_signed(job, result, version)
-        ):
+            return
+        if version is None or len(reply.assignments) >= _MAX_RESULTS_PER_REPLY:
+            return
+        if self._dispatcher.is_signed(job, result, version):
             reply.assignments.append(
                 self._project.make_assignment(job, result, version.trusted_key)
             )

@@ -32,7 +32,11 @@ _MAX_TEXT_LENGTH = 65_536
 _MAX_NAME_LENGTH = 256
 _MAX_ALTERNATIVE_PLATFORMS = 8
 _MAX_FILES_PER_RESULT = 100
-_STDERR_START, _STDERR_END = "<![CDATA[", re.compile(r"\]\]>\s{0,4}</stderr_out>")
+_MAX_CPUS = 100_000
+_MAX_MESSAGE_LENGTH = 4096
+
+_STDERR_START = "<![CDATA["
+_STDERR_END_PATTERN = re.compile(r"\]\]>\s{0,4}</stderr_out>")
 
 _REQUEST_ELEMENTS = (
     "authenticator|hostid|rpc_seqno|resource_share_fraction|core_client_major_version|"
@@ -143,7 +147,7 @@ def _make_request(
         work_seconds=0.0 if takes_no_work else wanted_seconds,
         knows_key="1024" in fields.get("code_sign_key", ""),  # a key starts with its bit length
         cpid=clean_line(host.get("host_cpid"), 64),
-        cpus=min(max(1, to_integer(host.get("p_ncpus"), 1)), 100_000),
+        cpus=min(max(1, to_integer(host.get("p_ncpus"), 1)), _MAX_CPUS),
         share=min(max(0.0, to_number(fields.get("resource_share_fraction"), 1.0)), 1.0),
         system=clean_line(host.get("os_name")),
         results=tuple(_parse_result(text, stderr_texts) for text in lists["result"]),
@@ -163,7 +167,7 @@ def _extract_stderr(text: str) -> tuple[str, list[str]]:
     is_closed = True  # after one failed search, later ones would fail too, in quadratic time
     while (start := text.find(_STDERR_START, position)) >= 0:
         parts += [text[position:start], f"\0{len(stderr_texts)}\0"]
-        end = _STDERR_END.search(text, start) if is_closed else None
+        end = _STDERR_END_PATTERN.search(text, start) if is_closed else None
         is_closed = end is not None
         stop = end.start() if end else text.find("]]>", start)
         if stop < 0:
@@ -239,10 +243,11 @@ def _parse_result(text: str, stderr_texts: list[str]) -> ReportedResult:
 
 def _find_stderr(fields: Mapping[str, str], stderr_texts: list[str]) -> str:
     """Return the stderr that the placeholder from :func:`_extract_stderr` refers to."""
-    number = re.search("\0([0-9]{1,6})\0", fields.get("stderr_out", ""))
-    if number is None or int(number[1]) >= len(stderr_texts):
+    placeholder = re.search("\0([0-9]{1,6})\0", fields.get("stderr_out", ""))
+    if placeholder is None:
         return ""
-    return stderr_texts[int(number[1])]
+    index = int(placeholder[1])
+    return stderr_texts[index] if index < len(stderr_texts) else ""
 
 
 def _readable_stderr(report: client_stderr.TaskReport) -> str:
@@ -251,7 +256,8 @@ def _readable_stderr(report: client_stderr.TaskReport) -> str:
     message = " ".join(re.sub("</?[a-z_]+>", " ", report.message).split())
     if text and message.startswith("process exited with code"):
         message = ""  # the task's own last line is more informative
-    return "".join(f"{part}\n" for part in (text[-_MAX_TEXT_LENGTH:], message[:4096]) if part)
+    parts = text[-_MAX_TEXT_LENGTH:], message[:_MAX_MESSAGE_LENGTH]
+    return "".join(f"{part}\n" for part in parts if part)
 
 
 def _clamp_to_int32(value: int) -> int:
@@ -274,8 +280,10 @@ def clean_line(text: str | None, max_length: int = _MAX_NAME_LENGTH) -> str:
 
 def to_number(text: str | None, default: float) -> float:
     """Parse *text* as a finite number; return *default* if that fails."""
+    if text is None or len(text) > 64:
+        return default
     try:
-        value = float(text if text and len(text) <= 64 else "")
+        value = float(text)
     except ValueError:
         return default
     return value if math.isfinite(value) else default

@@ -30,7 +30,7 @@ from pyboinc.project import Outcome, Result, ServerState
 OUTPUT_SUFFIX = "_r0"
 """Appended to a result's name to form the name of its output file."""
 
-_RESULT_NAME = re.compile("([0-9]{1,9})_([0-9]{1,12})_([0-9]{1,9})", re.ASCII)
+_RESULT_NAME_PATTERN = re.compile("([0-9]{1,9})_([0-9]{1,12})_([0-9]{1,9})", re.ASCII)
 
 
 class ServedProject:
@@ -66,7 +66,11 @@ class ServedProject:
         self._spool = spool
         secrets_since = self.registry.load_or_store("secrets_since", repr(emulator.now()))
         self._secret_urls_since = float(secrets_since)
-        built = app_versions.built_versions(state_folder.parent, app)
+        self._add_app_versions(app)
+
+    def _add_app_versions(self, app: str) -> None:
+        """Offer the built versions of *app*, or the generated script if there are none."""
+        built = app_versions.built_versions(self.state_folder.parent, app)
         for folder, version in built.items():
             self.catalogue.add_built_version(folder, version)
         if not built:
@@ -79,7 +83,7 @@ class ServedProject:
 
     def find_result(self, name: str) -> JobResult | None:
         """Return the result *name* with its job, or None; the caller must not modify them."""
-        match = _RESULT_NAME.fullmatch(name)
+        match = _RESULT_NAME_PATTERN.fullmatch(name)
         if match is None:
             return None
         batch, sequence, instance = map(int, match.groups())

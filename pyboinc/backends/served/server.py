@@ -44,6 +44,10 @@ _STOP_POLL_SECONDS = 0.05
 class ServedServer(Server):
     """The loop of the emulated project, which also answers real clients."""
 
+    # Made by _start_services(), once the project has recovered.
+    _dispatcher: Dispatcher
+    _web: WebServer
+
     def __init__(self, options: ServerOptions, master: Channel) -> None:
         super().__init__(options, master)
         assert isinstance(options, ServedOptions)
@@ -58,7 +62,7 @@ class ServedServer(Server):
         local = self._directory / ".pyboinc" / "local"
         for directory in ("", "apps", "apps/built", "keys"):
             disk.remove_temporaries(local / directory)  # left behind by killed servers
-        if options.listener >= 0:
+        if options.listener is not None:
             sock = socket.socket(fileno=options.listener)
         else:
             sock = listen_for_clients(local / "address", options.host, options.port)
@@ -118,20 +122,21 @@ class ServedServer(Server):
         """Stop the web server, and keep running its queued calls until it has exited."""
         self._web.stop()
         while not self._web.has_ended:
-            if select.select([self._calls], [], [], _STOP_POLL_SECONDS)[0]:
+            has_calls, _, _ = select.select([self._calls], [], [], _STOP_POLL_SECONDS)
+            if has_calls:
                 self._calls.run_waiting()
             self._commit()
             self._calls.return_results()
 
     def _other_sources(self) -> Mapping[int, Callable[[], None]]:
         sources: dict[int, Callable[[], None]] = {self._calls.fileno(): self._calls.run_waiting}
-        if self._outlives_masters:
+        if self._served_options.lifeline is not None:
             sources[self._served_options.lifeline] = self._handle_closed_lifeline
         return sources
 
     @property
     def _outlives_masters(self) -> bool:
-        return self._served_options.lifeline >= 0
+        return self._served_options.lifeline is not None
 
     def _handle_closed_lifeline(self) -> None:
         self._is_lifeline_closed = True
@@ -141,11 +146,13 @@ class ServedServer(Server):
         if not has_master and self._outlives_masters:
             self._master = None
             self._let_hosts_work()  # finish the submitted jobs without the master
-        return (has_master or self._outlives_masters) and not self._is_lifeline_closed
+        if self._is_lifeline_closed:
+            return False
+        return has_master or self._outlives_masters
 
     def _is_needed(self) -> bool:
         if self._outlives_masters:
-            return os.getppid() == self._parent
+            return os.getppid() == self._parent_pid
         return super()._is_needed()
 
     def _is_commit_awaited(self) -> bool:
@@ -163,17 +170,17 @@ class ServedServer(Server):
         If more clients can still attach, only print how many are missing.  The known hosts are the
         emulated ones, if they have workers, and the clients that PyBOINC starts itself.
         """
-        served = self._served_options
-        hosts = served.clients + (served.hosts if served.workers else 0)
+        options = self._served_options
+        hosts = options.clients + (options.hosts if options.workers else 0)
         if not hosts or quorum <= hosts or quorum in self._warned_quorums:
             return
-        if served.is_open or self._outlives_masters:
+        if options.is_open or self._outlives_masters:
             self._warned_quorums.add(quorum)
             say(
                 f"pyboinc: a quorum of {quorum} needs as many hosts, and there are {hosts}; "
                 f"its jobs wait for {quorum - hosts} more to attach"
             )
-        elif served.workers:
+        elif options.workers:
             super()._check_quorum(quorum)
         else:
             raise ConfigurationError(

@@ -60,6 +60,11 @@ _MASTER_OPTIONS = ("batch", "seed", "preload", "modules", "archives")
 class SharedServer:
     """The supervisor process of ``pyboinc serve DIR``."""
 
+    # Opened by serve().
+    _lock: int
+    _listener: socket.socket
+    _master_listener: socket.socket
+
     def __init__(self, path: Path, settings: Settings) -> None:
         self._path = path
         self._settings = settings
@@ -109,11 +114,11 @@ class SharedServer:
                 "has clients of its own; serve the emulated project in another directory"
             )
         if not self._settings.accept_copy:
-            here = shell_quote("pyboinc", "serve", "--accept-copy", self._path)
+            accept_command = shell_quote("pyboinc", "serve", "--accept-copy", self._path)
             program = os.path.normpath(self._path / record.program)
             is_file = os.path.isfile(program)  # false for a notebook
             start_anew = shell_quote("python", program) if is_file else "the master's command, with"
-            copies.refuse_copy(directory, here, f"{start_anew} --fresh")
+            copies.refuse_copy(directory, accept_command, f"{start_anew} --fresh")
         return replace(
             self._options,
             batch=int(record.batch),
@@ -177,7 +182,10 @@ class SharedServer:
         with master:
             master.settimeout(_FIRST_MESSAGE_SECONDS)
             with suppress(OSError):  # the master exited, or was suspended before it could send
-                while not messages and (data := master.recv(min(receiver.missing, 1 << 16))):
+                while not messages:
+                    data = master.recv(min(receiver.missing, 1 << 16))
+                    if not data:
+                        break
                     messages = receiver.unpack(data)
             master.settimeout(None)
             if messages:
@@ -228,13 +236,13 @@ class SharedServer:
         if not locks.is_at(self._lock, self._local_folder / "standing"):
             raise locks.directory_moved_error(self._path)
         self._lifeline, lifeline_end = socket.socketpair()
-        options = replace(options, listener=self._listener.fileno(), lifeline=lifeline_end.fileno())
+        listener, lifeline = self._listener.fileno(), lifeline_end.fileno()
         with lifeline_end:
             self._process = start_server_process(
                 "pyboinc.backends.served.server",
-                options,
+                replace(options, listener=listener, lifeline=lifeline),
                 channel_end,
-                pass_fds=(options.listener, options.lifeline),
+                pass_fds=(listener, lifeline),
             )
 
     def _start_process_without_master(self) -> None:

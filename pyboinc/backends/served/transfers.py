@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -76,24 +75,25 @@ class Transfers:
             byte_range = request.http_range
         except ValueError:
             byte_range = slice(None)
-        first, stop, _ = byte_range.indices(part.size)
+        start, stop, _ = byte_range.indices(part.size)
         response = web.StreamResponse()
         if byte_range.start is not None or byte_range.stop is not None:
-            if first >= stop:
+            if start >= stop:
                 headers = {"Content-Range": f"bytes */{part.size}"}
                 raise web.HTTPRequestRangeNotSatisfiable(headers=headers)
             response.set_status(206)
-            response.headers["Content-Range"] = f"bytes {first}-{stop - 1}/{part.size}"
+            response.headers["Content-Range"] = f"bytes {start}-{stop - 1}/{part.size}"
         response.content_type = "application/octet-stream"
-        response.content_length = stop - first
+        response.content_length = remaining = stop - start
         with open(part.path, "rb", buffering=0) as file:
             await response.prepare(request)
-            while first < stop and (
-                piece := os.pread(file.fileno(), min(_PIECE_SIZE, stop - first), part.start + first)
-            ):
+            file.seek(part.start + start)
+            while remaining > 0:
+                piece = file.read(min(_PIECE_SIZE, remaining))
+                if not piece:
+                    response.force_close()  # the file was truncated, so Content-Length can't be met
+                    break
                 with self._connections.waits_for_client(request):
                     await response.write(piece)
-                first += len(piece)
-        if first < stop:
-            response.force_close()  # the file was truncated, so Content-Length can't be met
+                remaining -= len(piece)
         return response

@@ -29,7 +29,7 @@ from pyboinc.project import ServerState
 MAX_HEADER_SIZE = 16_384
 """The maximum size of the header that precedes the file's bytes."""
 
-_OUTPUT_NAME = re.compile("[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}" + OUTPUT_SUFFIX, re.ASCII)
+_OUTPUT_NAME_PATTERN = re.compile("[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}" + OUTPUT_SUFFIX, re.ASCII)
 _DATA_TAG = b"<data>\n"
 _UPLOAD_ELEMENTS = "name|xml_signature|max_nbytes|nbytes|md5_cksum|offset"
 
@@ -68,12 +68,12 @@ def parse_header(text: str) -> SizeQuery | Upload | None:
         return None
     fields = first_contents(text, _UPLOAD_ELEMENTS)
     return Upload(
-        clean_line(fields.get("name")),
-        fields.get("xml_signature", ""),
-        to_integer(fields.get("max_nbytes"), -1),
-        to_integer(fields.get("nbytes"), -1),
-        clean_line(fields.get("md5_cksum"), 32),
-        to_integer(fields.get("offset"), -1),
+        name=clean_line(fields.get("name")),
+        signature=fields.get("xml_signature", ""),
+        max_size=to_integer(fields.get("max_nbytes"), -1),
+        size=to_integer(fields.get("nbytes"), -1),
+        md5=clean_line(fields.get("md5_cksum"), 32),
+        offset=to_integer(fields.get("offset"), -1),
     )
 
 
@@ -104,8 +104,8 @@ class IncomingUploads:
 
     def reserve(self, name: str, size: int) -> bool:
         """Reserve room for *name*, which will have *size* bytes; return False if there is none."""
-        others = sum(self._reserved_sizes.values()) - self._reserved_sizes.get(name, 0)
-        if not has_room(self._path, others + size):
+        size_of_others = sum(self._reserved_sizes.values()) - self._reserved_sizes.get(name, 0)
+        if not has_room(self._path, size_of_others + size):
             return False
         self._reserved_sizes[name] = size
         return True
@@ -221,7 +221,7 @@ class UploadHandler:
             return make_reply(PERMANENT_ERROR, "no request: too much before the data")
         request = parse_header(header.decode("utf-8", "replace"))
         if isinstance(request, SizeQuery):
-            is_output = _OUTPUT_NAME.fullmatch(request.name)
+            is_output = _OUTPUT_NAME_PATTERN.fullmatch(request.name)
             return make_reply(SUCCESS, size=self.incoming.size(request.name) if is_output else 0)
         if request is None or not data_tag:
             return make_reply(PERMANENT_ERROR, "no request to upload a file")
@@ -251,7 +251,7 @@ class UploadHandler:
 
     def _validate(self, upload: Upload) -> str | None:
         """Return the reason why the header is invalid, or None if it is valid."""
-        if not _OUTPUT_NAME.fullmatch(upload.name):
+        if not _OUTPUT_NAME_PATTERN.fullmatch(upload.name):
             return "no name of an output"
         if not self._project.certificates.is_valid(upload.name, upload.max_size, upload.signature):
             return "invalid signature"

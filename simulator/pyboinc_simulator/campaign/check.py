@@ -197,6 +197,9 @@ def make_campaign(options: Options) -> Campaign:
 class Check:
     """Performs the runs that *options* request, using *campaign*, and judges each of them."""
 
+    _fault_free: Run
+    """Set by :meth:`fault_free_run`, which must be called first."""
+
     def __init__(self, options: Options, campaign: Campaign) -> None:
         self._options = options
         self._campaign = campaign

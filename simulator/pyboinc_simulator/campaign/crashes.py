@@ -42,6 +42,20 @@ _FIRST_START_STEPS = ("remove", "make directory", "make calls", "end")
 """Steps not chosen for a restarted master: those unique to a first start, and the end."""
 
 
+class _KillDraws(NamedTuple):
+    """The random numbers in [0, 1) that decide one kill."""
+
+    kind: float
+    occurrence: float
+    restart: float
+    downtime: float
+    latest: float
+
+
+def _draw(seed: int, kill_index: int) -> _KillDraws:
+    return _KillDraws(*uniforms(seed, "crash", kill_index)[: len(_KillDraws._fields)])
+
+
 def choose_kill_points(seed: int, kills: int, steps: Sequence[StepCount]) -> list[KillPoint]:
     """Choose one kill point for each of *kills* successive masters, given a run's *steps*.
 
@@ -52,12 +66,12 @@ def choose_kill_points(seed: int, kills: int, steps: Sequence[StepCount]) -> lis
     points: list[KillPoint] = []
     step_count = sum(step.times for step in steps)
     for kill_index in range(kills):
-        kind_draw, step_draw, _, _, latest_draw, *_ = uniforms(seed, "crash", kill_index)
+        draws = _draw(seed, kill_index)
         kinds = _steps_of_first_start(steps) if kill_index == 0 else _steps_after_restart(steps)
-        step, subject, times = kinds[int(kind_draw * len(kinds))]
+        step, subject, times = kinds[int(draws.kind * len(kinds))]
         # A restarted master replays the steps of its predecessors, so aim further into the run.
-        number = 1 + int(times * (kill_index + step_draw) / kills)
-        latest = _STEPS_OF_MASTER_START + int(step_count * (kill_index + 1 + latest_draw) / kills)
+        number = 1 + int(times * (kill_index + draws.occurrence) / kills)
+        latest = _STEPS_OF_MASTER_START + int(step_count * (kill_index + 1 + draws.latest) / kills)
         points.append({"step": step, "subject": subject, "number": number, "latest": latest})
     return points
 
@@ -81,5 +95,5 @@ def _steps_after_restart(steps: Sequence[StepCount]) -> list[StepCount]:
 
 def downtime(seed: int, kill_index: int) -> float:
     """Return how many seconds the master stays down after a kill; zero in a quarter of cases."""
-    _, _, restart_draw, length_draw, *_ = uniforms(seed, "crash", kill_index)
-    return 0.0 if restart_draw < 0.25 else MAX_DOWNTIME_SECONDS * length_draw**3
+    draws = _draw(seed, kill_index)
+    return 0.0 if draws.restart < 0.25 else MAX_DOWNTIME_SECONDS * draws.downtime**3

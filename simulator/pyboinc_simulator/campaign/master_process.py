@@ -94,16 +94,16 @@ class Starter:
 def _environment(number: int) -> dict[str, str]:
     """Return the user's environment without PyBOINC's settings, which are given as flags."""
     variables = processes.environment()
-    return {
-        **{name: value for name, value in variables.items() if name not in BY_VARIABLE},
-        "PYTHONHASHSEED": str(words(0, "hash seed", number)[0] % 2**32),
-    }
+    environment = {name: value for name, value in variables.items() if name not in BY_VARIABLE}
+    hash_seed = words(0, "hash seed", number)[0] % 2**32
+    environment["PYTHONHASHSEED"] = str(hash_seed)
+    return environment
 
 
 class Master:
     """One process running *program* in *directory*, a copy of the user's directory.
 
-    Its stdout and stderr go to files beside *directory*.  It is killed at *point*, if given.
+    Its stdout and stderr go to files beside *directory*.  It is killed at *kill_point*, if given.
     """
 
     def __init__(
@@ -112,17 +112,17 @@ class Master:
         starter: Starter,
         directory: Path,
         flags: Sequence[str],
-        point: KillPoint | None,
+        kill_point: KillPoint | None,
     ) -> None:
         self._starter = starter
         self._copy, self._original = str(directory), str(program.path.parent)
-        names = ("stdout", "stderr")
-        self._files = [open(directory.parent / name, "w+b") for name in names]  # noqa: SIM115  # closed in end() or kill()
+        # The files are closed in end() or kill().
+        self._files = [(directory.parent / name).open("w+b") for name in ("stdout", "stderr")]
         order = {
             "program": program.path.name,
             "arguments": program.arguments,
             "flags": [*program.flags, *flags],
-            "point": point,
+            "point": kill_point,
             "directory": self._copy,
             "original": self._original,
         }

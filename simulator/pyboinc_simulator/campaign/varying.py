@@ -29,10 +29,7 @@ class VaryingWords:
         self._ordered = ordered
         self._positions: set[tuple[Hashable, int]] = set()
         for number, (line, other) in enumerate(zip_longest(fault_free, repeated, fillvalue="")):
-            words = zip_longest(_WORD_PATTERN.findall(line), _WORD_PATTERN.findall(other))
-            varying = [
-                position for position, (first, second) in enumerate(words) if first != second
-            ]
+            varying = _differing_positions(line, other)
             if varying:
                 for line_key in (self._line_key(number, line), self._line_key(number, other)):
                     self._positions.update((line_key, position) for position in varying)
@@ -57,6 +54,11 @@ class VaryingWords:
             return LEFT_OUT if is_varying else word.group()
 
         return _WORD_PATTERN.sub(mask_if_varying, line)
+
+
+def _differing_positions(line: str, other: str) -> list[int]:
+    pairs = zip_longest(_WORD_PATTERN.findall(line), _WORD_PATTERN.findall(other))
+    return [position for position, (first, second) in enumerate(pairs) if first != second]
 
 
 def _row_pattern(line: str) -> Hashable:
