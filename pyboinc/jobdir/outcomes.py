@@ -38,6 +38,11 @@ class OutcomeFile(NamedTuple):
     sequence: int
     kind: str
 
+    @property
+    def job_name(self) -> str:
+        """The job's name in the project: ``<batch>_<sequence>``."""
+        return self.file.rpartition(".")[0]
+
 
 class OutcomeFolders(LockedDirectory):
     """The new/ and old/ folders of a job directory; :attr:`record` describes its batch."""

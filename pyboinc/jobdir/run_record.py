@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged
+from pyboinc.jobdir.compact import jobs_in
 
 FORMAT = 2
 """The format version of a job directory's files; newer ones are refused."""
@@ -68,6 +69,10 @@ class RunRecord:
     # To redo, by kind of old outcome.
     again: dict[str, list[list[int]]] = field(default_factory=dict)
     hopeless: list[str] = field(default_factory=list)  # slaves whose first jobs all failed alike
+
+    def jobs_to_redo(self) -> set[int]:
+        """Return the jobs that ``pyboinc rerun`` has selected since the last run."""
+        return {job for ranges in self.again.values() for job in jobs_in(ranges)}
 
     def archive_to_run(self, called: str) -> str:
         """Return the archive that now runs the jobs created with the archive *called*."""

@@ -196,11 +196,10 @@ class Batch:
         crash_point("make jobs")
         total = len(directory.spool)
         for first in range(0, max(total, 1), JOBS_PER_SUBMIT):
-            self.backend.submit(first, min(first + JOBS_PER_SUBMIT, total))
+            end = min(first + JOBS_PER_SUBMIT, total)
+            self.backend.submit(first, end)
             if total > JOBS_PER_SUBMIT:
-                self.display.show_jobs_made(
-                    first + JOBS_PER_SUBMIT, total, self.backend.counts().done
-                )
+                self.display.show_jobs_made(end, total, self.backend.counts().done)
                 self.stop_if_requested()
         redo_chosen_jobs(directory, self.backend)
         if record.withdrawn:  # do this first, or hosts would get jobs with the old limits
@@ -326,7 +325,8 @@ class Batch:
         counts are read.
         """
         counts = self.backend.counts()
-        if 0 < counts.total == counts.done + counts.failed and not self.collect_due_outcomes():
+        all_are_finished = counts.total > 0 and counts.done + counts.failed == counts.total
+        if all_are_finished and not self.collect_due_outcomes():
             called = self.directory.program.jobs_up_to(self.phase)
             self.outcomes.reissue_missing([job for job in called if job not in self.handled])
 

@@ -61,23 +61,11 @@ class BatchOpening:
             self.display.note(note)
         open_backend = find_backend(settings.backend)
         directory.lock()
-        has_no_calls = False
-        try:
-            directory.load()
-            # If the previous run failed before making any call, there is nothing to abandon.
-            has_no_calls = fresh and not directory.journal.phases
-        except (DirectoryDamaged, CheckpointMismatch) as damage:
-            if not fresh:
-                raise
-            if directory.record is None:
-                reason = str(damage).partition("; ")[0]
-                say(
-                    f"pyboinc: the unfinished jobs of the earlier batch are not cancelled: {reason}"
-                )
-        is_abandoned = directory.record is not None and directory.record.abandoned
-        if is_abandoned or (fresh and not has_no_calls):
-            if not is_abandoned:
-                self._check_settings()
+        must_discard = self._load_batch(fresh)
+        if directory.record is not None and directory.record.abandoned:
+            self._abandon_batch()  # finish what a killed run began
+        elif must_discard:
+            self._check_settings()
             self._abandon_batch()
         backend = open_backend(directory, settings)
         if directory.record is None or not directory.spool:
@@ -89,6 +77,20 @@ class BatchOpening:
         if directory.spool:
             apply_replacements(directory, backend)
         return backend
+
+    def _load_batch(self, fresh: bool) -> bool:
+        """Load the existing batch, and return whether it must be discarded because of *fresh*."""
+        try:
+            self.directory.load()
+            # If the previous run failed before making any call, there is nothing to discard.
+            return fresh and bool(self.directory.journal.phases)
+        except (DirectoryDamaged, CheckpointMismatch) as damage:
+            if not fresh:
+                raise
+            reason = str(damage).partition("; ")[0]  # without the advice
+        if self.directory.record is None:
+            say(f"pyboinc: the unfinished jobs of the earlier batch are not cancelled: {reason}")
+        return True
 
     def _check_settings(self) -> None:
         """Raise if a new batch could not start, so that the old one is not set aside in vain."""
@@ -167,15 +169,16 @@ class BatchOpening:
         if self.compares_slaves or not settings.include:
             calls.include = tuple(record.include)
         calls.classes.add(record.modules)
-        if self.compares_slaves and (
-            note := check_slaves(directory, calls, settings, self.program, phase=1)
-        ):
-            self.display.note(note)
+        if self.compares_slaves:
+            note = check_slaves(directory, calls, settings, self.program, phase=1)
+            if note:
+                self.display.note(note)
         if record.directory != str(directory.path):
             self.display.note(f"this job directory was {record.directory} before; going on here")
         record.directory, record.place = str(directory.path), copies.identity_of(directory.state)
         record.program = relative_program_name(self.program, directory.path) or record.program
-        record.seed = record.seed if settings.seed is None else settings.seed
+        if settings.seed is not None:
+            record.seed = settings.seed
         record.starts += 1
         calls.keep_modules_of_inputs(record.preload)
         record.preload = calls.preload or record.preload
@@ -196,22 +199,29 @@ class BatchOpening:
         if "project_dir" in project:
             project["project_dir"] = os.path.abspath(project["project_dir"])
         record.project = {**record.project, **project}
-        # A project served to BOINC clients has local workers only on request.
-        serving = settings.given((*SERVING_SETTINGS, "workers")) if settings.is_served else {}
-        record.serving = {
-            name: os.path.abspath(value) if isinstance(value, Path) else format_value(value)
-            for name, value in serving.items()
-            if settings.origin(name).startswith("--")
-        }
+        record.serving = self._serving_flags() if settings.is_served else {}
         if settings.include and (self.compares_slaves or settings.origin("include") != "argument"):
             record.include = list(settings.include)
+
+    def _serving_flags(self) -> dict[str, str]:
+        """Return the settings for serving BOINC clients that were typed as flags, as text."""
+        flags = {}
+        # A project served to BOINC clients has local workers only on request.
+        for name, value in self.settings.given((*SERVING_SETTINGS, "workers")).items():
+            if self.settings.origin(name).startswith("--"):
+                is_path = isinstance(value, Path)
+                flags[name] = os.path.abspath(value) if is_path else format_value(value)
+        return flags
 
     def _describe_start(self) -> str:
         """Return the banner that is printed at the start of a run."""
         directory, record = self.directory, self.directory.run_record
         total, handled = len(directory.program), directory.journal.handled
-        state = f"resume: {len(handled):,} of {total:,} handled" if total else "a new batch"
-        if total and not self.compares_slaves:  # an executor's job may hold many calls
+        if not total:
+            state = "a new batch"
+        elif self.compares_slaves:
+            state = f"resume: {len(handled):,} of {total:,} handled"
+        else:  # an executor's job may hold many calls
             state = f"resume: earlier calls, in {pluralize(total, 'job')}"
         if self.compares_slaves and handled.failures:
             rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"

@@ -37,14 +37,16 @@ def absolute_path(path: str | os.PathLike[str]) -> Path:
     return Path(without_dots) if is_same else Path(path).absolute()
 
 
-def pseudo_file_name() -> str:
-    """Return Python's placeholder name for a program without a file, or "" if it has a file.
+def pseudo_file_name() -> str | None:
+    """Return Python's placeholder name for a program without a file, or None if it has one.
 
     The name is ``<stdin>`` for standard input and ``<string>`` for ``-c``.
     """
     if getattr(sys.modules["__main__"], "__file__", None) == "<stdin>":
         return "<stdin>"
-    return "<string>" if sys.argv[:1] == ["-c"] and not hasattr(sys, "ps1") else ""
+    if sys.argv[:1] == ["-c"] and not hasattr(sys, "ps1"):
+        return "<string>"
+    return None
 
 
 def find_caller() -> Caller:
@@ -73,12 +75,15 @@ def relative_program_name(program: Path | None, path: Path) -> str:
 
     A relative name stays valid when a directory that contains both is moved.
     """
-    return pseudo_file_name() if program is None else os.path.relpath(program, path)
+    if program is None:
+        return pseudo_file_name() or ""
+    return os.path.relpath(program, path)
 
 
 def is_running_program(program: str) -> bool:
     """Whether this process runs *program* directly, rather than through a test runner."""
-    return os.path.basename(sys.argv[0]) == os.path.basename(program) != ""
+    name = os.path.basename(program)
+    return bool(name) and name == os.path.basename(sys.argv[0])
 
 
 def arguments_if_running(program: str) -> list[str]:

@@ -8,7 +8,6 @@ but the calls for one result may come in a different order, as when iterating ov
 
 from __future__ import annotations
 
-import operator
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -54,8 +53,8 @@ class Calls:
     def __init__(self, directory: JobDirectory, include: tuple[str, ...]) -> None:
         self._directory = directory
         self.include = include
-        self._bundles: dict[str, Bundle] = {}
-        self._functions: dict[str, Bundle] = {}
+        self._bundles_by_slave: dict[str, Bundle] = {}
+        self._function_bundles: dict[str, Bundle] = {}
         self._notes: list[str] = []
         self._modules_of_inputs: dict[str, None] = {}
         self.classes = Classes(directory.path)
@@ -88,15 +87,15 @@ class Calls:
         """Check that a replayed call matches a recorded one; return its number."""
         program = self._directory.program
         recorded = self._directory.spool.call(program.job_of(self.position))
-        if difference := self._difference(recorded, slave, limits, data):
-            other = self._find_repeated(slave, limits, data)
-            if other is None:
+        if difference := self._call_difference(recorded, slave, limits, data):
+            matching_call = self._find_repeated(slave, limits, data)
+            if matching_call is None:
                 raise ReplayMismatch(
                     f"call {recorded.sequence} differs from the recorded one: {difference}. A "
                     "restarted master must make the same calls again: seed random numbers, and do "
                     "not read the clock in handle_result. Mend that, or start anew with --fresh"
                 )
-            program.swap(self.position, other)
+            program.swap(self.position, matching_call)
         self.position += 1
         return self.position - 1
 
@@ -107,7 +106,7 @@ class Calls:
         again, because they may have changed.
         """
         if phase != self.phase:
-            self._bundles.clear()
+            self._bundles_by_slave.clear()
         self.phase = phase
         self.position = position
         self._end_of_repeated = position + repeated
@@ -129,7 +128,7 @@ class Calls:
 
     def forget_bundles(self) -> None:
         """Repack each slave at its next call, since the program may write files until then."""
-        self._bundles.clear()
+        self._bundles_by_slave.clear()
 
     def _find_earlier_job(
         self, bundle: Bundle, data: bytes, limits: Mapping[str, Any]
@@ -154,13 +153,14 @@ class Calls:
     def pack_slave(self, slave: str) -> Bundle:
         """Return the bundle of *slave*, packing and storing it on first use."""
         # *slave* may have the wrong type, even an unhashable one; pack() reports that.
-        bundle = self._bundles.get(slave) if isinstance(slave, str | os.PathLike) else None
+        bundle = self._bundles_by_slave.get(slave) if isinstance(slave, str | os.PathLike) else None
         if bundle is None:
             bundle = pack(self._directory.path, slave, self.include)
-            if not self._bundles:  # report faulty validation rules before any job is created
+            if not self._bundles_by_slave:
+                # Report faulty validation rules before any job is created.
                 load_app_rules(self._directory.path)
             self._directory.keep_bundle(bundle.digest, bundle.data, bundle.external)
-            self._bundles[slave] = self._bundles[bundle.slave] = bundle
+            self._bundles_by_slave[slave] = self._bundles_by_slave[bundle.slave] = bundle
             self._notes += bundle.notes
             self.classes.add(bundle.modules)
         return bundle
@@ -168,7 +168,7 @@ class Calls:
     def store_function_bundle(self, bundle: Bundle) -> None:
         """Store the bundle of a function, and allow its classes in inputs and outputs."""
         self._directory.keep_bundle(bundle.digest, bundle.data, bundle.external)
-        self._functions[bundle.slave] = bundle
+        self._function_bundles[bundle.slave] = bundle
         self.classes.add([*bundle.modules, "__main__"])
 
     def record_function_call(self, bundle: Bundle, data: bytes, limits: Mapping[str, float]) -> int:
@@ -185,16 +185,17 @@ class Calls:
 
     def take_notes(self) -> list[str]:
         """Return and clear the notes to show the user before jobs are submitted."""
-        notes, self._notes = list(dict.fromkeys(self._notes)), []
+        notes = list(dict.fromkeys(self._notes))
+        self._notes.clear()
         return notes if self.position else ["make_calls made no calls: there is nothing to do"]
 
     def bundles(self) -> list[Bundle]:
         """Return the bundles of all slaves and functions called so far."""
-        return [*self._bundles.values(), *self._functions.values()]
+        return [*self._bundles_by_slave.values(), *self._function_bundles.values()]
 
     def slave_bundles(self) -> list[Bundle]:
         """Return the bundles of slave programs only, without those of functions."""
-        return list({bundle.slave: bundle for bundle in self._bundles.values()}.values())
+        return list({bundle.slave: bundle for bundle in self._bundles_by_slave.values()}.values())
 
     def record_slaves(self) -> None:
         """Save in the run record which slaves were called and which modules they use."""
@@ -263,7 +264,7 @@ class Calls:
         """Load an input or output; raises :class:`RejectedResult`."""
         return self.classes.decode(data, budget)
 
-    def _difference(
+    def _call_difference(
         self, recorded: SpooledCall, slave: str, limits: Mapping[str, Any], data: bytes
     ) -> str | None:
         """Describe how a call differs from the *recorded* one; return None if they match."""
@@ -273,7 +274,8 @@ class Calls:
             return f"its limits were {recorded.limits} then, and are {limits} now"
         recorded_data = self._directory.spool.data(recorded)
         if recorded_data != data and not self.classes.same(recorded_data, data):
-            return self._input_difference(recorded_data, data)
+            detail = self._input_difference(recorded_data, data)
+            return "its input has another value now" + (f": {detail}" if detail else "")
         return None
 
     def _find_repeated(self, slave: str, limits: Mapping[str, Any], data: bytes) -> int | None:
@@ -295,23 +297,25 @@ class Calls:
         """Describe how the first call differs from that in *before*, if they compare equal."""
         spool, program = self._directory.spool, self._directory.program
         old, new = spool.call(before.job_of(0)), spool.call(program.job_of(0))
-        inputs = spool.data(old), spool.data(new)
+        old_data, new_data = spool.data(old), spool.data(new)
+        if old.slave != new.slave:
+            return ""
         try:
-            is_equal = old.slave == new.slave and bool(operator.eq(*map(self.decode, inputs)))
+            is_equal = bool(self.decode(old_data) == self.decode(new_data))
         except Exception:  # noqa: BLE001  # a user's __eq__ may raise anything; arrays do
             return ""
-        difference = self._input_difference(*inputs).partition(": ")[2] if is_equal else ""
+        difference = self._input_difference(old_data, new_data) if is_equal else None
         return f" (the first call's {difference})" if difference else ""
 
-    def _input_difference(self, old: bytes, new: bytes) -> str:
-        """Describe which part of an input has changed."""
+    def _input_difference(self, old: bytes, new: bytes) -> str | None:
+        """Describe which part of an input has changed; return None if that is unknown."""
+        # Imported here, because most runs never need it.
         from pyboinc.app.differences import describe_difference
 
         try:
-            difference = describe_difference(self.decode(old), self.decode(new), "input")
+            return describe_difference(self.decode(old), self.decode(new), "input")
         except RejectedResult:  # the classes have changed
-            difference = None
-        return f"its input has another value now{f': {difference}' if difference else ''}"
+            return None
 
 
 def _content_key(slave: str, limits: Mapping[str, Any], data: bytes) -> bytes:

@@ -7,7 +7,6 @@ slave.
 
 from __future__ import annotations
 
-from itertools import chain
 from pathlib import Path
 
 from pyboinc.backends import Backend
@@ -34,7 +33,7 @@ from pyboinc.master.next_command import (
 )
 from pyboinc.printed import pluralize, shorten_list
 from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
-from pyboinc.reuse.read_by_slaves import go_on_with_changed_reads
+from pyboinc.reuse.read_by_slaves import record_changed_reads
 from pyboinc.reuse.slave_versions import Versions
 
 
@@ -51,12 +50,13 @@ def check_slaves(
     origin = record.origins.get(str(directory.journal.edition), {})
     own_changes = change_phrases(origin.get("written", ())) | handler_change_phrases(directory)
     changes = sorted({*find_relevant_slave_changes(directory, phase)} - own_changes)
-    outputs = sum(outcome.kind != ERROR for outcome in outcomes_in_use(directory)) if changes else 0
+    outcomes = outcomes_in_use(directory) if changes else []
+    output_count = sum(outcome.kind != ERROR for outcome in outcomes)
     facts = SlaveFacts(
         is_notebook=program is None and not pseudo_file_name(),
         accepts_changes=settings.accept_changes,
         changed_since_outcomes=bool(changes),
-        has_outputs=outputs > 0,
+        has_outputs=output_count > 0,
         has_only_failures=bool(changes) and _has_only_failures(directory),
     )
     case = decide(SLAVE_CASES, facts)
@@ -76,7 +76,7 @@ def check_slaves(
         _use_current_slaves(directory, calls, settings.accept_changes, phase, own_changes)
     return case.message.format(
         changes=changes_text,
-        results=pluralize(outputs, "result"),
+        results=pluralize(output_count, "result"),
         fresh_command=command_for_new_batch(command, record),
     )
 
@@ -90,15 +90,20 @@ def _use_current_slaves(
     later phases that are marked for rerun.  *own_changes* are ignored: they describe files that the
     program wrote itself.
     """
-    go_on_with_changed_reads(directory, accept)
+    record_changed_reads(directory, accept)
     versions = Versions(directory)
-    jobs_to_rerun = chain.from_iterable(map(jobs_in, directory.run_record.again.values()))
-    due_phases = {phase, *(map(directory.program.phase_of, jobs_to_rerun) if accept else ())}
-    for slave, phases in archives_in_use(directory).items():
+    due_phases: set[int | None] = {phase}
+    if accept:
+        due_phases.update(map(directory.program.phase_of, directory.run_record.jobs_to_redo()))
+    for slave, archives_by_phase in archives_in_use(directory).items():
         if not (directory.path / slave).exists():
             continue  # its jobs keep running the archived version
-        archives = {archive for number in due_phases for archive in phases.get(number or 0, ())}
-        current = calls.pack_slave(slave).digest if archives else ""
+        archives: set[str] = set()
+        for due_phase in archives_by_phase.keys() & due_phases:
+            archives.update(archives_by_phase[due_phase])
+        if not archives:
+            continue
+        current = calls.pack_slave(slave).digest
         for archive in sorted(archives):
             changes = set(versions.changes(archive, current))
             if accept and changes:

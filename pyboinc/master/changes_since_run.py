@@ -52,16 +52,13 @@ def find_slave_changes(directory: JobDirectory, phase: int | None = None) -> lis
             continue
         bundle = pack(directory.path, name_now, record.include)
         versions.add(bundle.digest, bundle.data)
-        new_names = {slave: name_now}
-        changes_by_phase = [
-            {
-                change
-                for archive in archives
-                for change in versions.changes(archive, bundle.digest, new_names)
-            }
-            for number, archives in sorted(phases.items())
-            if phase in (None, number)
-        ]
+        changes_by_phase = []
+        compared_phases = sorted(phases) if phase is None else [phase]
+        for number in compared_phases:
+            phrases: set[str] = set()
+            for archive in phases[number]:
+                phrases.update(versions.changes(archive, bundle.digest, {slave: name_now}))
+            changes_by_phase.append(phrases)
         if all(changes_by_phase):
             changes |= changes_by_phase[-1]
     return sorted(changes - handler_change_phrases(directory)) if changes else []
@@ -89,11 +86,13 @@ def archives_in_use(directory: JobDirectory) -> dict[str, dict[int, dict[str, No
     # In the common case of one archive per slave, avoid reading every call.
     all_are_called = len(archives_of_slaves) == 1 or len(program) == len(spool)
     has_one_phase = len(directory.journal.phases) <= 1
-    if all_are_called and has_one_phase and all(len(a) == 1 for a in archives_of_slaves.values()):
+    have_one_archive = all(len(archives) == 1 for archives in archives_of_slaves.values())
+    if all_are_called and has_one_phase and have_one_archive:
         return {slave: {1: archives} for slave, archives in archives_of_slaves.items()}
     in_use: dict[str, dict[int, dict[str, None]]] = {}
     for call in spool.calls(0, len(spool)):
-        if call.slave in archives_of_slaves and (phase := program.phase_of(call.sequence)):
+        phase = program.phase_of(call.sequence)
+        if phase and call.slave in archives_of_slaves:
             in_use.setdefault(call.slave, {}).setdefault(phase, {})[call.bundle] = None
     return in_use
 

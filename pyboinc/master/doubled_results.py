@@ -112,8 +112,9 @@ class DoubledResults:
 
 
 def _has_new_rows(database: str, earlier: Rows) -> bool:
-    return bool(earlier) and any(
-        rows - earlier[table]
-        for table, rows in committed_rows(database).items()
-        if table in earlier and not LOG_FILE_NAME.search(table)
-    )
+    if not earlier:
+        return False
+    for table, rows in committed_rows(database).items():
+        if table in earlier and not LOG_FILE_NAME.search(table) and rows - earlier[table]:
+            return True
+    return False

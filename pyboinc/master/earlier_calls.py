@@ -57,28 +57,28 @@ class Comparison:
         find_changes = find_relevant_slave_changes if origin.program else find_slave_changes
         slave_changes = find_changes(directory, phase=1)
         edition = directory.journal.edition
-        if (previous := origin.recorded(edition)) is not None:
+        previous = origin.recorded(edition)
+        if previous is not None:
             current = origin.find(previous, edition)
             changes = previous.changes(current)
         else:
             current = Origin()
             changed_files = find_changes_since_format_1(directory.path, directory.run_record)
-            unknown = _OTHER_PHASE if origin.follows_executors else _OTHER_CALLS
-            changes = [unknown] if changed_files is None else changed_files
+            default_reason = _OTHER_PHASE if origin.follows_executors else _OTHER_CALLS
+            changes = [default_reason] if changed_files is None else changed_files
         return cls(directory, origin, previous, current, changes, slave_changes, random_states())
 
     def program_facts(self, settings: Settings) -> ProgramFacts:
         """Return the facts that decide whether ``make_calls`` is called again."""
+        previous = self.previous or Origin()
         return ProgramFacts(
             wants_new_calls=settings.keep_results,
             wants_recorded_calls=settings.accept_changes and not self._other_program_exists(),
-            has_accepted_before=self.previous is not None and self.previous.is_accepted,
+            has_accepted_before=previous.is_accepted,
             program_changed=bool(self.program_changes),
             slave_changed=bool(self.slave_changes),
             is_of_first_release=self.previous is None,
-            reads_incomparable_data=bool(
-                self.current.others or (self.previous and self.previous.others)
-            ),
+            reads_incomparable_data=bool(self.current.others or previous.others),
             may_begin_elsewhere=self._has_other_first_function() or self._may_skip_phases(),
         )
 
@@ -110,14 +110,18 @@ class Comparison:
 
     def results_may_differ(self) -> bool:
         """Whether jobs are being redone whose results may have led to later calls."""
+        if self.directory.run_record.again:
+            return True
         # The last phase began only after all earlier phases were fully handled.
-        last = max(self.directory.journal.phases)
-        return bool(self.directory.run_record.again) or not self.directory.is_handled(last - 1)
+        last_phase = max(self.directory.journal.phases)
+        return not self.directory.is_handled(last_phase - 1)
 
     def handlers_may_differ(self) -> bool:
         """Whether handlers or later phases may make different calls, given the same results."""
-        if self.program_changes or self.previous is None:
-            return bool(self.program_changes)
+        if self.program_changes:
+            return True
+        if self.previous is None:
+            return False
         return (
             any(self.previous.code.get(name) != key for name, key in self.current.code.items())
             or open_handler_log(self.directory).have_inputs_changed()
@@ -181,14 +185,13 @@ class Comparison:
         if not message:
             return message
         total, earlier = len(self.directory.program), self._count_earlier_jobs()
+        new = total - earlier
         command = master_command(self.directory)
         return message.format(
             changes=self._describe_changes(),
             total=total,
             earlier=earlier,
-            new_jobs="1 is a new job"
-            if total - earlier == 1
-            else f"{total - earlier:,} are new jobs",
+            new_jobs="1 is a new job" if new == 1 else f"{new:,} are new jobs",
             fresh_command=command_for_new_batch(command, self.directory.run_record),
             **extra_fields,
         )

@@ -110,11 +110,11 @@ def _hide_own_frames(trace: TracebackType | None) -> None:
     if _is_in_this_package(non_stdlib_files[-1]) and not files[-1].endswith(_FUTURES_MODULE):
         return
     while trace is not None:
-        while trace.tb_next is not None and _is_in_this_package(
-            trace.tb_next.tb_frame.f_code.co_filename
-        ):
-            trace.tb_next = trace.tb_next.tb_next
-        trace = trace.tb_next
+        inner = trace.tb_next
+        if inner is not None and _is_in_this_package(inner.tb_frame.f_code.co_filename):
+            trace.tb_next = inner.tb_next
+        else:
+            trace = inner
 
 
 def _is_in_this_package(file: str) -> bool:
@@ -143,8 +143,10 @@ def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
 def _render_for_ipython(error: PyboincError) -> list[str]:
     """Return the lines that a notebook shows for *error*: its message and the offending line."""
     frame = _frame_at_fault(error, error.__traceback__)
-    place = [f"  at line {frame.lineno}: {frame.line}"] if frame is not None else []
-    return [f"{type(error).__name__}: {error}", *place]
+    lines = [f"{type(error).__name__}: {error}"]
+    if frame is not None:
+        lines.append(f"  at line {frame.lineno}: {frame.line}")
+    return lines
 
 
 def _frame_at_fault(

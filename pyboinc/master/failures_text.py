@@ -31,8 +31,9 @@ _MAX_HOSTS_SHOWN = 4
 _MAX_SYSTEMS_SHOWN = 3
 _OUTCOMES_WITHOUT_ERROR = ("success", "in progress", "not needed", WITHDRAWN, INCONCLUSIVE)
 
-_FRAME_LINE = re.compile(r' *(?:\| )?  File "([^"]*)", line ([0-9]{1,9})(?:, in (.*))?')
-_FRAME_LINE_OUTSIDE_SLAVE = re.compile(r'^ *(?:\| )?  File "[/<]', re.MULTILINE)
+# In the traceback of an exception group, lines start with "| ".
+_FRAME_PATTERN = re.compile(r' *(?:\| )?  File "([^"]*)", line ([0-9]{1,9})(?:, in (.*))?')
+_LIBRARY_FRAME_PATTERN = re.compile(r'^ *(?:\| )?  File "[/<]', re.MULTILINE)
 
 
 class Frame(NamedTuple):
@@ -81,11 +82,12 @@ def own_frames(stderr: str) -> list[Frame]:
     starts = [n for n, line in enumerate(lines) if line.startswith("Traceback (most recent")]
     frames = []
     for number in range(starts[-1] if starts else 0, len(lines)):
-        match = _FRAME_LINE.fullmatch(lines[number])
+        match = _FRAME_PATTERN.fullmatch(lines[number])
         if match and not match[1].startswith(("/", "<")):
+            file, line_number, function = match.groups(default="")
             code = lines[number + 1].strip() if number + 1 < len(lines) else ""
-            file, function, code = map(excerpt_line, (match[1], match[3] or "", code))
-            frames.append(Frame(file, int(match[2]), function, code))
+            file, function, code = map(excerpt_line, (file, function, code))
+            frames.append(Frame(file, int(line_number), function, code))
     return frames
 
 
@@ -116,7 +118,9 @@ def describe_ending(attempt: Attempt) -> str:
     """Describe how *attempt* ended."""
     if attempt.signal:
         return f"{attempt.outcome}, killed by {signal_name(attempt.exit_status)}"
-    return attempt.outcome + (f", exit status {attempt.exit_status}" if attempt.exit_status else "")
+    if attempt.exit_status:
+        return f"{attempt.outcome}, exit status {attempt.exit_status}"
+    return attempt.outcome
 
 
 def signal_name(number: int) -> str:
@@ -147,7 +151,7 @@ def group_by_cause(failures: Iterable[Failure]) -> list[Cause]:
     return sorted(causes, key=lambda cause: -len(cause.failures))
 
 
-_ADVICE_TO_INCLUDE = re.compile(r" \(a slave has the files that are sent with it: .*\)$")
+_INCLUDE_ADVICE_PATTERN = re.compile(r" \(a slave has the files that are sent with it: .*\)$")
 """The advice that a slave appends to its error when a file was not sent; shown only once."""
 
 
@@ -157,11 +161,11 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
     lines = [f"{len(cause.failures)} x {cause.text}"]
     stderr = _explaining_stderr(first)
     # List the slave's own frames separately only if the traceback also has library frames.
-    if _FRAME_LINE_OUTSIDE_SLAVE.search(stderr):
+    if _LIBRARY_FRAME_PATTERN.search(stderr):
         for frame in reversed(own_frames(stderr)):
             lines += [f"  at {frame}", f"       {frame.code}"]
     lines += ["    | " + line for line in _last_lines(stderr)]
-    other_messages = [_ADVICE_TO_INCLUDE.sub("", message) for message in cause.examples[1:]]
+    other_messages = [_INCLUDE_ADVICE_PATTERN.sub("", message) for message in cause.examples[1:]]
     facts = {
         "also": shorten_list(other_messages, _MAX_EXAMPLES_SHOWN, "; "),
         "project": excerpt_line(first.reason),
@@ -180,8 +184,9 @@ def _last_lines(stderr: str) -> list[str]:
     if len(lines) < 2:
         return []
     left_out = len(lines) - _MAX_LINES_SHOWN
-    head = [f"[{left_out} lines before]"] if left_out > 0 else []
-    return head + lines[-_MAX_LINES_SHOWN:]
+    if left_out > 0:
+        return [f"[{left_out} lines before]", *lines[left_out:]]
+    return lines
 
 
 def _hosts_text(failures: Sequence[Failure]) -> str:

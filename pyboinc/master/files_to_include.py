@@ -11,7 +11,7 @@ from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
 from pyboinc.backends import Failure
 from pyboinc.jobdir import JobDirectory
 
-_MISSED_FILE = re.compile(
+_MISSING_FILE_PATTERN = re.compile(
     r'\(a slave has the files that are sent with it: include = \["([^"\n]+)"\]'
 )
 """Matches the advice that a slave prints for a missing file, and captures the file's name."""
@@ -23,7 +23,7 @@ def patterns_to_include(failures: Iterable[Failure], directory: JobDirectory) ->
     The result contains the previous value too, because it will replace that value.  It is empty if
     no file was missing.
     """
-    names = {name for failure in failures for name in _MISSED_FILE.findall(failure.cause)}
+    names = {name for failure in failures for name in _MISSING_FILE_PATTERN.findall(failure.cause)}
     missed = [name for name in sorted(names) if _may_be_sent(directory.path, name)]
     if not missed:
         return []

@@ -73,8 +73,10 @@ class FirstJobs:
         counts = self._backend.counts().as_known()
         given_up = self._failures[self._failures_before :]
         failed_instances = counts.retries - self._retries_before + len(given_up)
-        if counts.done or failed_instances < self._next_check:
-            self._is_watching = not counts.done
+        if counts.done:
+            self._is_watching = False
+            return
+        if failed_instances < self._next_check:
             return
         self._next_check = failed_instances * 5 // 4 + 1  # after a quarter more failures
         failures = [*given_up, *self._retried_failures()]
@@ -82,9 +84,9 @@ class FirstJobs:
         self._is_watching = len(causes) < 2
         if len(causes) == 1 and len(causes[0].jobs) >= MIN_FAILED_JOBS:
             self._postpone(causes[0].failures, {failure.index for failure in given_up})
-            raise self._hopeless_error(causes[0])
+            raise self._first_jobs_error(causes[0])
 
-    def _hopeless_error(self, cause: Cause) -> FirstJobsFailed:
+    def _first_jobs_error(self, cause: Cause) -> FirstJobsFailed:
         """Return the error that describes *cause* and tells the user what to do."""
         settings = suggested_settings(cause.failures, self._directory)
         advice = advice_prefix(cause.failures)
@@ -104,7 +106,8 @@ class FirstJobs:
     def _retried_failures(self) -> Iterator[Failure]:
         """Yield a failure for each of the first jobs that is being retried after an error."""
         for name, attempts in islice(self._backend.retried(), _MAX_JOBS_COMPARED):
-            index = self._directory.program.call_of(int(name.rpartition("_")[2]))
+            job = int(name.rpartition("_")[2])
+            index = self._directory.program.call_of(job)
             if index is not None:
                 yield Failure(index, name, "", attempts=attempts)
 

@@ -35,7 +35,8 @@ def wants_job(handler: Callable[..., object]) -> bool:
     ]
     if len(positional) < 2:
         return False
-    return positional[1].default is positional[1].empty or positional[1].name == "job"
+    second = positional[1]
+    return second.default is second.empty or second.name == "job"
 
 
 def _check_function(name: str, function: object, argument_count: int) -> None:
@@ -75,12 +76,13 @@ def add_job_note(
     if isinstance(error, (PyboincError, KeyboardInterrupt)):
         return
     content = "failure" if outcome.kind == ERROR else "output"
-    advice = (
-        f"which stays in new/{outcome.file}. Mend the handler and run the same command"
-        if is_new
-        else "which was handled before: a master that is run again gets all results again. Let "
-        "the handler take a result twice, as 'insert or replace' does in SQL"
-    )
+    if is_new:
+        advice = f"which stays in new/{outcome.file}. Mend the handler and run the same command"
+    else:
+        advice = (
+            "which was handled before: a master that is run again gets all results again. Let "
+            "the handler take a result twice, as 'insert or replace' does in SQL"
+        )
     error.add_note(
         f"pyboinc: this happened while handling the {content} of job {call}, {advice}; nothing is "
         "lost"

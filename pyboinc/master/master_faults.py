@@ -29,20 +29,21 @@ class MasterFaults:
         self.earlier_hook = earlier_hook
         self._plan = plan
         self._start = start
-        self._step = 0
+        self._step_count = 0
 
     def __call__(self, step: str, subject: str) -> None:
         """Count the step, and kill the process or raise ``OSError`` if the plan says so."""
         self.earlier_hook(step, subject)
-        self._step += 1
-        if self._plan.strikes(FaultKind.MASTER_KILLED, self._start, self._step):
+        self._step_count += 1
+        if self._strikes(FaultKind.MASTER_KILLED):
             say(f"pyboinc: killed before step {step!r} (--fault master_killed)")
             os.kill(os.getpid(), signal.SIGKILL)
-        if step in _WRITING_STEPS and self._plan.strikes(
-            FaultKind.DISK_FULL, self._start, self._step
-        ):
+        if step in _WRITING_STEPS and self._strikes(FaultKind.DISK_FULL):
             say(f"pyboinc: the disk is full for step {step!r} (--fault disk_full)")
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    def _strikes(self, kind: FaultKind) -> bool:
+        return self._plan.strikes(kind, self._start, self._step_count)
 
 
 def install(plan: FaultPlan, start: int) -> None:

@@ -68,12 +68,12 @@ class ModuleComparison:
     def _compare(self, report: bytes) -> str | None:
         """Return a note if the values in a slave's *report* differ from the program's."""
         line, *_ = report.splitlines()
-        names = [
-            f"{module}.{name}"
-            for module, variables in sorted(json.loads(line).items())
-            for name, text in sorted(variables.items())
-            if self._variables.get(module, {}).get(name, text) != text
-        ]
+        names = []
+        for module, in_slave in sorted(json.loads(line).items()):
+            in_program = self._variables.get(module, {})
+            for name, value in sorted(in_slave.items()):
+                if name in in_program and in_program[name] != value:
+                    names.append(f"{module}.{name}")
         if not names:
             return None
         return (

@@ -44,7 +44,7 @@ SERVING_SETTINGS = ("serve", "public_url", "tls_certificate", "tls_key", "boinc_
 _LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
 """The settings that determine where jobs run.  The next command must repeat them."""
 
-_LIMIT_ADVICE = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
+_LIMIT_ADVICE_PATTERN = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
 """Matches the advice that ends a failure's cause when a higher limit would help."""
 
 
@@ -55,7 +55,7 @@ def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> 
     """
     settings: dict[str, object] = {}
     for cause in {failure.cause for failure in failures}:
-        for flag, value in re.findall(_LIMIT_ADVICE, cause):
+        for flag, value in re.findall(_LIMIT_ADVICE_PATTERN, cause):
             setting = BY_NAME.get(flag.replace("-", "_"))
             if setting is not None:
                 values = (value, settings.get(setting.name, value))
@@ -144,7 +144,9 @@ def with_settings(command: str, settings: Mapping[str, object]) -> str:
     if command == RUN_CELL_AGAIN:
         keywords = [f"{name}={value!r}" for name, value in settings.items()]
         return f"{RUN_CELL_AGAIN}, with {', '.join(keywords)}" if keywords else RUN_CELL_AGAIN
-    words = [f"{command}, with" if command == MASTERS_COMMAND and settings else command]
+    if command == MASTERS_COMMAND and settings:
+        command += ", with"
+    words = [command]
     for name, value in settings.items():
         flag = BY_NAME[name].flag
         if value is True:
@@ -167,7 +169,9 @@ def _settings_of_batch(record: RunRecord) -> dict[str, object]:
         settings["max_output"] = format_value(record.max_output)
     for name in record.in_program:
         settings.pop(name, None)
-    return {**settings, "include": record.include} if record.include else settings
+    if record.include:
+        settings["include"] = record.include
+    return settings
 
 
 def command_for_new_batch(command: str, record: RunRecord) -> str:

@@ -17,7 +17,7 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
 
-_INVALID_ON_WINDOWS = re.compile(
+_INVALID_NAME_PATTERN = re.compile(
     r'.*[<>:"|?*\x00-\x1f].*|.*[. ]|(con|nul|aux|prn|com[1-9]|lpt[1-9])(\..*)?',
     re.IGNORECASE | re.DOTALL,
 )
@@ -50,17 +50,18 @@ def notes_on_hosts(
         return
     if load_app_rules(directory.path).compare not in (None, bitwise):
         return
-    same = f"the {quorum} outputs of a job must be the same to the last bit"
+    requirement = f"the {quorum} outputs of a job must be the same to the last bit"
     if may_mix:
         yield (
-            f"{same}, and may come from {', '.join(systems)}, where floating-point numbers differ "
-            "there: if yours has any, write compare = pyboinc.close_to() into app_types.py, or let "
-            "the project send all instances of a job to hosts of one kind (docs/validation.md)"
+            f"{requirement}, and may come from {', '.join(systems)}, where floating-point numbers "
+            "differ there: if yours has any, write compare = pyboinc.close_to() into app_types.py, "
+            "or let the project send all instances of a job to hosts of one kind "
+            "(docs/validation.md)"
         )
     else:
         yield (
-            f"{same}, so all come from hosts with one system ({' or '.join(systems)}); with "
-            "compare = pyboinc.close_to() in app_types.py any hosts can do them"
+            f"{requirement}, so all come from hosts with one system ({' or '.join(systems)}); "
+            "with compare = pyboinc.close_to() in app_types.py any hosts can do them"
         )
 
 
@@ -69,7 +70,7 @@ def invalid_on_windows(paths: Iterable[str]) -> Iterator[str]:
     by_lower_case: dict[str, str] = {}
     for path in paths:
         other = by_lower_case.setdefault(path.lower(), path)
-        if any(map(_INVALID_ON_WINDOWS.fullmatch, path.split("/"))):
+        if any(map(_INVALID_NAME_PATTERN.fullmatch, path.split("/"))):
             yield repr(path)
         elif other != path:
             yield f"{path!r} beside {other!r}"

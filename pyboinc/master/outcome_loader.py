@@ -19,7 +19,7 @@ from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.master.calls import Calls
 from pyboinc.master.progress import Display
 
-_NO_SUCH_CLASS = re.compile(r"([\w.]+)\.(\w+) is not a class of this job\b")
+_MISSING_CLASS_PATTERN = re.compile(r"([\w.]+)\.(\w+) is not a class of this job\b")
 
 MAX_REFUSALS = 3
 """The number of refused outputs after which a job counts as failed."""
@@ -64,8 +64,7 @@ class OutcomeLoader:
             data = self._directory.read(arrival, self._budget.bytes)
             if arrival.kind == ERROR:
                 failure = failure_from_bytes(data)
-                name = arrival.file.rpartition(".")[0]
-                if (failure.index, failure.name) != (arrival.sequence, name):
+                if (failure.index, failure.name) != (arrival.sequence, arrival.job_name):
                     raise RejectedResult("a failure report of another job")
                 return LoadedOutcome(failure)
             output = self._calls.decode(data, self._budget)
@@ -83,7 +82,7 @@ class OutcomeLoader:
         Redoing the job would not help: the new output would use the same class, and so might the
         input.
         """
-        missing_class = _NO_SUCH_CLASS.match(reason)
+        missing_class = _MISSING_CLASS_PATTERN.match(reason)
         journal, job = self._directory.journal, arrival.sequence
         if missing_class and (job in journal.earlier or job in journal.handled.jobs):
             module, name = missing_class.groups()
@@ -112,8 +111,11 @@ class OutcomeLoader:
         existing_reports = {
             outcome.sequence for outcome in self._directory.outcomes() if outcome.kind == ERROR
         }
-        removed = [job for job, kind, made, _ in journal.handled if kind == ERROR and not made]
-        removed = [job for job in removed if job not in existing_reports]
+        removed = [
+            job
+            for job, kind, calls_made, _ in journal.handled
+            if kind == ERROR and not calls_made and job not in existing_reports
+        ]
         if removed:
             journal.forget(removed)
 
@@ -135,23 +137,21 @@ class OutcomeLoader:
 
     def _has_other_kind_now(self, arrival: OutcomeFile) -> bool:
         """Whether the redone job has now failed where it succeeded before, or vice versa."""
-        outcomes_of_job = [
-            other
-            for other in self._directory.collect_arrivals()
-            if other.sequence == arrival.sequence
-        ]
-        return any(other.kind != arrival.kind and self.load(other) for other in outcomes_of_job)
+        for other in self._directory.collect_arrivals():
+            if other.sequence == arrival.sequence and other.kind != arrival.kind:
+                return self.load(other) is not None
+        return False
 
     def _refuse(self, arrival: OutcomeFile, reason: str) -> None:
         place = self._directory.folder_of(arrival)
         self._directory.quarantine(reason, arrival.file, where=place)
-        refusals = self.refusals[arrival.sequence] = 1 + self.refusals.get(arrival.sequence, 0)
+        refusals = self.refusals.get(arrival.sequence, 0) + 1
+        self.refusals[arrival.sequence] = refusals
         if refusals < MAX_REFUSALS:
             self._reissue([arrival.sequence])
             return
-        name = arrival.file.rpartition(".")[0]
         text = f"its output was refused {refusals} times, the last time because: {reason}"
-        failure = Failure(arrival.sequence, name, text)
+        failure = Failure(arrival.sequence, arrival.job_name, text)
         self._directory.deliver(arrival.sequence, failure_to_bytes(failure))
 
     def _reissue(self, sequences: Sequence[int]) -> None:

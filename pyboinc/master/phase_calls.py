@@ -68,22 +68,29 @@ class PhaseCalls:
         must_call_anew = results_may_differ or comparison.handlers_may_differ()
         case = decide(PROGRAM_CASES, facts)
         self.tell(comparison.fill_in(case.message))
-        if skipped := case.decision is Decision.SKIP_MAKE_CALLS:
+        skips_make_calls = case.decision is Decision.SKIP_MAKE_CALLS
+        if skips_make_calls:
             self.origin.is_accepted = facts.has_accepted_before
             self._keep_calls(1, make_calls)
-        elif (new_calls := self._make_calls_again(make_calls, comparison, facts)) is None:
-            return
-        elif not new_calls.makes_same_calls:
-            is_chosen = facts.wants_recorded_calls and facts.program_changed
-            self.origin.is_accepted = is_chosen or facts.has_accepted_before
-            for note in self.variables.undo(phase=1):
-                self.tell(note)
-        elif not self.variables.are_as_recorded(phase=1):
-            must_call_anew = True
-        elif not must_call_anew:
-            self._record_origin(1, self.directory.journal.edition)
+        else:
+            new_calls = self._make_calls_again(make_calls, comparison, facts)
+            if new_calls is None:  # they have replaced the recorded calls
+                return
+            if not new_calls.makes_same_calls:
+                self._undo_make_calls(facts)
+            elif not self.variables.are_as_recorded(phase=1):
+                must_call_anew = True
+            elif not must_call_anew:
+                self._record_origin(1, self.directory.journal.edition)
         if must_call_anew:
-            self._let_handlers_call_anew(results_may_differ, skipped_make_calls=skipped)
+            self._let_handlers_call_anew(results_may_differ, skips_make_calls)
+
+    def _undo_make_calls(self, facts: ProgramFacts) -> None:
+        """Restore the variables that go with the recorded calls; the new calls were discarded."""
+        accepts_now = facts.wants_recorded_calls and facts.program_changed
+        self.origin.is_accepted = accepts_now or facts.has_accepted_before
+        for note in self.variables.undo(phase=1):
+            self.tell(note)
 
     def _make_calls(self, phase: int, make_calls: MakeCalls) -> None:
         """Call *make_calls*, and commit all its calls atomically (M3, M4 in tests/steps.md)."""
@@ -140,9 +147,9 @@ class PhaseCalls:
             with self._setting_recorded_aside(phase) as recorded:
                 self.variables.remember_values(make_calls)
                 self.call_make_calls(make_calls)
-                first, last = recorded.count_up_to(phase - 1), self.directory.journal.phases[phase]
+                first, end = recorded.count_up_to(phase - 1), self.directory.journal.phases[phase]
                 calls_now = self.directory.program.jobs(first)
-                makes_the_same_calls = calls_now == recorded.jobs(first, last)
+                makes_the_same_calls = calls_now == recorded.jobs(first, end)
         for note in self.variables.restore(make_calls, phase, makes_the_same_calls):
             self.tell(note)
 
@@ -169,23 +176,24 @@ class PhaseCalls:
         A new call with the same slave and input as an earlier job reuses that job's result.
         """
         journal, recorded = self.directory.journal, self.directory.program
-        made = journal.phases[1]
+        kept_count = journal.phases[1]
         if not journal.handled and len(journal.phases) == 1:
             self._record_origin(1, journal.edition)
             return
         reason = "what handles results was changed, and makes its calls anew"
         if results_may_differ:
             reason = "jobs are done again, and calls that followed from results are made anew"
-        if len(recorded) > made:
+        if len(recorded) > kept_count:
             self.tell(f"{reason}; those with an earlier input keep their result")
-        journal.program = recorded.first_calls(made)
-        self.calls.continue_at(1, made)
+        journal.program = recorded.first_calls(kept_count)
+        self.calls.continue_at(1, kept_count)
         self._record_origin(1, journal.edition + 1, skipped_make_calls)
         self.calls.commit(anew=True)
 
     def _commit(self, phase: int, anew: bool = False) -> None:
         """Commit the calls that the program has made, and record what they depend on."""
-        self._record_origin(phase, self.directory.journal.edition + anew)
+        edition = self.directory.journal.edition
+        self._record_origin(phase, edition + 1 if anew else edition)
         self.calls.commit(anew)
 
     def _record_origin(self, phase: int, edition: int, skipped_make_calls: bool = False) -> None:

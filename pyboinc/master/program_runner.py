@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import builtins
 import importlib
+import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -80,19 +81,16 @@ def read_source(path: Path) -> bytes:
     try:
         return path.read_bytes()
     except IsADirectoryError:
-        suggestion = (
-            f"{path.name}/app_master.py" if (path / "app_master.py").is_file() else "a file"
-        )
+        has_master = (path / "app_master.py").is_file()
+        suggestion = f"{path.name}/app_master.py" if has_master else "a file"
         raise ConfigurationError(f"{path} is a directory; name the program: {suggestion}") from None
     except FileNotFoundError:
         names = [program.name for program in path.parent.glob("*.py")]
         names += [program.parent.name for program in path.parent.glob("*/app_master.py")]
-        nearest_name = nearest(path.name, names)
-        suggestion = (
-            f"did you mean {nearest_name}?"
-            if nearest_name
-            else "a new one is made by: pyboinc init DIR"
-        )
+        if nearest_name := nearest(path.name, names):
+            suggestion = f"did you mean {nearest_name}?"
+        else:
+            suggestion = "a new one is made by: pyboinc init DIR"
         raise ConfigurationError(f"there is no program {path}; {suggestion}") from None
 
 
@@ -114,4 +112,4 @@ def _show_error(error: BaseException) -> NoReturn:
         trace = trace.tb_next
     error.__traceback__ = trace
     sys.excepthook(type(error), error, error.__traceback__)
-    raise SystemExit(130 if isinstance(error, KeyboardInterrupt) else 1)
+    raise SystemExit(128 + signal.SIGINT if isinstance(error, KeyboardInterrupt) else 1)

@@ -1,8 +1,7 @@
 """Records the variables that ``make_calls`` sets, for later runs that skip calling it.
 
 Records are kept per *phase* (one call of ``pyboinc_master``) and *edition* (the calls made by one
-version of the program).  A variable's *key* is a hash of its value; a key that contains a space is
-a description of a value that could not be hashed.
+version of the program).  A variable's *key* is a digest of its value, or else its identity.
 """
 
 from __future__ import annotations
@@ -17,13 +16,14 @@ from pyboinc import disk
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.kept_files import read_verified, write_if_changed
-from pyboinc.reuse.dependencies import Dependencies, Variable, is_users
+from pyboinc.reuse.dependencies import Dependencies, Variable, belongs_to_user
 from pyboinc.reuse.process_settings import process_settings
 from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.reuse.variable_values import (
     Snapshot,
     differing_values,
     encode_values,
+    is_digest,
     keys_by_name,
     may_hold_inputs,
     restore_values,
@@ -64,7 +64,7 @@ class ProgramVariables:
         If *may_undo* is true, their values are saved too, so that :meth:`undo` can restore them.
         """
         # An executor's own function sets none of the user's variables, so it is not tracked.
-        self._make_calls = make_calls if is_users(make_calls) else None
+        self._make_calls = make_calls if belongs_to_user(make_calls) else None
         self._snapshot = None
         if self._make_calls is not None:
             variables = _all_variables(self._make_calls)
@@ -92,17 +92,18 @@ class ProgramVariables:
         Then restore what it set when it made the recorded calls.  Return a warning for each
         variable that cannot be restored.
         """
-        # Record_changes() will keep the old record.
+        # Without a function, record_changes() keeps the old record.
         make_calls, self._make_calls = self._make_calls, None
         if make_calls is None:
             return []
         assert self._snapshot is not None, "remember_values was not told that it may be undone"
         refused = self._snapshot.restore(_all_variables(make_calls))
-        return [
+        notes = [
             f"make_calls was called for other inputs than before, and has changed {name}, which "
             f"can't be undone ({reason}); set it outside of make_calls"
             for name, reason in refused.items()
-        ] + self.restore(make_calls, phase)
+        ]
+        return notes + self.restore(make_calls, phase)
 
     def are_as_recorded(self, phase: int) -> bool:
         """Whether ``make_calls`` set the same values as in the recorded run, if there was one.
@@ -126,7 +127,7 @@ class ProgramVariables:
         changed |= {
             name
             for name, variable in variables.items()
-            if " " in keys[name] and issubclass(type(variable.value), Iterator)
+            if not is_digest(keys[name]) and issubclass(type(variable.value), Iterator)
         }
         data, refused = encode_values(with_sharing_variables(changed, variables))
         return {
@@ -146,8 +147,7 @@ class ProgramVariables:
         """
         variables = Dependencies(make_calls).variables
         unchanged = keys_by_name(variables).items() & self._keys_before.items()
-        # A key with a space is not a digest, so another run could not compare it.
-        digests = {name: key for name, key in sorted(unchanged) if " " not in key}
+        digests = {name: key for name, key in sorted(unchanged) if is_digest(key)}
         values = {name: variables[name].value for name in digests}
         inputs = {name: value for name, value in values.items() if may_hold_inputs(value)}
         sizes = {name: len(encode_values({name: value})[0]) for name, value in inputs.items()}
@@ -174,16 +174,19 @@ class ProgramVariables:
         )
         mismatched = [name for name, key in keys.items() if key != recorded["digests"][name]]
         advice = "set them in make_calls, or draw from a seed"
-        notes = {
-            "are those of the recorded calls again, but what the program has made of the others "
-            f"before is not: {advice}": values,
-            f"are not what the calls were made with, and can't be set again; {advice}": mismatched,
-        }
-        return [
-            f"this run gave other values to {', '.join(names)}; these {explanation}"
-            for explanation, names in notes.items()
-            if names
-        ]
+        notes = []
+        if values:
+            notes.append(
+                f"this run gave other values to {', '.join(values)}; these are those of the "
+                "recorded calls again, but what the program has made of the others before is "
+                f"not: {advice}"
+            )
+        if mismatched:
+            notes.append(
+                f"this run gave other values to {', '.join(mismatched)}; these are not what the "
+                f"calls were made with, and can't be set again; {advice}"
+            )
+        return notes
 
     def record_changes(self, edition: int, phase: int) -> None:
         """Record what the latest call of ``make_calls`` changed, under *edition*.
@@ -193,22 +196,22 @@ class ProgramVariables:
         record, current = self._directory.run_record, self._directory.journal.edition
         current_digest = record.variables.get(f"{current}.{phase}")
         kept = {
-            name: data
-            for name, data in record.variables.items()
+            name: digest
+            for name, digest in record.variables.items()
             if name.startswith(f"{current}.") and name != f"{edition}.{phase}"
         }
         if edition != current:
-            for digest in {*disk.listing_if_any(self._records_directory)}.difference(kept.values()):
+            stored = set(disk.listing_if_any(self._records_directory))
+            for digest in stored.difference(kept.values()):
                 disk.remove(self._records_directory / digest)
         if self._make_calls is not None:
             changes = self._changes_by(self._make_calls)
             data = json.dumps({**changes, "read": self._inputs_of(self._make_calls)}).encode()
             current_digest = sha256(data).hexdigest()
             write_if_changed(self._records_directory / current_digest, data)
-        record.variables = {
-            **kept,
-            **({f"{edition}.{phase}": current_digest} if current_digest else {}),
-        }
+        if current_digest:
+            kept[f"{edition}.{phase}"] = current_digest
+        record.variables = kept
 
     def restore(
         self, make_calls: Callable[[], object], phase: int, has_set_unrecorded: bool = False

@@ -103,9 +103,11 @@ class Display:
 
     def _is_line_due(self, elapsed: float, fraction: float) -> bool:
         silence = elapsed - self._last_line_at
-        if fraction - self._fraction_at_last_line >= MIN_PROGRESS_BETWEEN_LINES - 1e-9:
+        progress = fraction - self._fraction_at_last_line
+        if progress >= MIN_PROGRESS_BETWEEN_LINES - 1e-9:  # allow for rounding errors
             return silence >= SECONDS_BETWEEN_LINES
-        return silence >= min(max(MAX_SILENCE_AT_FIRST, self._last_line_at / 4), MAX_SILENCE_LATER)
+        growing_limit = max(MAX_SILENCE_AT_FIRST, self._last_line_at / 4)
+        return silence >= min(growing_limit, MAX_SILENCE_LATER)
 
     def show_calls_made(self, made: int) -> None:
         """Show how many calls the program has made so far."""

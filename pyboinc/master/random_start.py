@@ -25,7 +25,7 @@ _NEW_DRAW_SETTINGS = "--fresh", "--keep-results", "PYBOINC_FRESH", "PYBOINC_KEEP
 _first_states: dict[str, Any] = {}
 
 
-def begin_as_before() -> None:
+def restore_first_states() -> None:
     """Restore ``random`` and ``numpy.random`` to their states at the program's first start.
 
     Called when the program imports PyBOINC, and therefore before it draws any numbers.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from itertools import chain
 
 from pyboinc.backends import Backend, Counts
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, OutcomeFile
@@ -134,7 +133,7 @@ def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
     record = directory.run_record
     if not record.again:
         return
-    jobs = set(chain.from_iterable(map(jobs_in, record.again.values())))
+    jobs = record.jobs_to_redo()
     if not jobs.isdisjoint(directory.journal.handled.jobs):  # `pyboinc rerun` was killed
         directory.journal.forget(jobs)
     # The project may have delivered their old outcomes again.
@@ -145,20 +144,20 @@ def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
 
 
 def counts_of_called_jobs(
-    counts: Counts, program: ProgramCalls, jobs: int, outcomes: Iterable[OutcomeFile]
+    counts: Counts, program: ProgramCalls, job_count: int, outcomes: Iterable[OutcomeFile]
 ) -> Counts:
     """Return a project's *counts* without the jobs that *program* no longer requests.
 
-    *jobs* is the total number of jobs, and *outcomes* are those in the job directory.
+    *job_count* is the total number of jobs, and *outcomes* are those in the job directory.
     """
-    if len(program) == jobs or not counts.total:
+    if len(program) == job_count or not counts.total:
         return counts
-    kinds = [outcome.kind for outcome in outcomes if program.call_of(outcome.sequence) is None]
-    done, failed = kinds.count(OUTPUT), kinds.count(ERROR)
-    total = max(0, counts.total - (jobs - len(program)))
+    uncalled = [outcome for outcome in outcomes if program.call_of(outcome.sequence) is None]
+    uncalled_kinds = [outcome.kind for outcome in uncalled]
+    total = max(0, counts.total - (job_count - len(program)))
     # Clamp the counts: they may include an uncalled job whose outcome has not arrived yet.
-    failed = min(max(0, counts.failed - failed), total)
-    done = min(max(0, counts.done - done), total - failed)
+    failed = min(max(0, counts.failed - uncalled_kinds.count(ERROR)), total)
+    done = min(max(0, counts.done - uncalled_kinds.count(OUTPUT)), total - failed)
     running = min(counts.running, total - failed - done)
     queued = total - failed - done - running
     return replace(counts, total=total, queued=queued, running=running, done=done, failed=failed)

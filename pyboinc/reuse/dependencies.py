@@ -65,7 +65,7 @@ class Dependencies:
         self._seen: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
         while self._pending:
             item = self._pending.pop()
-            if id(item) not in self._seen and is_users(item):
+            if id(item) not in self._seen and belongs_to_user(item):
                 self._seen[id(item)] = item
                 self._pending += _callees_of(item)
                 for name, variable in _variables_of(item):
@@ -86,14 +86,14 @@ class Dependencies:
                 self._add(f"{name}.{attribute}", part, depth + 1)
 
 
-def is_users(value: Any) -> bool:
+def belongs_to_user(value: Any) -> bool:
     """Return whether a function, class, object or module is the user's rather than a package's.
 
     No method of *value* is called, because it could have side effects.
     """
     cls = type(value)
     if cls in _FUNCTION_WRAPPERS:
-        return any(is_users(getattr(value, name)) for name in _FUNCTION_WRAPPERS[cls])
+        return any(belongs_to_user(getattr(value, name)) for name in _FUNCTION_WRAPPERS[cls])
     if cls is FunctionType:
         path = value.__code__.co_filename  # "<...>" for a notebook cell
         return path.startswith("<") or is_users_file(os.path.abspath(path))
@@ -107,7 +107,7 @@ def is_users(value: Any) -> bool:
 def has_attributes(value: Any) -> bool:
     """Whether *value* is an instance of a user's class whose only state is its attributes."""
     new: Any = type(value).__new__  # subclasses of dict or list have a different __new__
-    if new is not object.__new__ or not is_users(value):
+    if new is not object.__new__ or not belongs_to_user(value):
         return False
     return type(getattr(value, "__dict__", None)) is dict or bool(slots_of(type(value)))
 

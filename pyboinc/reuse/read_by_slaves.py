@@ -59,7 +59,7 @@ def find_changed_reads(directory: JobDirectory) -> set[str]:
     }
 
 
-def go_on_with_changed_reads(directory: JobDirectory, accept: bool) -> None:
+def record_changed_reads(directory: JobDirectory, accept: bool) -> None:
     """Record the new keys of changed files; with *accept*, keep the old ones as well."""
     contents = {}
     for change in _find_changes(directory):
