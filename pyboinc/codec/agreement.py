@@ -23,7 +23,8 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     Pairs = List[Tuple[Any, Any]]
 
 _INFINITE = float("inf")
-_INTEGERS, _FLOATS_AND_COMPLEX = "iu", "fc"  # values of numpy's dtype.kind
+_INTEGER_KINDS = frozenset("iu")  # values of numpy's dtype.kind
+_NUMBER_KINDS = frozenset("iufc")
 
 
 def bitwise(a: Any, b: Any) -> bool:
@@ -98,8 +99,8 @@ class CloseTo:
             a, b = complex(a), complex(b)
             if not (abs(a) < _INFINITE and abs(b) < _INFINITE):  # infinite or nan
                 return self._numbers_agree(a.real, b.real) and self._numbers_agree(a.imag, b.imag)
-        if a != a or b != b:  # nan
-            return bool(a != a and b != b)
+        if _is_nan(a) or _is_nan(b):
+            return _is_nan(a) and _is_nan(b)
         try:
             difference = abs(a - b)
             bound = max(self.relative * max(abs(a), abs(b)), self.absolute)
@@ -110,11 +111,11 @@ class CloseTo:
     def _arrays_agree(self, a: Any, b: Any) -> bool:
         np = sys.modules["numpy"]
         kinds = {a.dtype.kind, b.dtype.kind}
-        if a.shape != b.shape or not kinds <= set(_INTEGERS + _FLOATS_AND_COMPLEX):
+        if a.shape != b.shape or not kinds <= _NUMBER_KINDS:
             from pyboinc.codec.arrays import comparison_key
 
             return bool(comparison_key(a) == comparison_key(b))
-        if kinds <= set(_INTEGERS):
+        if kinds <= _INTEGER_KINDS:
             return bool(np.array_equal(a, b))
         common = np.result_type(a, b, np.float64)
         a, b = a.astype(common), b.astype(common)
@@ -129,33 +130,33 @@ class CloseTo:
         """Return whether two values have the same structure; add their parts to *unvisited*."""
         if type(first) is not type(second):
             return False
-        label, ordered, pairs = _node_of(first)
-        other_label, other_ordered, other_pairs = _node_of(second)
-        if label != other_label or len(ordered) != len(other_ordered):
+        first_label, first_items, first_pairs = _node_of(first)
+        second_label, second_items, second_pairs = _node_of(second)
+        if first_label != second_label or len(first_items) != len(second_items):
             return False
-        pairs_by_key: dict[Any, Any] = dict(pairs)
-        other_by_key: dict[Any, Any] = dict(other_pairs)
-        if pairs_by_key.keys() != other_by_key.keys():
+        first_by_key, second_by_key = dict(first_pairs), dict(second_pairs)
+        if first_by_key.keys() != second_by_key.keys():
             return False
-        unvisited.extend(zip(ordered, other_ordered))
-        unvisited.extend((value, other_by_key[key]) for key, value in pairs_by_key.items())
+        unvisited.extend(zip(first_items, second_items))
+        unvisited.extend((value, second_by_key[key]) for key, value in first_by_key.items())
         return True
 
 
 def _to_python_number(item: Any) -> Any:
     """Convert a numpy scalar to a Python number; return anything else unchanged."""
     np: Any = sys.modules.get("numpy")
-    if (
-        np is not None
-        and isinstance(item, np.generic)
-        and item.dtype.kind in "b" + _INTEGERS + _FLOATS_AND_COMPLEX
-    ):
-        return item.item()
-    return item
+    if np is None or not isinstance(item, np.generic):
+        return item
+    is_number = item.dtype.kind == "b" or item.dtype.kind in _NUMBER_KINDS
+    return item.item() if is_number else item
 
 
 def _is_number(item: Any) -> bool:
     return type(item) in (int, float, complex)
+
+
+def _is_nan(number: Any) -> bool:
+    return bool(number != number)  # math.isnan fails for huge integers and complex numbers
 
 
 def _is_array(item: Any) -> bool:
@@ -173,13 +174,13 @@ def _node_of(item: Any) -> Node:
     from pyboinc.codec.registry import is_result_class
     from pyboinc.codec.shapes import Refused, shape_of
 
-    kind: Any = type(item)
-    is_of_library = kind.__module__.partition(".")[0] in ("numpy", "pandas", "pyboinc")
-    if kind in (METHOD, *COLLECTIONS, *MAPPINGS) or (is_of_library and not is_result_class(kind)):
+    cls: Any = type(item)
+    is_of_library = cls.__module__.partition(".")[0] in ("numpy", "pandas", "pyboinc")
+    if cls in (METHOD, *COLLECTIONS, *MAPPINGS) or (is_of_library and not is_result_class(cls)):
         return node_of(item, None)
-    shape = OWN.by_class.get(kind) or OWN.shape(kind.__module__, kind.__qualname__)
-    if type(shape) is Refused and kind not in VALUE_TYPES:
-        shape = shape_of(kind)  # a class of an installed package, which the registry knows
+    shape = OWN.by_class.get(cls) or OWN.shape(cls.__module__, cls.__qualname__)
+    if type(shape) is Refused and cls not in VALUE_TYPES:
+        shape = shape_of(cls)  # a class of an installed package, which the registry knows
     if shape is None or type(shape) is Refused:
-        return (kind, comparison_key_of(item)), [], []
+        return (cls, comparison_key_of(item)), [], []
     return node_of(item, shape)

@@ -6,6 +6,9 @@ simple dtype or a structure of simple dtypes, a shape that matches the number of
 order.  They ignore the rest of the description, and raise `Refusal` for invalid data.
 
 An object array is pickled as an ordinary list of its items instead of raw bytes.
+
+The letters of ``dtype.kind`` are: b boolean, i and u integer, f float, c complex, M datetime,
+m timedelta, S bytes, U text, O object, and V a structure of fields.
 """
 
 from __future__ import annotations
@@ -33,12 +36,17 @@ _ITEM_SIZES = {  # the valid sizes in bytes, by dtype.kind
     "O": (4, 8),
     "m": (8,),
 }
-_UNITS = ("Y", "M", "W", "D", "h", "m", "s", "ms", "us", "ns", "ps", "fs", "as", "generic")
+_BYTE_ORDERS = {"<": "<", ">": ">", "=": "=", "|": "="}  # "|" means that order does not apply
+_TIME_UNITS = ("Y", "M", "W", "D", "h", "m", "s", "ms", "us", "ns", "ps", "fs", "as", "generic")
 _MAX_DIMENSIONS = 32
 _MAX_FIELDS = 10_000  # per dtype, including nested fields
 _MAX_FIELD_DEPTH = 16
 _ALIGNED_FLAG = 0x80  # marks a dtype that is padded like a C struct
+_MAX_CODE_POINT = 0x10FFFF
 _SURROGATE_BLOCK = 0xD800 >> 11  # the high bits common to the code points U+D800 to U+DFFF
+_FIELD_VALUE_TYPES = frozenset(
+    [bool, int, float, complex, str, bytes, type(None), date, datetime, timedelta]
+)
 _numpy: Any = None
 
 
@@ -58,6 +66,11 @@ def import_numpy() -> Any:
     return _numpy
 
 
+def _is_dtype(value: Any) -> bool:
+    # isinstance() would consult value.__class__, which an object can override.
+    return issubclass(type(value), import_numpy().dtype)
+
+
 class _PendingDtype(PendingValue):
     def __init__(self, context: LoadContext, spec: str, is_record: bool = False) -> None:
         super().__init__(context)
@@ -70,13 +83,15 @@ class _PendingDtype(PendingValue):
             raise Refusal("the state of a numpy type is not what numpy writes")
         if self.spec[0] == "V":
             return _dtype_with_fields(state, self.is_record, context)
-        if any(part is not None for part in state[2:5]):
+        _, byte_order, subarray, names, fields = state[:5]
+        if subarray is not None or names is not None or fields is not None:
             raise Refusal(f"fields in numpy's type {self.spec}, which has none")
-        order = {"<": "<", ">": ">", "|": "=", "=": "="}.get(state[1])
-        if order is None:
-            raise Refusal(f"numpy's byte order {safe_repr(state[1])}")
-        unit = _read_time_unit(state[8]) if len(state) == 9 and self.spec[0] in "Mm" else ""
-        return import_numpy().dtype(order + self.spec + unit)
+        if byte_order not in _BYTE_ORDERS:
+            raise Refusal(f"numpy's byte order {safe_repr(byte_order)}")
+        spec = _BYTE_ORDERS[byte_order] + self.spec
+        if self.spec[0] in "Mm" and len(state) == 9:
+            spec += _read_time_unit(metadata=state[8])
+        return import_numpy().dtype(spec)
 
 
 def _read_time_unit(metadata: Any) -> str:
@@ -88,7 +103,7 @@ def _read_time_unit(metadata: Any) -> str:
         raise refusal
     unit, number, divisor, _ = metadata[1]
     name = str(unit, "ascii")
-    if name not in _UNITS or divisor != 1 or not 0 < number < 2**31:
+    if name not in _TIME_UNITS or divisor != 1 or not 0 < number < 2**31:
         raise Refusal("the unit of a numpy time is unknown")
     return "" if name == "generic" else f"[{number}{name}]"
 
@@ -97,14 +112,14 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
     """Return the dtype with named fields, or with a sub-array, that *state* describes."""
     np = import_numpy()
     refusal = Refusal("the fields of a numpy type are not what numpy writes")
-    base_and_shape, names, fields, size, _, flags = state[2:8]
-    if type(base_and_shape) is tuple and len(base_and_shape) == 2 and names is None:
-        base, shape = base_and_shape
-        if not issubclass(type(base), np.dtype) or not _is_shape(shape):
+    subarray, names, fields, size, _, flags = state[2:8]
+    if type(subarray) is tuple and len(subarray) == 2 and names is None:
+        base, shape = subarray
+        if not _is_dtype(base) or not _is_shape(shape):
             raise refusal
         _check_field_count([base], context)
         return np.dtype((base, shape))
-    if base_and_shape is not None or type(names) is not tuple or type(fields) is not dict:
+    if subarray is not None or type(names) is not tuple or type(fields) is not dict:
         raise Refusal("numpy types of nothing but bytes can not travel: send bytes")
     if type(size) is not int or type(flags) is not int or len(fields) < len(names):
         raise refusal
@@ -116,14 +131,14 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
         if type(field) is not tuple or len(field) != 2 or type(field[1]) is not int:
             raise refusal
         field_dtype, offset = field
-        if not issubclass(type(field_dtype), np.dtype) or offset < end:
+        if not _is_dtype(field_dtype) or offset < end:
             raise Refusal("a numpy type whose fields overlap, or are not in order")
         formats.append(field_dtype)
         offsets.append(offset)
         end = offset + field_dtype.itemsize
     _check_field_count(formats, context)
-    parts = {"names": names, "formats": formats, "offsets": offsets, "itemsize": size}
-    dtype = np.dtype(parts, align=flags & _ALIGNED_FLAG != 0)
+    layout = {"names": names, "formats": formats, "offsets": offsets, "itemsize": size}
+    dtype = np.dtype(layout, align=bool(flags & _ALIGNED_FLAG))
     return np.dtype((np.record, dtype)) if is_record else dtype
 
 
@@ -171,17 +186,18 @@ class _PendingArray(PendingValue):
         """Return the array, with a copy of the bytes in *state*."""
         if type(state) is not tuple or len(state) != 5 or type(state[0]) is not int:
             raise Refusal("the state of a numpy array is not what numpy writes")
-        _, shape, dtype, fortran, data = state
-        order = "F" if fortran is True else "C"
+        _, shape, dtype, is_fortran, data = state
+        order = "F" if is_fortran is True else "C"
         if type(data) is list:
             array = _make_object_array(data, dtype, shape, order, context)
-        else:
+        elif type(data) is bytes or type(data) is memoryview:
             if type(data) is bytes:
                 context.charge(len(data))
-            elif type(data) is not memoryview:
-                raise Refusal("a numpy array without contents")
             array = _copy_as_array(data, dtype, shape, order, context)
-        array = array if self.cls is type(array) else array.view(self.cls)
+        else:
+            raise Refusal("a numpy array without contents")
+        if type(array) is not self.cls:
+            array = array.view(self.cls)
         if type(data) is list:
             context.remember_contents(array, data)
         return array
@@ -203,8 +219,9 @@ def _frombuffer(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if type(order) is not str:
         raise Refusal("a numpy array without an order")
     if order == "K" and len(args) == 5 and type(args[4]) is tuple:
-        check_types("numpy._frombuffer", args[4], *[int] * len(args[4]))
-        return _view_as_array(data, dtype, shape, "C", context).transpose(args[4])
+        axis_order = args[4]
+        check_types("numpy._frombuffer", axis_order, *[int] * len(axis_order))
+        return _view_as_array(data, dtype, shape, "C", context).transpose(axis_order)
     if order not in ("C", "F"):
         raise Refusal(f"a numpy array in the order {safe_repr(order)}")
     return _view_as_array(data, dtype, shape, order, context)
@@ -213,7 +230,7 @@ def _frombuffer(context: LoadContext, args: tuple[Any, ...]) -> Any:
 def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
     """Validate *dtype* and *shape* against *data*, and return an array view of the data."""
     np = import_numpy()
-    if not issubclass(type(dtype), np.dtype):
+    if not _is_dtype(dtype):
         raise Refusal("a numpy array without a type")
     if not _is_shape(shape):
         raise Refusal("a numpy array without a shape")
@@ -229,7 +246,7 @@ def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadC
 
 def _copy_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
     """Like `_view_as_array`, but the array has its own copy of *data*."""
-    if issubclass(type(dtype), import_numpy().dtype) and dtype.kind == "V":
+    if _is_dtype(dtype) and dtype.kind == "V":
         # numpy's copy() would copy only the fields, and leave the padding uninitialised.
         return _view_as_array(bytearray(data), dtype, shape, order, context)
     return _view_as_array(data, dtype, shape, order, context).copy(order)
@@ -254,7 +271,7 @@ def _make_object_array(
 ) -> Any:
     """Build an array whose dtype contains objects from *items*, which are in C order."""
     np = import_numpy()
-    if not issubclass(type(dtype), np.dtype) or not dtype.hasobject or not _is_shape(shape):
+    if not _is_dtype(dtype) or not dtype.hasobject or not _is_shape(shape):
         raise Refusal("a numpy array of objects that is not what numpy writes")
     if _count_items(shape, context) != len(items):
         raise Refusal("a numpy array whose shape does not fit its objects")
@@ -268,18 +285,18 @@ def _fill_with_objects(np: Any, target: Any, items: list[Any]) -> None:
     """Assign *items* to *target* one by one, so that numpy does not inspect the objects."""
     dtype = target.dtype
     if target.ndim > 1:  # a sub-array in each item
-        for place, item in zip(target, items):
-            if type(item) is not np.ndarray or (item.dtype, item.shape) != (dtype, place.shape):
+        for row, item in zip(target, items):
+            if type(item) is not np.ndarray or (item.dtype, item.shape) != (dtype, row.shape):
                 raise Refusal("a sub-array of another type or shape in a numpy array")
-            place[...] = item
+            row[...] = item
     elif dtype.names is not None:
         if any(type(item) is not tuple or len(item) != len(dtype.names) for item in items):
             raise Refusal("another number of fields than the numpy array has")
-        for number, name in enumerate(dtype.names):
-            _fill_with_objects(np, target[name], [item[number] for item in items])
+        for index, name in enumerate(dtype.names):
+            _fill_with_objects(np, target[name], [item[index] for item in items])
     elif dtype.kind == "O" or _FIELD_VALUE_TYPES.issuperset(map(type, items)):
-        for number, item in enumerate(items):
-            target[number] = item
+        for index, item in enumerate(items):
+            target[index] = item
     else:
         raise Refusal("a numpy array with other things in it than its type says")
 
@@ -293,7 +310,7 @@ def _check_contents(np: Any, data: Any, dtype: Any) -> None:
             raise Refusal("a numpy truth value that is neither true nor false")
     elif dtype.kind == "U":
         codes = np.frombuffer(data, np.dtype("u4").newbyteorder(dtype.byteorder))
-        if codes.max() > 0x10FFFF or bool(((codes >> 11) == _SURROGATE_BLOCK).any()):
+        if codes.max() > _MAX_CODE_POINT or ((codes >> 11) == _SURROGATE_BLOCK).any():
             raise Refusal("numpy text with characters that do not exist")
 
 
@@ -312,7 +329,7 @@ def _make_scalar(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) != 2 or type(args[1]) is not bytes:
         raise Refusal("a numpy scalar without bytes")
     dtype, data = args
-    if issubclass(type(dtype), np.dtype) and not data and dtype.kind in "SU":
+    if _is_dtype(dtype) and not data and dtype.kind in "SU":
         return dtype.type()
     context.charge(len(data))
     return _copy_as_array(data, dtype, (1,), "C", context)[0]
@@ -326,8 +343,8 @@ def masked(data: Any, mask: Any, fill: Any) -> Any:
     return array
 
 
-def is_masked(kind: type) -> bool:
-    return kind.__name__ == "MaskedArray" and kind.__module__.startswith("numpy.ma")
+def is_masked(cls: type) -> bool:
+    return cls.__name__ == "MaskedArray" and cls.__module__.startswith("numpy.ma")
 
 
 def parts_of_masked(item: Any) -> tuple[Any, Any, Any]:
@@ -357,20 +374,21 @@ def _make_masked(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 def node_of_array(item: Any) -> Node:
     """Return the `Node` by which an array, scalar or dtype is compared."""
-    if is_masked(type(item)):
-        return (type(item),), list(parts_of_masked(item)), []
-    kind, dtype = type(item), item.dtype if hasattr(item, "dtype") else None
+    cls = type(item)
+    if is_masked(cls):
+        return (cls,), list(parts_of_masked(item)), []
+    dtype = getattr(item, "dtype", None)
     if dtype is None or dtype.kind not in "OV":
-        return (kind, comparison_key(item)), [], []
+        return (cls, comparison_key(item)), [], []
     if dtype.names is None:
-        return (kind, "O", item.shape), item.ravel().tolist(), []
-    return (kind, comparison_key(dtype), item.shape), [item[name] for name in dtype.names], []
+        return (cls, "O", item.shape), item.ravel().tolist(), []
+    return (cls, comparison_key(dtype), item.shape), [item[name] for name in dtype.names], []
 
 
 def comparison_key(item: Any) -> Any:
     """Return a hashable key that is equal for identical arrays, scalars or dtypes."""
     np = import_numpy()
-    if issubclass(type(item), np.dtype):
+    if _is_dtype(item):
         if item.subdtype is not None:
             return comparison_key(item.subdtype[0]), item.subdtype[1]
         if item.names is None:
@@ -388,9 +406,6 @@ def comparison_key(item: Any) -> Any:
     return item.dtype.str, item.shape, array.tobytes()
 
 
-_FIELD_VALUE_TYPES = frozenset(
-    [bool, int, float, complex, str, bytes, type(None), date, datetime, timedelta]
-)
 _RECORD_CLASS = Constructor("numpy.record", refuse_call)
 _RECARRAY_CLASS = Constructor("numpy.recarray", refuse_call)
 CONSTRUCTORS: dict[tuple[str, str], Constructor] = {
@@ -401,11 +416,11 @@ CONSTRUCTORS: dict[tuple[str, str], Constructor] = {
     ("numpy", "ndarray"): Constructor("numpy.ndarray", refuse_call),
     ("numpy", "dtype"): Constructor("numpy.dtype", _make_dtype),
     (__name__, "masked"): Constructor("numpy.ma.MaskedArray", _make_masked),
+    ("numpy.core.multiarray", "_reconstruct"): Constructor("numpy._reconstruct", _reconstruct),
+    ("numpy.core.multiarray", "scalar"): Constructor("numpy.scalar", _make_scalar),
+    ("numpy.core.numeric", "_frombuffer"): Constructor("numpy._frombuffer", _frombuffer),
+    # numpy 2 renamed its package `core`.
+    ("numpy._core.multiarray", "_reconstruct"): Constructor("numpy._reconstruct", _reconstruct),
+    ("numpy._core.multiarray", "scalar"): Constructor("numpy.scalar", _make_scalar),
+    ("numpy._core.numeric", "_frombuffer"): Constructor("numpy._frombuffer", _frombuffer),
 }
-for _core in ("numpy.core", "numpy._core"):
-    for _module, _name, _call in (
-        ("multiarray", "_reconstruct", _reconstruct),
-        ("multiarray", "scalar", _make_scalar),
-        ("numeric", "_frombuffer", _frombuffer),
-    ):
-        CONSTRUCTORS[f"{_core}.{_module}", _name] = Constructor(f"numpy.{_name}", _call)

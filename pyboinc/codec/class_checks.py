@@ -131,15 +131,15 @@ def slots_of(cls: type) -> dict[str, Any]:
     """Return the slot descriptors of *cls* and its bases by name, except overridden ones."""
     if not any("__slots__" in base.__dict__ for base in cls.__mro__):
         return {}
-    visible_names: dict[str, Any] = {}  # the first definition along the MRO wins
+    slots = {}
+    seen_names = set()  # the first definition along the MRO wins
     for base in cls.__mro__:
         for name, value in base.__dict__.items():
-            visible_names.setdefault(name, (value, base))
-    return {
-        name: value
-        for name, (value, base) in visible_names.items()
-        if type(value) is _SLOT_TYPE and "__slots__" in base.__dict__
-    }
+            is_slot = type(value) is _SLOT_TYPE and "__slots__" in base.__dict__
+            if is_slot and name not in seen_names:
+                slots[name] = value
+            seen_names.add(name)
+    return slots
 
 
 def has_builtin_hash(cls: Any) -> bool:
@@ -169,14 +169,15 @@ def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]
     """
     if class_attribute(cls, "__dataclass_fields__") is None:
         return {}
-    no_default, containers = sys.modules["dataclasses"].MISSING, (list, dict, set)
-    return {
-        name: field
-        for name, field in dataclass_fields(cls).items()
-        if any(field.default_factory is factory for factory in containers)
-        or type(field.default) in (*SCALARS, bool, type(None))
-        or (name in slots and field.default is not no_default)
-    }
+    no_default = sys.modules["dataclasses"].MISSING
+    safe_fields = {}
+    for name, field in dataclass_fields(cls).items():
+        has_safe_factory = any(field.default_factory is safe for safe in (list, dict, set))
+        has_scalar_default = type(field.default) in (*SCALARS, bool, type(None))
+        has_slot_default = name in slots and field.default is not no_default
+        if has_safe_factory or has_scalar_default or has_slot_default:
+            safe_fields[name] = field
+    return safe_fields
 
 
 def _is_generated(method: Any) -> bool:
@@ -186,17 +187,14 @@ def _is_generated(method: Any) -> bool:
 
 def hashed_fields(cls: type) -> frozenset[str] | None:
     """Return the fields read by a generated dataclass hash; None if the hash may run user code."""
-    owner: Any = next(base for base in cls.__mro__ if "__hash__" in base.__dict__)
-    if "__dataclass_params__" not in owner.__dict__ or owner is not cls:
+    hash_owner = next(base for base in cls.__mro__ if "__hash__" in base.__dict__)
+    if hash_owner is not cls or "__dataclass_params__" not in cls.__dict__:
         return None
     if not all(_is_generated(class_attribute(cls, name)) for name in ("__hash__", "__eq__")):
         return None
     fields = dataclass_fields(cls)
-    class_attributes = (type(class_attribute(cls, name)) for name in fields)
-    if any(hasattr(kind, "__set__") and kind is not _SLOT_TYPE for kind in class_attributes):
-        return None
-    return frozenset(
-        name
-        for name, field in fields.items()
-        if field.compare or field.hash  # all that __eq__ or __hash__ reads
-    )
+    for name in fields:
+        attribute_type = type(class_attribute(cls, name))
+        if hasattr(attribute_type, "__set__") and attribute_type is not _SLOT_TYPE:
+            return None  # a property or another descriptor would run
+    return frozenset(name for name, field in fields.items() if field.compare or field.hash)

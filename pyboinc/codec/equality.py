@@ -14,17 +14,13 @@ from __future__ import annotations
 
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
+from math import isnan
 from struct import pack
 from typing import TYPE_CHECKING, Any, Hashable
 
 from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
 from pyboinc.codec.load_context import describe_error
-from pyboinc.codec.shapes import (
-    METHOD_SHAPE,
-    Enumeration,
-    Functions,
-    Shape,
-)
+from pyboinc.codec.shapes import METHOD_SHAPE, Enumeration, Functions, Shape
 from pyboinc.errors import RejectedResult
 
 if TYPE_CHECKING:
@@ -34,33 +30,37 @@ if TYPE_CHECKING:
 
 def are_equal(first: Any, second: Any, registry: Registry) -> bool:
     """Return whether two decoded values are the same."""
-    nodes: dict[int, Node] = {}
-    kept_alive: list[Any] = []  # the id of a freed object could be reused
-    unvisited = [first, second]
+    nodes = _nodes_by_id([first, second], registry)
+    colours = dict.fromkeys(nodes, 0)
+    colour_count = 0
+    while True:
+        palette: dict[Hashable, int] = {}  # a new colour for each distinct signature
+        new_colours = {}
+        for object_id, (_, node) in nodes.items():
+            signature = (colours[object_id], *_contents_signature(node, colours))
+            new_colours[object_id] = palette.setdefault(signature, len(palette))
+        colours = new_colours
+        if colours[id(first)] != colours[id(second)]:
+            return False
+        if len(palette) == colour_count:
+            return True
+        colour_count = len(palette)
+
+
+def _nodes_by_id(roots: list[Any], registry: Registry) -> dict[int, tuple[Any, Node]]:
+    """Return (object, its node) for all objects in *roots*; holding an object keeps its id."""
+    nodes: dict[int, tuple[Any, Node]] = {}
+    unvisited = list(roots)
     while unvisited:
         item = unvisited.pop()
         if id(item) not in nodes:
-            node = nodes[id(item)] = node_of(item, registry.by_class.get(type(item)))
-            kept_alive.append((item, node))
+            node = node_of(item, registry.by_class.get(type(item)))
+            nodes[id(item)] = item, node
             _, ordered, pairs = node
             unvisited += ordered
             for pair in pairs:
                 unvisited += pair
-    colours = dict.fromkeys(nodes, 0)
-    colour_count = 0
-    while True:
-        new_colours: dict[Hashable, int] = {}
-        colours = {
-            key: new_colours.setdefault(
-                (colours[key], *_contents_signature(node, colours)), len(new_colours)
-            )
-            for key, node in nodes.items()
-        }
-        if colours[id(first)] != colours[id(second)]:
-            return False
-        if len(new_colours) == colour_count:
-            return True
-        colour_count = len(new_colours)
+    return nodes
 
 
 def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, ...]:
@@ -75,42 +75,48 @@ def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, 
 
 def node_of(item: Any, shape: Any) -> Node:
     """Return (label, ordered parts, unordered pairs) for *item*, whose *shape* may be None."""
-    kind = type(item)
-    if kind is METHOD and (shape is None or id(item) not in shape.names):
+    cls = type(item)
+    if cls is METHOD and (shape is None or id(item) not in shape.names):
         shape = METHOD_SHAPE  # a bound method; a class method may be registered like a function
     if shape is not None:
         return _node_of_object(item, shape)
-    package = kind.__module__.partition(".")[0]
+    package = cls.__module__.partition(".")[0]
     if package == "numpy":
         from pyboinc.codec import arrays, generators
 
-        if generators.is_generator_class(kind):
+        if generators.is_generator_class(cls):
             return generators.node_of_generator(item)
         return arrays.node_of_array(item)
     if package != "builtins" and "pandas" in sys.modules:
         from pyboinc.codec import table_parts
 
-        if kind in table_parts.pandas_reducers():
+        if cls in table_parts.pandas_reducers():
             return table_parts.node_of_table(item)
-    if kind in VALUE_TYPES:
-        return (kind, comparison_key_of(item)), [], []
-    if kind is list or kind is tuple:
-        return (kind, None), list(item), []
-    if kind is deque:
-        return (kind, item.maxlen), list(item), []
-    if kind is OrderedDict:
-        return (kind, None), [*item.keys(), *item.values()], []
-    if kind in (set, frozenset):
-        return (kind, None), [], [(member, None) for member in item]
-    factory = item.default_factory if kind is defaultdict else None
-    return (kind, factory), [], list(dict.items(item))
+    if cls in VALUE_TYPES:
+        return (cls, comparison_key_of(item)), [], []
+    return _node_of_container(item)
+
+
+def _node_of_container(item: Any) -> Node:
+    cls = type(item)
+    if cls is list or cls is tuple:
+        return (cls, None), list(item), []
+    if cls is deque:
+        return (cls, item.maxlen), list(item), []
+    if cls is OrderedDict:
+        return (cls, None), [*item.keys(), *item.values()], []
+    if cls in (set, frozenset):
+        return (cls, None), [], [(member, None) for member in item]
+    factory = item.default_factory if cls is defaultdict else None
+    return (cls, factory), [], list(dict.items(item))
 
 
 def _node_of_object(item: Any, shape: Shape) -> Node:
     if type(shape) is Enumeration:
         # Integer members are compared by value: a flag combination may be created more than once.
         value = item._value_
-        return (shape.cls, type(value), value if type(value) is int else id(item)), [], []
+        identity = value if type(value) is int else id(item)
+        return (shape.cls, type(value), identity), [], []
     if type(shape) is Functions:
         return ("function", *shape.names[id(item)]), [], []
     builtin_value = shape.builtin_value(item)
@@ -128,17 +134,17 @@ def _state_of(item: Any) -> Any:
 
 def comparison_key_of(item: Any) -> Any:
     """Return a key that is equal for two leaf values only if they are identical, bit for bit."""
-    kind = type(item)
-    if kind is float:
-        return "nan" if item != item else pack(">d", item)
-    if kind is complex:
+    cls = type(item)
+    if cls is float:
+        return "nan" if isnan(item) else pack(">d", item)
+    if cls is complex:
         return comparison_key_of(item.real), comparison_key_of(item.imag)
-    if kind is bytearray:
+    if cls is bytearray:
         return bytes(item)
-    if kind in (int, str, bytes, bool, type(None)):
+    if cls in (int, str, bytes, bool, type(None)):
         return item
-    if kind.__module__ == "random":
+    if cls.__module__ == "random":  # a Random
         return item.getstate()
-    if kind.__module__ == "time":
+    if cls.__module__ == "time":  # a struct_time
         return tuple(item), item.tm_zone, item.tm_gmtoff
     return repr(item)

@@ -44,10 +44,10 @@ def of_numpy(kind: str, state: Any, seeds: Any) -> Any:
     np = import_numpy()
     sequence = None
     if seeds is not None:
-        entropy, key, children = seeds
-        size = state if kind == "SeedSequence" else _MIN_POOL_WORDS
+        entropy, spawn_key, child_count = seeds
+        pool_size = state if kind == "SeedSequence" else _MIN_POOL_WORDS
         sequence = np.random.SeedSequence(
-            entropy, spawn_key=key, pool_size=size, n_children_spawned=children
+            entropy, spawn_key=spawn_key, pool_size=pool_size, n_children_spawned=child_count
         )
     if kind == "SeedSequence":
         return sequence
@@ -66,22 +66,21 @@ def parts_of_generator(item: Any) -> tuple[str, Any, Any]:
     if kind == "RandomState":
         return kind, item.get_state(legacy=False), None
     if kind == "SeedSequence":
-        return kind, item.pool_size, _seeds(item)
+        return kind, item.pool_size, _seeds_of(item)
     bit_generator = item.bit_generator
-    sequence: Any = getattr(bit_generator, "seed_seq", None) or getattr(
-        bit_generator, "_seed_seq", None
-    )
+    sequence: Any = getattr(bit_generator, "seed_seq", None)
+    sequence = sequence or getattr(bit_generator, "_seed_seq", None)  # private in older numpy
     if getattr(sequence, "entropy", None) is None:  # not a numpy SeedSequence
         return kind, bit_generator.state, None
-    return kind, bit_generator.state, _seeds(sequence)
+    return kind, bit_generator.state, _seeds_of(sequence)
 
 
-def _seeds(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
+def _seeds_of(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
     """Return the parameters of *sequence* as plain integers; numpy keeps whatever types it got."""
-    entropy = tuple(_flatten_seeds(sequence.entropy))
-    is_number = isinstance(sequence.entropy, (int, import_numpy().integer))
-    key = tuple(_flatten_seeds(sequence.spawn_key))
-    return entropy[0] if is_number else entropy, key, sequence.n_children_spawned
+    entropy: Any = tuple(_flatten_seeds(sequence.entropy))
+    if isinstance(sequence.entropy, (int, import_numpy().integer)):
+        (entropy,) = entropy
+    return entropy, tuple(_flatten_seeds(sequence.spawn_key)), sequence.n_children_spawned
 
 
 def _flatten_seeds(seeds: Any) -> Iterator[int]:
@@ -98,9 +97,9 @@ def node_of_generator(item: Any) -> Node:
     return ("generator",), list(parts_of_generator(item)), []
 
 
-def is_generator_class(kind: type) -> bool:
-    """Return whether *kind* is numpy's ``Generator``, ``RandomState`` or ``SeedSequence``."""
-    return (kind.__module__, kind.__name__) in _GENERATOR_CLASSES
+def is_generator_class(cls: type) -> bool:
+    """Return whether *cls* is numpy's ``Generator``, ``RandomState`` or ``SeedSequence``."""
+    return (cls.__module__, cls.__name__) in _GENERATOR_CLASSES
 
 
 def _make_generator(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -157,8 +156,10 @@ def _check_seeds(seeds: Any) -> None:
     refusal = Refusal("the seeds of a numpy generator are not what numpy writes")
     if type(seeds) is not tuple or len(seeds) != 3 or type(seeds[1]) is not tuple:
         raise refusal
-    entropy = seeds[0] if type(seeds[0]) is tuple else (seeds[0],)
-    counters = (*seeds[1], seeds[2])
+    entropy, spawn_key, child_count = seeds
+    if type(entropy) is not tuple:
+        entropy = (entropy,)
+    counters = (*spawn_key, child_count)
     if any(type(number) is not int or number < 0 for number in (*entropy, *counters)):
         raise refusal
     if max(len(entropy), len(counters)) > _MAX_SEEDS or max(counters) >= 2**32:

@@ -38,13 +38,12 @@ def inspect_value(
     if known_contents:  # an array or table that holds objects is not a leaf
         leaf_types = VALUE_TYPES - {type(container) for container, _ in known_contents.values()}
     seen_ids: set[int] = set()
-    iterators = [iter((value,))]
+    iterators = [iter((value,))]  # one for each container on the path to the current item
     has_shared_parts = False
     item_count = 0
     while iterators:
         for item in iterators[-1]:
-            kind = type(item)
-            if kind in leaf_types:
+            if type(item) in leaf_types:
                 continue
             if id(item) in seen_ids:
                 has_shared_parts = True
@@ -56,7 +55,7 @@ def inspect_value(
             item_count += len(children)
             if not leaf_types.issuperset(map(type, children)):
                 iterators.append(iter(children))
-                break
+                break  # descend; this container's iterator resumes afterwards
         else:
             iterators.pop()
     if has_shared_parts:
@@ -68,17 +67,18 @@ def contents_of(
     item: Any, shapes: Mapping[type, Shape], known_contents: KnownContents = _NONE_KNOWN
 ) -> Any:
     """Return the values that *item* holds: items, keys, attributes."""
-    kind = type(item)
+    cls = type(item)
     if id(item) in known_contents:
-        return known_contents[id(item)][1]
-    shape = shapes.get(kind)
+        _, contents = known_contents[id(item)]
+        return contents
+    shape = shapes.get(cls)
     if shape is not None:
         return () if shape.runs_setstate else shape.children(item)
-    if kind in COLLECTIONS:
-        return item if kind is list or kind is tuple else list(item)
-    if kind in MAPPINGS:
+    if cls in COLLECTIONS:
+        return item if cls is list or cls is tuple else list(item)
+    if cls in MAPPINGS:
         return [*dict.keys(item), *dict.values(item)]
-    if kind in VALUE_TYPES and not item.dtype.hasobject:  # a plain array next to object arrays
+    if cls in VALUE_TYPES and not item.dtype.hasobject:  # a plain array next to object arrays
         return ()
     raise Refusal(f"{_describe(item)}, where a value should be")
 
@@ -97,16 +97,17 @@ def _check_unfolded_size(value: Any, max_items: int, known_contents: KnownConten
     """
     sizes: dict[int, int] = {}
 
-    def size(item: Any) -> int:
-        kind = type(item)
-        if kind not in COLLECTIONS and kind not in MAPPINGS and id(item) not in known_contents:
+    def unfolded_size(item: Any) -> int:
+        cls = type(item)
+        if cls not in COLLECTIONS and cls not in MAPPINGS and id(item) not in known_contents:
             return 1
-        known = sizes.get(id(item))
-        if known is None:
-            sizes[id(item)] = 1
-            known = sizes[id(item)] = 1 + sum(map(size, contents_of(item, {}, known_contents)))
-            if known > max_items:
-                raise Refusal(f"shared parts that unfold to more than {max_items} items")
-        return known
+        if id(item) in sizes:
+            return sizes[id(item)]
+        sizes[id(item)] = 1  # what a cyclic reference to it counts as
+        size = 1 + sum(map(unfolded_size, contents_of(item, {}, known_contents)))
+        if size > max_items:
+            raise Refusal(f"shared parts that unfold to more than {max_items} items")
+        sizes[id(item)] = size
+        return size
 
-    size(value)
+    unfolded_size(value)

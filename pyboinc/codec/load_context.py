@@ -91,18 +91,24 @@ class LoadContext:
     """
 
     def __init__(self, data: bytes, registry: Any, budget: Budget) -> None:
+        # Reading the bytes.
         self.data = data
         self.position = 2  # of the next byte to read; the first two give the protocol
         self.opcode_offset = 1  # of the current opcode
         self.frame_end = 0
         self._view = memoryview(data)
+        # What is allowed, and how much of it has been used.
         self.registry = registry
         self.budget = budget
-        self.allowance = budget.bytes  # how many bytes may still be copied
-        self.key_allowance = budget.opcodes  # how many key parts may still be hashed
+        self.copy_bytes_left = budget.bytes
+        self.key_parts_left = budget.opcodes  # that may still be hashed
+        self.nested_defaultdicts = 0  # the number of defaultdicts inside defaultdicts
+        self.new_flags = 0  # the number of enum.Flag combinations created
+        # The pickle machine, and what it has built so far.
         self.stack: list[Any] = []  # the items since the last MARK
         self.marks: list[list[Any]] = []  # the stacks saved by MARK opcodes
         self.memo: list[Any] = []
+        self.has_sets = False
         self.shapes: dict[type, Any] = {}
         self.named_parts: dict[str, Any] = {}  # separately stored parts, by persistent id
         self.keys_by_hash: dict[int, list[Any]] = {}
@@ -110,9 +116,6 @@ class LoadContext:
         self.filled: dict[int, Any] = {}  # instances whose attributes have been set
         self.copied_arrays: dict[int, Any] = {}  # arrays already copied into a pandas object
         self.known_contents: dict[int, tuple[Any, Any]] = {}  # (array or table, its contents)
-        self.nested_defaultdicts = 0  # the number of defaultdicts inside defaultdicts
-        self.new_flags = 0  # the number of enum.Flag combinations created
-        self.has_sets = False
 
     def read(self, length: int) -> memoryview:
         """Return the next *length* bytes of the opcode's argument, which must be in its frame."""
@@ -154,8 +157,8 @@ class LoadContext:
 
     def charge(self, size: int) -> None:
         """Charge *size* copied bytes to the budget, so that no data is copied endlessly."""
-        self.allowance -= size
-        if self.allowance < 0:
+        self.copy_bytes_left -= size
+        if self.copy_bytes_left < 0:
             raise Refusal(f"more than {self.budget.bytes} bytes of copies")
 
     def charge_items(self, count: int) -> None:
@@ -175,31 +178,31 @@ class LoadContext:
         for key in keys:
             if type(key) is int:
                 if abs(key) >= _HASH_MODULUS:
-                    self._check_hash(key)
+                    self._check_collisions(key)
             elif type(key) not in _CHEAP_KEY_TYPES:
-                self.check_key(key)
-                self._check_hash(key)
+                self.check_key_parts(key)
+                self._check_collisions(key)
 
-    def check_key(self, key: Any) -> None:
+    def check_key_parts(self, key: Any) -> None:
         """Refuse a key with more parts than `Budget.key`, or with an unknown type in it."""
-        count, parts = 0, [key]
-        while parts:
-            part = parts.pop()
+        count, unvisited = 0, [key]
+        while unvisited:
+            part = unvisited.pop()
             count += 1
-            kind = type(part)
-            if kind is tuple or kind is frozenset:
-                parts.extend(part)
-            elif kind in self.shapes:
-                parts.extend(self.shapes[kind].key_parts(part))
-            elif kind not in VALUE_TYPES or kind.__hash__ is None:
-                raise Refusal(f"a {kind.__name__} can not be a key")
-            if count + len(parts) > self.budget.key:
+            cls = type(part)
+            if cls is tuple or cls is frozenset:
+                unvisited.extend(part)
+            elif cls in self.shapes:
+                unvisited.extend(self.shapes[cls].key_parts(part))
+            elif cls not in VALUE_TYPES or cls.__hash__ is None:
+                raise Refusal(f"a {cls.__name__} can not be a key")
+            if count + len(unvisited) > self.budget.key:
                 raise Refusal(f"a key of more than {self.budget.key} parts")
-        self.key_allowance -= count
-        if self.key_allowance < 0:
+        self.key_parts_left -= count
+        if self.key_parts_left < 0:
             raise Refusal(f"the keys have more than {self.budget.opcodes} parts")
 
-    def _check_hash(self, key: Any) -> None:
+    def _check_collisions(self, key: Any) -> None:
         """Reject too many distinct keys with the same hash, which would slow a dictionary down."""
         keys = self.keys_by_hash.setdefault(hash(key), [])
         if key not in keys:

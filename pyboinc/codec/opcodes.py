@@ -70,9 +70,11 @@ def _expects_array_data(context: LoadContext) -> bool:
     """Return whether the next item is the data of a pending array just below the last MARK."""
     if len(context.stack) != _ITEMS_BEFORE_ARRAY_DATA or not context.marks:
         return False
-    stack_before = context.marks[-1]
-    kind: Any = type(stack_before[-1]) if stack_before else object
-    return bool(issubclass(kind, PendingValue) and kind.takes_memoryview)
+    outer_stack = context.marks[-1]
+    if not outer_stack:
+        return False
+    cls = type(outer_stack[-1])
+    return issubclass(cls, PendingValue) and cls.takes_memoryview
 
 
 def _push_persistent(context: LoadContext, _: None) -> None:
@@ -83,7 +85,8 @@ def _push_persistent(context: LoadContext, _: None) -> None:
 
 
 def _push_empty(context: LoadContext, container_type: Callable[[], Any]) -> None:
-    context.has_sets |= container_type is set
+    if container_type is set:
+        context.has_sets = True
     context.stack.append(container_type())
 
 
@@ -102,13 +105,13 @@ def _push_frozenset(context: LoadContext, count: int | None) -> None:
 def _append_items(context: LoadContext, count: int | None) -> None:
     items = context.pop_items(count)
     target = context.stack[-1]
-    kind = type(target)
-    if kind is list or kind is deque:
+    cls = type(target)
+    if cls is list or cls is deque:
         target.extend(items)
-    elif kind in context.shapes:
-        context.shapes[kind].extend(target, items)
+    elif cls in context.shapes:
+        context.shapes[cls].extend(target, items)
     else:
-        raise Refusal(f"items for a {kind.__name__}")
+        raise Refusal(f"items for a {cls.__name__}")
 
 
 def _add_to_set(context: LoadContext, count: int | None) -> None:
@@ -125,18 +128,18 @@ def _set_items(context: LoadContext, count: int | None) -> None:
     target = context.stack[-1]
     if len(items) % 2:
         raise Refusal("a key without a value")
-    kind, keys, values = type(target), items[::2], items[1::2]
+    cls, keys, values = type(target), items[::2], items[1::2]
     context.check_keys(keys)
-    if kind is defaultdict:
+    if cls is defaultdict:
         context.nested_defaultdicts += sum(type(value) is defaultdict for value in values)
         if context.nested_defaultdicts > _MAX_NESTED_DEFAULTDICTS:
             raise Refusal(f"more than {_MAX_NESTED_DEFAULTDICTS} defaultdicts in defaultdicts")
-    if kind is dict or kind is OrderedDict or kind is defaultdict:
+    if cls is dict or cls is OrderedDict or cls is defaultdict:
         target.update(zip(keys, values))
-    elif kind in context.shapes:
-        context.shapes[kind].update(target, zip(keys, values))
+    elif cls in context.shapes:
+        context.shapes[cls].update(target, zip(keys, values))
     else:
-        raise Refusal(f"keys and values for a {kind.__name__}")
+        raise Refusal(f"keys and values for a {cls.__name__}")
 
 
 # ---- marks, frames and the memo -----------------------------------------------------------
@@ -178,10 +181,11 @@ def _push_from_memo(context: LoadContext, width: int) -> None:
 def _push_global(context: LoadContext, _: None) -> None:
     data, start = context.data, context.position
     module_end = data.find(b"\n", start, start + _MAX_NAME_LENGTH)
-    end = data.find(b"\n", module_end + 1, module_end + 1 + _MAX_NAME_LENGTH)
-    if module_end < 0 or end < 0:
+    name_end = data.find(b"\n", module_end + 1, module_end + 1 + _MAX_NAME_LENGTH)
+    if module_end < 0 or name_end < 0:
         raise Refusal("a name without an end")
-    module, name = str(context.read(end + 1 - start), "utf-8").split("\n")[:2]
+    two_lines = str(context.read(name_end + 1 - start), "utf-8")
+    module, name, _empty = two_lines.split("\n")
     context.stack.append(find_global(context, module, name))
 
 

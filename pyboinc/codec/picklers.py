@@ -65,6 +65,14 @@ def parts_of_object(item: Any) -> Any:
     return (*parts[:2], _without_typing_attribute(parts[2]), *parts[3:])
 
 
+def _parts_of_member(member: Enum) -> tuple[Any, ...]:
+    """Reduce an enum member to a lookup by its value or, where that would fail, by its name."""
+    cls, name, value = type(member), member._name_, member._value_
+    if _is_plain_value(value) or cls.__members__.get(name) is not member:
+        return cls, (value,)
+    return getattr, (cls, name)
+
+
 def _without_typing_attribute(state: Any) -> Any:
     if type(state) is tuple:  # (__dict__, slots)
         return tuple(map(_without_typing_attribute, state))
@@ -87,12 +95,11 @@ class _PortablePickler(Pickler):
                 return generators.of_numpy, generators.parts_of_generator(item)
         if has_extra_fields(cls):
             return parts_of_named_tuple(item)
-        if not issubclass(cls, Enum):
-            has_typing_attribute = _TYPING_ATTRIBUTE in getattr(item, "__dict__", ())
-            return parts_of_object(item) if has_typing_attribute else NotImplemented
-        name, value = item._name_, item._value_
-        is_written_by_value = _is_plain_value(value) or cls.__members__.get(name) is not item
-        return (cls, (value,)) if is_written_by_value else (getattr, (cls, name))
+        if issubclass(cls, Enum):
+            return _parts_of_member(item)
+        if _TYPING_ATTRIBUTE in getattr(item, "__dict__", ()):
+            return parts_of_object(item)
+        return NotImplemented
 
 
 class _SortingPickler(pickle._Pickler):
@@ -120,10 +127,8 @@ class _SortingPickler(pickle._Pickler):
         if type(item) in SCALARS:
             return pickle.dumps(item, PROTOCOL)
         if id(item) not in self._sort_keys:  # cached, or nested sets would be sorted repeatedly
-            data = table_parts.dumps(
-                item, None, partial(_SortingPickler, sort_keys=self._sort_keys)
-            )
-            self._sort_keys[id(item)] = data, item
+            make_pickler = partial(_SortingPickler, sort_keys=self._sort_keys)
+            self._sort_keys[id(item)] = table_parts.dumps(item, None, make_pickler), item
         return self._sort_keys[id(item)][0]
 
 

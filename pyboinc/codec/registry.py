@@ -90,12 +90,17 @@ class Registry:
                 classes[defined.__module__, defined.__qualname__] = defined
         registry = cls(classes, trusted)
         for module in modules:
-            for name, value in list(vars(module).items()):
-                defined_name = _name_of_class(value)
-                is_alias = defined_name != (module.__name__, name)
-                if defined_name is not None and classes.get(defined_name) is value and is_alias:
-                    registry._aliases[module.__name__, name] = defined_name
+            registry._add_aliases(module)
         return registry
+
+    def _add_aliases(self, module: ModuleType) -> None:
+        """Record the other names under which *module* holds registered classes."""
+        for name, value in list(vars(module).items()):
+            defined_name = _name_of_class(value)
+            if defined_name is None or defined_name == (module.__name__, name):
+                continue
+            if self._classes.get(defined_name) is value:
+                self._aliases[module.__name__, name] = defined_name
 
     def add_function(self, module: str, name: str, function: Callable[..., Any]) -> None:
         """Allow *function* in values, under the name *module*.*name*."""
@@ -120,21 +125,21 @@ class Registry:
         """Look up a name that `shape` has not cached.  Subclasses override this."""
         cls = self._classes.get((module, name))
         if cls is not None:
-            return shape_of(cls, _contains_class(cls, self._trusted))
+            return shape_of(cls, _is_among(cls, self._trusted))
         outer, dot, inner = name.partition(".")
         defined_name = self._aliases.get((module, outer))
         if defined_name is None:
             return None
-        own_module, own_outer = defined_name
-        return self.shape(own_module, own_outer + dot + inner)
+        real_module, real_outer = defined_name
+        return self.shape(real_module, real_outer + dot + inner)
 
     def method(self, instance: Any, name: str) -> Any:
         """Return the method *name* of *instance*; `Refusal` unless its function is known."""
         function = class_attribute(type(instance), name)
         if type(function) in (FUNCTION, loaded("functools", "_lru_cache_wrapper")):
             # Use get(), not `in`: the executor's mapping looks some functions up lazily in get().
-            named = self.functions.get((function.__module__, function.__qualname__))
-            if named is function:
+            registered = self.functions.get((function.__module__, function.__qualname__))
+            if registered is function:
                 return METHOD(function, instance)
         raise Refusal(f"a method can not travel ({ascii_text(name)})")
 
@@ -173,7 +178,7 @@ class OwnClasses(Registry):
 
 def is_trusted(cls: type) -> bool:
     """Return whether the module of *cls* lists it in ``trusted_setstate``."""
-    return _contains_class(cls, getattr(sys.modules[cls.__module__], "trusted_setstate", ()))
+    return _is_among(cls, getattr(sys.modules[cls.__module__], "trusted_setstate", ()))
 
 
 def is_result_class(cls: Any) -> bool:
@@ -203,7 +208,10 @@ def why_not_users_class(cls: type) -> str | None:
 
 def _result_package(module: str) -> str | None:
     """Return the entry of `_RESULT_PACKAGES` that contains *module*, or None."""
-    return next((name for name in _RESULT_PACKAGES if f"{module}.".startswith(f"{name}.")), None)
+    for package in _RESULT_PACKAGES:
+        if f"{module}.".startswith(f"{package}."):
+            return package
+    return None
 
 
 def shape_of_result(module: str, name: str) -> Shape | None:
@@ -223,18 +231,17 @@ def shape_of_result(module: str, name: str) -> Shape | None:
     # Classes move between modules from version to version.  A module that lacks the class is not
     # used as a cache key, because an attacker could invent any number of module names.
     module_to_search = module if name in _names_in_module(module) else package
-    if (module_to_search, name) not in _RESULT_SHAPES:
-        shape = _find_result_shape(package, module_to_search, name)
-        if shape is None and module_to_search == package and name.endswith(_RESULT_SUFFIXES):
-            version = getattr(sys.modules[library], "__version__", "")
-            raise Refusal(
-                f"{ascii_text(module)}.{ascii_text(name)} is of another version of {library} "
-                f"than {version}, which is here; send tuple(value)"
-            )
-        if shape is None:
-            return None
-        _RESULT_SHAPES[module_to_search, name] = shape
-    return _RESULT_SHAPES[module_to_search, name]
+    cache_key = module_to_search, name
+    shape = _RESULT_SHAPES.get(cache_key) or _find_result_shape(package, module_to_search, name)
+    if shape is not None:
+        _RESULT_SHAPES[cache_key] = shape
+    elif module_to_search == package and name.endswith(_RESULT_SUFFIXES):
+        version = getattr(sys.modules[library], "__version__", "")
+        raise Refusal(
+            f"{ascii_text(module)}.{ascii_text(name)} is of another version of {library} "
+            f"than {version}, which is here; send tuple(value)"
+        )
+    return shape
 
 
 def _find_result_shape(package: str, module: str, name: str) -> Shape | None:
@@ -253,7 +260,7 @@ def _names_in_module(module: str) -> dict[str, Any]:
     return getattr(sys.modules.get(module), "__dict__", {})
 
 
-def _contains_class(cls: object, classes: Iterable[type]) -> bool:
+def _is_among(cls: object, classes: Iterable[type]) -> bool:
     """Return whether *cls* is one of *classes*, without calling a metaclass's __eq__."""
     return any(cls is other for other in classes)
 

@@ -85,18 +85,17 @@ def suggest_replacement(cls: type) -> str | None:
     if cls.__module__ == "__main__":
         return None
     for base in cls.__mro__:
-        parts = full_name(base).lstrip("_").split(".")
-        for end in range(len(parts), 0, -1):
-            hint = _HINTS_BY_NAME.get(".".join(parts[:end]))
-            if hint is not None:
-                return hint
-    methods = [
-        name for name in _CONVERTING_METHODS if any(name in vars(base) for base in cls.__mro__)
-    ]
-    if methods:
-        return f"send what its {'() or '.join(methods[:2])}() returns"
-    for kinds, hint in _HINTS_BY_TYPE:
-        if issubclass(cls, kinds):
+        name = full_name(base).lstrip("_")
+        while name:  # the class, then its module, then each enclosing package
+            if name in _HINTS_BY_NAME:
+                return _HINTS_BY_NAME[name]
+            name = name.rpartition(".")[0]
+    attributes = {name for base in cls.__mro__ for name in vars(base)}
+    calls = [f"{method}()" for method in _CONVERTING_METHODS if method in attributes]
+    if calls:
+        return f"send what its {' or '.join(calls[:2])} returns"
+    for types, hint in _HINTS_BY_TYPE:
+        if issubclass(cls, types):
             return hint
     if cls.__module__ in ("builtins", "numpy") or why_not_users_class(cls) is None:
         return None

@@ -82,13 +82,13 @@ class Shape:
         """Split *state* into attributes for ``__dict__`` and slots; each may be None."""
         if type(state) is tuple and len(state) == 2:
             return state
-        if type(state) is list:
+        if type(state) is list:  # a dataclass with slots writes the values of its fields
             fields = dataclass_fields(self.cls) if has_dataclass_state(self.cls) else None
             if fields is None or len(fields) != len(state):
                 raise Refusal(f"{self.name} has another number of fields")
-            slots = {name: value for name, value in zip(fields, state) if name in self.slots}
-            others = {name: value for name, value in zip(fields, state) if name not in slots}
-            return others or None, slots
+            attributes = dict(zip(fields, state))
+            slots = {name: attributes.pop(name) for name in fields if name in self.slots}
+            return attributes or None, slots
         return state, None
 
     def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
@@ -176,7 +176,8 @@ class Instance(Shape):
 
     def __init__(self, cls: type, trusted: bool) -> None:
         super().__init__(cls, trusted)
-        self.hashed_names = None if self.is_safe_key or cls.__hash__ is None else hashed_fields(cls)
+        has_own_hash = not self.is_safe_key and cls.__hash__ is not None
+        self.hashed_names = hashed_fields(cls) if has_own_hash else None
 
     def new(self, args: tuple[Any, ...]) -> Any:
         if args:
@@ -243,7 +244,9 @@ class Scalar(Shape):
             return bytes.__getitem__(instance, slice(None))
         if self.base is complex:
             return complex.__add__(instance, 0)
-        return self.base.__int__(instance) if self.base is int else float.__float__(instance)
+        if self.base is int:
+            return int.__int__(instance)
+        return float.__float__(instance)
 
 
 class Container(Shape):
@@ -292,30 +295,29 @@ class Enumeration(Shape):
 
     def __init__(self, cls: type, trusted: bool) -> None:
         super().__init__(cls, trusted)
-        self.names: dict[str, Any] = dict(cls.__members__)  # type: ignore[attr-defined]  # an Enum
-        self.members: dict[Any, Any] = {}
+        self.by_name: dict[str, Any] = dict(cls.__members__)  # type: ignore[attr-defined]  # an Enum
+        self.by_value: dict[tuple[type, Any], Any] = {}  # the type tells 1 from 1.0 and True
         self.new_flags = 0
-        for member in self.names.values():
+        for member in self.by_name.values():
             value = member._value_
             try:
                 if type(value) in self.MEMBER_VALUE_TYPES:
-                    self.members[type(value), value] = member
+                    self.by_value[type(value), value] = member
             except TypeError:  # a tuple with something unhashable in it
                 pass
-        by_name = cls.__hash__ is loaded("enum", "Enum").__hash__
-        self.is_safe_key = has_builtin_hash(cls) or (
-            by_name and object.__eq__ is class_attribute(cls, "__eq__")
-        )
+        has_enum_hash = cls.__hash__ is loaded("enum", "Enum").__hash__
+        has_default_eq = class_attribute(cls, "__eq__") is object.__eq__
+        self.is_safe_key = has_builtin_hash(cls) or (has_enum_hash and has_default_eq)
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
         if len(args) != 1:
             raise Refusal(f"{self.name} is looked up by one value")
         (value,) = args
         if type(value) not in self.MEMBER_VALUE_TYPES:
-            kind = type(value).__name__
-            raise Refusal(f"a member of {self.name} whose value is a {kind} can not travel")
-        context.check_key(value)  # before anything hashes it
-        member = self.members.get((type(value), value))
+            type_name = type(value).__name__
+            raise Refusal(f"a member of {self.name} whose value is a {type_name} can not travel")
+        context.check_key_parts(value)  # before anything hashes it
+        member = self.by_value.get((type(value), value))
         return self._combine_flags(value, context) if member is None else member
 
     def _combine_flags(self, value: Any, context: LoadContext) -> Any:
@@ -323,18 +325,7 @@ class Enumeration(Shape):
         known = self.cls._value2member_map_  # type: ignore[attr-defined]  # an Enum class
         if type(value) is int and value in known:
             return known[value]
-        flag = loaded("enum", "Flag")
-        missing = getattr(class_attribute(self.cls, "_missing_"), "__func__", None)
-        new_member = class_attribute(self.cls, "_new_member_")
-        new_member = new_member or class_attribute(self.cls, "__new_member__")
-        maker = getattr(new_member, "__func__", new_member) or object.__new__
-        has_no_own_code = (
-            issubclass(self.cls, flag)
-            and type(self.cls).__module__ == "enum"
-            and getattr(missing, "__module__", "") == "enum"
-            and maker in (object.__new__, int.__new__)
-        )
-        if not has_no_own_code or type(value) is not int or value.bit_length() > 64:
+        if not self._is_plain_flag() or type(value) is not int or value.bit_length() > 64:
             raise Refusal(f"{self.name} has no member with the value {safe_repr(value)}")
         self.new_flags += 1
         context.new_flags += 1
@@ -352,8 +343,21 @@ class Enumeration(Shape):
         has_all_flags = value < 0 or getattr(member, "_value_", None) == value
         if type(member) is not self.cls or not has_all_flags:
             raise Refusal(f"{self.name} has no member with the value {safe_repr(value)}")
-        self.members[int, value] = member
+        self.by_value[int, value] = member
         return member
+
+    def _is_plain_flag(self) -> bool:
+        """Return whether the class is an ``enum.Flag`` that makes members without user code."""
+        missing = getattr(class_attribute(self.cls, "_missing_"), "__func__", None)
+        new_member = class_attribute(self.cls, "_new_member_")  # since Python 3.11
+        new_member = new_member or class_attribute(self.cls, "__new_member__")
+        allocate = getattr(new_member, "__func__", new_member) or object.__new__
+        return (
+            issubclass(self.cls, loaded("enum", "Flag"))
+            and type(self.cls).__module__ == "enum"
+            and getattr(missing, "__module__", None) == "enum"
+            and allocate in (object.__new__, int.__new__)
+        )
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         """Refuse: members are shared by the whole program."""
@@ -464,28 +468,34 @@ class SparseMatrix(Instance):
             raise Refusal("a sparse matrix without its arrays")
         if type(shape) is not tuple or list(map(type, shape)) != [int, int]:
             raise Refusal("a sparse matrix with other than two dimensions")
-        data, indices, starts = arrays
+        data, indices, indptr = arrays
+        if not self._arrays_fit(shape, data, indices, indptr):
+            raise Refusal("a sparse matrix whose arrays do not fit together")
+        context.charge(indices.nbytes + indptr.nbytes)
+        # Copy the indices: other references to these arrays could change them after validation.
+        values = dict(zip(self.STATE_NAMES, (shape, data, indices.copy(), indptr.copy())))
+        values["maxprint"] = 50  # scipy's default, which str() needs
+        super()._fill_dict(instance, values, context)
+
+    def _arrays_fit(self, shape: Any, data: Any, indices: Any, indptr: Any) -> bool:
+        """Return whether the arrays describe a matrix of this *shape*.
+
+        A *line* is a row in CSR and a column in CSC.  *indptr* says where each line starts in
+        *data*, and *indices* gives the position of each number within its line.
+        """
+        if data.dtype.kind not in "biufc":
+            return False
+        if indices.dtype != indptr.dtype or indptr.dtype not in ("int32", "int64"):
+            return False
+        if min(shape) < 0 or max(shape) > sys.modules["numpy"].iinfo(indptr.dtype).max:
+            return False
         is_by_rows = self.cls.__name__.startswith("csr")
         line_count, line_length = shape if is_by_rows else reversed(shape)
-        fits = (
-            data.dtype.kind in "biufc"
-            and indices.dtype == starts.dtype
-            and starts.dtype in ("int32", "int64")
-            and 0 <= min(shape) <= max(shape) < 1 << (8 * starts.itemsize - 1)
-            and starts.shape == (line_count + 1,)
-            and data.shape == indices.shape == (starts[-1],)
-            and starts[0] == 0
-            and (starts[1:] >= starts[:-1]).all()
-            and (not indices.size or 0 <= indices.min() <= indices.max() < line_length)
-        )
-        if not fits:
-            raise Refusal("a sparse matrix whose arrays do not fit together")
-        context.charge(indices.nbytes + starts.nbytes)
-        # Copy the indices: other references to these arrays could change them after validation.
-        values = dict(
-            zip(self.STATE_NAMES, (shape, data, indices.copy(), starts.copy())), maxprint=50
-        )
-        super()._fill_dict(instance, values, context)
+        if indptr.shape != (line_count + 1,) or indptr[0] != 0 or (indptr[1:] < indptr[:-1]).any():
+            return False
+        if data.shape != (indptr[-1],) or indices.shape != data.shape:
+            return False
+        return not indices.size or bool(indices.min() >= 0 and indices.max() < line_length)
 
     def attributes(self, instance: Any) -> dict[str, Any]:
         """Return the shape and the arrays of a matrix."""

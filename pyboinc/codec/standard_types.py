@@ -27,7 +27,8 @@ _ZONE_INFO = "zoneinfo.ZoneInfo"
 _ZONE_CHARACTERS = frozenset("-+/_0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz")
 """The characters in the names of time zones."""
 
-MAX_NAME_LENGTH = 200  # characters in a time zone name or a Decimal; more indicates an attack
+_MAX_TEXT_LENGTH = 200  # characters in a time zone name or a Decimal; more indicates an attack
+_FOLD_BIT = 0x80  # of the month or hour; marks the second pass through a repeated local time
 _MERSENNE_WORDS = 624  # 32-bit words in the state of a random.Random, followed by a position
 _RANDOM_BYTES = 8_000  # charged to the loader's budget for each random.Random
 
@@ -62,9 +63,14 @@ class PendingValue:
 def check_types(name: str, args: tuple[Any, ...], *types: type) -> tuple[Any, ...]:
     """Return *args*, if they are exactly of these *types*; `Refusal` otherwise."""
     # This module never applies == to a value of unknown type, because that could run user code.
-    if len(args) != len(types) or any(type(a) is not b for a, b in zip(args, types)):
+    if len(args) != len(types) or any(type(arg) is not cls for arg, cls in zip(args, types)):
         raise Refusal(f"{name} with arguments it can not have")
     return args
+
+
+def _check_all_of_type(name: str, args: tuple[Any, ...], cls: type) -> None:
+    """Like `check_types`, for any number of *args* that must all be exactly of the type *cls*."""
+    check_types(name, args, *[cls] * len(args))
 
 
 def refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -122,22 +128,25 @@ def _make_slice(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    # Pickles call getattr for three things: a bound method, a nested class in protocols 2 and 3
-    # (getattr(Outer, "Inner")), and an enum member in some 3.11 releases (getattr(Class, "NAME")).
-    if len(args) == 2 and type(args[0]) in context.shapes and type(args[1]) is str:
-        return find_method(context, *args)
-    if len(args) == 2 and type(args[0]) is Constructor and type(args[1]) is str:  # str.lower
-        if args[0].name == _ZONE_INFO and args[1] == "_unpickle":
+    """Stand in for ``getattr``, by which pickles refer to methods, nested classes and members."""
+    not_a_class = "getattr of something that is not a class of this job"
+    if len(args) != 2 or type(args[1]) is not str:
+        raise Refusal(not_a_class)
+    owner, name = args
+    if type(owner) in context.shapes:  # an instance
+        return find_method(context, owner, name)
+    if type(owner) is Constructor:  # a standard type, as in str.lower
+        if owner.name == _ZONE_INFO and name == "_unpickle":
             return Constructor("a time zone", _make_zone_info)
-        function = find_function(context, "builtins", f"{args[0].name}.{args[1]}")
+        function = find_function(context, "builtins", f"{owner.name}.{name}")
         if function is not None:
             return function
-    if len(args) != 2 or not issubclass(type(args[0]), Shape) or type(args[1]) is not str:
-        raise Refusal("getattr of something that is not a class of this job")
-    shape, name = args
-    if type(shape) is Enumeration and name in shape.names:
-        return shape.names[name]
-    return find_global(context, shape.cls.__module__, f"{shape.cls.__qualname__}.{name}")
+    if not issubclass(type(owner), Shape):
+        raise Refusal(not_a_class)
+    if type(owner) is Enumeration and name in owner.by_name:  # written by some 3.11 releases
+        return owner.by_name[name]
+    # Protocols 2 and 3 write a nested class as getattr(Outer, "Inner").
+    return find_global(context, owner.cls.__module__, f"{owner.cls.__qualname__}.{name}")
 
 
 def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -192,31 +201,34 @@ def _make_date(context: LoadContext, args: tuple[Any, ...]) -> Any:
 def _make_datetime(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import datetime
 
-    zone = _check_zone(args)
+    zone = _zone_argument(args)
     (raw,) = check_types("datetime", args[:1], bytes)
     VALUE_TYPES.add(datetime)
-    high, low, month, day, hour, minute, second, *micro = raw
-    # The highest bit of the month byte is the fold, which disambiguates a repeated local time.
-    year, micros = high * 256 + low, _read_microseconds(micro)
-    return datetime(year, month & 127, day, hour, minute, second, micros, zone, fold=month >> 7)
+    year_high, year_low, fold_and_month, day, hour, minute, second, *fraction = raw
+    year = year_high * 256 + year_low
+    fold, month = divmod(fold_and_month, _FOLD_BIT)
+    microsecond = _read_microseconds(fraction)
+    return datetime(year, month, day, hour, minute, second, microsecond, zone, fold=fold)
 
 
 def _make_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import time
 
-    zone = _check_zone(args)
+    zone = _zone_argument(args)
     (raw,) = check_types("time", args[:1], bytes)
     VALUE_TYPES.add(time)
-    hour, minute, second, *micro = raw
-    return time(hour & 127, minute, second, _read_microseconds(micro), zone, fold=hour >> 7)
+    fold_and_hour, minute, second, *fraction = raw
+    fold, hour = divmod(fold_and_hour, _FOLD_BIT)
+    return time(hour, minute, second, _read_microseconds(fraction), zone, fold=fold)
 
 
-def _read_microseconds(raw: Any) -> int:
-    first, second, third = raw
-    return int(first * 65536 + second * 256 + third)
+def _read_microseconds(raw: list[int]) -> int:
+    high, middle, low = raw
+    return high * 65536 + middle * 256 + low
 
 
-def _check_zone(args: tuple[Any, ...]) -> Any:
+def _zone_argument(args: tuple[Any, ...]) -> Any:
+    """Return the time zone that follows the bytes of a time in *args*, or None."""
     from datetime import tzinfo
 
     if len(args) == 1:
@@ -234,7 +246,7 @@ def _make_zone_info(context: LoadContext, args: tuple[Any, ...]) -> Any:
         raise Refusal("a ZoneInfo, which Python 3.8 does not have") from None
     name, _ = check_types("ZoneInfo", args, str, int)
     # The name selects a file, which zoneinfo searches for only in its own directories.
-    if len(name) > MAX_NAME_LENGTH or not _ZONE_CHARACTERS.issuperset(name):
+    if len(name) > _MAX_TEXT_LENGTH or not _ZONE_CHARACTERS.issuperset(name):
         raise Refusal(f"a time zone called {safe_repr(name)}")
     VALUE_TYPES.add(ZoneInfo)
     return ZoneInfo(name)
@@ -244,12 +256,12 @@ def _make_struct_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from time import struct_time
 
     fields, other_fields = check_types("struct_time", args, tuple, dict)
-    zone = other_fields.get("tm_zone"), other_fields.get("tm_gmtoff")
+    zone, offset = other_fields.get("tm_zone"), other_fields.get("tm_gmtoff")
     check_types("struct_time", fields, *[int] * 9)
-    if type(zone[0]) not in (str, type(None)) or type(zone[1]) not in (int, type(None)):
+    if type(zone) not in (str, type(None)) or type(offset) not in (int, type(None)):
         raise Refusal("a struct_time with a zone that is none")
     VALUE_TYPES.add(struct_time)
-    return struct_time(fields + zone)
+    return struct_time((*fields, zone, offset))
 
 
 def _make_timedelta(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -263,8 +275,9 @@ def _make_timezone(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import timedelta, timezone
 
     VALUE_TYPES.add(timezone)
-    check_types("timezone", args, timedelta, *[str] * (len(args) - 1))
-    if len(args) > 1 and len(args[1]) > MAX_NAME_LENGTH:
+    check_types("timezone", args[:1], timedelta)
+    _check_all_of_type("timezone", args[1:], str)  # the optional name
+    if len(args) > 1 and len(args[1]) > _MAX_TEXT_LENGTH:
         raise Refusal(f"a time zone with a name of {len(args[1])} characters")
     return timezone(*args)
 
@@ -273,7 +286,7 @@ def _make_decimal(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from decimal import Decimal
 
     (text,) = check_types("Decimal", args, str)
-    if len(text) > MAX_NAME_LENGTH or not text.isascii():
+    if len(text) > _MAX_TEXT_LENGTH or not text.isascii():
         raise Refusal(f"a Decimal of {len(text)} characters")
     VALUE_TYPES.add(Decimal)
     return Decimal(text)
@@ -284,24 +297,26 @@ def _make_fraction(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
     if len(args) == 1:  # "1/3", as Python 3.8 to 3.10 write it
         (text,) = check_types("Fraction", args, str)
-        if len(text) > 2 * MAX_NAME_LENGTH:
+        if len(text) > 2 * _MAX_TEXT_LENGTH:
             raise Refusal(f"a Fraction of {len(text)} characters")
         args = tuple(map(int, text.split("/", 1)))
     else:
         check_types("Fraction", args, int, int)
-    context.charge(sum(number.bit_length() for number in args) ** 2 >> 14)  # gcd is quadratic
+    bits = sum(number.bit_length() for number in args)
+    context.charge(bits**2 // 2**14)  # reducing the fraction takes quadratic time
     VALUE_TYPES.add(Fraction)
     return Fraction(*args)
 
 
-def _path_maker(kind: str) -> Call:
+def _path_maker(class_name: str) -> Call:
     def make(context: LoadContext, args: tuple[Any, ...]) -> Any:
         import pathlib
 
-        check_types("a path", args, *[str] * len(args))
+        _check_all_of_type("a path", args, str)
         context.charge_items(len(args))
         # Concrete paths become the local Path type, so a path pickled on Linux loads on Windows.
-        path = getattr(pathlib, kind if kind.startswith("Pure") else "Path")(*args)
+        cls = getattr(pathlib, class_name) if class_name.startswith("Pure") else pathlib.Path
+        path = cls(*args)
         VALUE_TYPES.add(type(path))
         return path
 

@@ -10,6 +10,7 @@ import copyreg
 import sys
 from datetime import timedelta, timezone
 from io import BytesIO
+from math import isnan
 
 try:
     from _pickle import Pickler
@@ -56,6 +57,7 @@ def dumps(
 def pandas_reducers() -> Reducers:
     """Return the reducers by type; empty if pandas has not been imported."""
     pd: Any = sys.modules.get("pandas")
+    # The attributes are missing if pandas is not imported, or its import is still under way.
     if not _reducers and hasattr(pd, "DataFrame") and hasattr(pd, "NaT"):
         arrays = pd.arrays
         numpy_array = getattr(arrays, "NumpyExtensionArray", None) or arrays.PandasArray
@@ -69,24 +71,25 @@ def pandas_reducers() -> Reducers:
                 arrays.DatetimeArray: _reduce_datetimes,
                 arrays.TimedeltaArray: _reduce_numpy_backed,
                 numpy_array: _reduce_numpy_backed,
-                arrays.PeriodArray: _reduce_periods,
-                arrays.IntervalArray: _reduce_intervals,
+                arrays.PeriodArray: _reduce_period_array,
+                arrays.IntervalArray: _reduce_interval_array,
+                arrays.IntegerArray: _reduce_nullable,
+                arrays.FloatingArray: _reduce_nullable,
+                arrays.BooleanArray: _reduce_nullable,
                 pd.Timestamp: _reduce_timestamp,
-                pd.Timedelta: lambda item: (tables.duration, (item.to_timedelta64(),)),
-                pd.Period: lambda item: (tables.period, (item.ordinal, item.freqstr)),
-                pd.Interval: lambda item: (tables.interval, (item.left, item.right, item.closed)),
+                pd.Timedelta: _reduce_timedelta,
+                pd.Period: _reduce_period,
+                pd.Interval: _reduce_interval,
                 type(pd.NaT): lambda item: (tables.missing, ("NaT",)),
                 type(pd.NA): lambda item: (tables.missing, ("NA",)),
                 _JoinedTexts: lambda item: (tables.texts, item.args),
             }
         )
-        for kind in _class_and_subclasses(pd.Index):
-            _reducers.setdefault(kind, _reduce_index)
-        for kind in (arrays.IntegerArray, arrays.FloatingArray, arrays.BooleanArray):
-            _reducers[kind] = _reduce_nullable
+        for cls in _class_and_subclasses(pd.Index):
+            _reducers.setdefault(cls, _reduce_index)
         for base in (arrays.StringArray, arrays.ArrowStringArray):
-            for kind in _class_and_subclasses(base):
-                _reducers[kind] = _reduce_strings
+            for cls in _class_and_subclasses(base):
+                _reducers[cls] = _reduce_strings
     return _reducers
 
 
@@ -121,35 +124,35 @@ def _prepare_array(values: Any) -> Any:
     """Return *values* as `_JoinedTexts` if it is an object array of strings; else unchanged."""
     if values.dtype != object:
         return values
-    kinds = set(map(type, values))
-    allowed = {str, type(None), float, type(sys.modules["pandas"].NA)}
-    only_nan = float not in kinds or all(item != item for item in values if type(item) is float)
-    return (
-        _JoinedTexts("object", values) if str in kinds and kinds <= allowed and only_nan else values
-    )
+    types = set(map(type, values))
+    missing_types = {type(None), float, type(sys.modules["pandas"].NA)}
+    if types - missing_types != {str}:
+        return values
+    if float in types and not all(isnan(item) for item in values if type(item) is float):
+        return values
+    return _JoinedTexts("object", values)
 
 
 def _values_of(column: Any) -> Any:
     """Return the numpy or pandas array behind a Series or Index."""
-    return (
-        _prepare_array(column.to_numpy())
-        if isinstance(column.dtype, import_numpy().dtype)
-        else column.array
-    )
+    if isinstance(column.dtype, import_numpy().dtype):
+        return _prepare_array(column.to_numpy())
+    return column.array
 
 
 def _reduce_data_frame(item: Any) -> Parts:
     np = import_numpy()
     # Columns with the same numpy dtype form one block; every other column is a block of its own.
-    groups: dict[Any, Any] = {}
+    positions_by_block: dict[str | int, list[int]] = {}
     for position, dtype in enumerate(item.dtypes):
-        has_group = isinstance(dtype, np.dtype) and dtype.kind != "O"
-        groups.setdefault(dtype.str if has_group else position, []).append(position)
+        can_share_block = isinstance(dtype, np.dtype) and dtype.kind != "O"
+        key = dtype.str if can_share_block else position
+        positions_by_block.setdefault(key, []).append(position)
     blocks = []
-    for key, positions in groups.items():
+    for key, positions in positions_by_block.items():
         if type(key) is str:
-            part = item if len(positions) == item.shape[1] else item.iloc[:, positions]
-            values = np.ascontiguousarray(part.to_numpy().T)
+            columns = item if len(positions) == item.shape[1] else item.iloc[:, positions]
+            values = np.ascontiguousarray(columns.to_numpy().T)
         else:
             values = _values_of(item.iloc[:, key])
         blocks.append((np.array(positions, "i4"), values))
@@ -176,11 +179,8 @@ def _reduce_multi_index(item: Any) -> Parts:
 
 
 def _reduce_categorical(item: Any) -> Parts:
-    return tables.categories, (
-        import_numpy().array(item.codes),
-        item.categories,
-        bool(item.ordered),
-    )
+    codes = import_numpy().array(item.codes)
+    return tables.categories, (codes, item.categories, bool(item.ordered))
 
 
 def _reduce_numpy_backed(item: Any) -> Parts:
@@ -193,11 +193,11 @@ def _reduce_datetimes(item: Any) -> Parts:
     return tables.zoned, (item.tz_convert(None).to_numpy(), _portable_zone(item.tz))
 
 
-def _reduce_periods(item: Any) -> Parts:
+def _reduce_period_array(item: Any) -> Parts:
     return tables.periods, (item.asi8, item.freqstr)
 
 
-def _reduce_intervals(item: Any) -> Parts:
+def _reduce_interval_array(item: Any) -> Parts:
     return tables.intervals, (item.left, item.right, item.closed)
 
 
@@ -212,10 +212,20 @@ def _reduce_strings(item: Any) -> Parts:
 
 
 def _reduce_timestamp(item: Any) -> Parts:
-    return tables.moment, (
-        item.to_datetime64(),
-        None if item.tz is None else _portable_zone(item.tz),
-    )
+    zone = None if item.tz is None else _portable_zone(item.tz)
+    return tables.moment, (item.to_datetime64(), zone)
+
+
+def _reduce_timedelta(item: Any) -> Parts:
+    return tables.duration, (item.to_timedelta64(),)
+
+
+def _reduce_period(item: Any) -> Parts:
+    return tables.period, (item.ordinal, item.freqstr)
+
+
+def _reduce_interval(item: Any) -> Parts:
+    return tables.interval, (item.left, item.right, item.closed)
 
 
 def _portable_zone(zone: Any) -> Any:

@@ -45,6 +45,7 @@ _OTHER_UNIT_NAMES = {
 """Maps each time unit that pandas renamed from its old name to the new one, and back."""
 
 _MAX_NAME_LENGTH = 100  # characters in a time zone name or frequency; more indicates an attack
+_NAME_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
 _EMPTY_TABLE_BYTES = 4_000  # the overhead charged per object; an index needs less
 _pandas: Any = None
 
@@ -58,8 +59,8 @@ def import_pandas() -> Any:
         except ImportError:
             value_text = "a table, column or time of pandas"
             raise NotInstalled("pandas", value_text, "numpy arrays") from None
-        kinds = (module.Timestamp, module.Timedelta, module.Period, module.Interval)
-        VALUE_TYPES.update((*kinds, type(module.NaT), type(module.NA)))
+        VALUE_TYPES.update((module.Timestamp, module.Timedelta, module.Period, module.Interval))
+        VALUE_TYPES.update((type(module.NaT), type(module.NA)))
         _pandas = module
     return _pandas
 
@@ -71,12 +72,13 @@ def texts(kind: str, joined: str, lengths: Any) -> Any:
     """Return a string array, by splitting *joined* into pieces of the given *lengths*."""
     pd, np = import_pandas(), import_numpy()
     ends = np.maximum(lengths, 0).cumsum(dtype="i8").tolist()
-    if ends[-1:] != [len(joined)] and (ends or joined):
+    total_length = ends[-1] if ends else 0
+    if total_length != len(joined):
         raise Refusal("texts of pandas with other lengths than they have")
     text_array: Any = np.empty(len(ends), object)
     text_array[:] = [joined[start:end] for start, end in zip([0, *ends], ends)]
-    for missing, value in ((NONE, None), (NAN, np.nan), (NA, pd.NA)):
-        text_array[lengths == missing] = value
+    for sentinel, missing_value in ((NONE, None), (NAN, np.nan), (NA, pd.NA)):
+        text_array[lengths == sentinel] = missing_value
     if kind == "object":
         return text_array
     if kind == "string":
@@ -91,8 +93,11 @@ def texts(kind: str, joined: str, lengths: Any) -> Any:
 def masked(values: Any, mask: Any) -> Any:
     """Return a nullable array, with a dtype such as Int64, Float32 or boolean."""
     arrays = import_pandas().arrays
-    kinds = {"b": arrays.BooleanArray, "f": arrays.FloatingArray}
-    return kinds.get(values.dtype.kind, arrays.IntegerArray)(values, mask)
+    if values.dtype.kind == "b":
+        return arrays.BooleanArray(values, mask)
+    if values.dtype.kind == "f":
+        return arrays.FloatingArray(values, mask)
+    return arrays.IntegerArray(values, mask)
 
 
 def plain(values: Any) -> Any:
@@ -138,13 +143,13 @@ def intervals(left: Any, right: Any, closed: str) -> Any:
 def index(values: Any, name: Any, frequency: str | None) -> Any:
     """Return a single-level `pandas.Index`."""
     pd = import_pandas()
-    times = {"m": pd.TimedeltaIndex, "M": pd.DatetimeIndex}.get(values.dtype.kind)
-    if times is None:
+    if values.dtype.kind not in ("m", "M"):
         return pd.Index(values, dtype=values.dtype, name=name)
+    index_class = pd.TimedeltaIndex if values.dtype.kind == "m" else pd.DatetimeIndex
     try:
-        return times(values, freq=frequency, name=name)
+        return index_class(values, freq=frequency, name=name)
     except ValueError:  # the frequency has another name in this version of pandas
-        return times(values, name=name)
+        return index_class(values, name=name)
 
 
 def steps(start: int, stop: int, step: int, name: Any) -> Any:
@@ -174,16 +179,17 @@ def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, attrs: P
     pd = import_pandas()
     columns: dict[int, Any] = {}
     for positions, values in blocks:
-        rows = values if getattr(values, "ndim", 1) == 2 else [values]
-        if len(rows) != len(positions):
+        arrays = values if getattr(values, "ndim", 1) == 2 else [values]
+        if len(arrays) != len(positions):
             raise Refusal("a table with another number of columns than it says")
-        for position, row in zip(positions.tolist(), rows):
-            columns[position] = row if row.dtype != object else pd.Series(row, labels, object)
+        for position, array in zip(positions.tolist(), arrays):
+            if array.dtype == object:  # pandas would infer another dtype from a bare array
+                columns[position] = pd.Series(array, index=labels, dtype=object)
+            else:
+                columns[position] = array
     if sorted(columns) != list(range(len(names))):
         raise Refusal("a table with other columns than it says")
-    result = pd.DataFrame(
-        {position: columns[position] for position in range(len(names))}, index=labels
-    )
+    result = pd.DataFrame(dict(sorted(columns.items())), index=labels)
     result.columns = names
     if attrs:
         result.attrs = dict(attrs)
@@ -219,8 +225,8 @@ def missing(name: str) -> Any:
 # They use type(), because isinstance() would run an object's own __class__ property.
 
 
-def _has_type(kind: type) -> Check:
-    return lambda context, arg: type(arg) is kind
+def _has_type(cls: type) -> Check:
+    return lambda context, arg: type(arg) is cls
 
 
 def _is_one_of(*values: str) -> Check:
@@ -265,14 +271,14 @@ def _is_index_frequency(context: LoadContext, arg: Any) -> bool:
     return arg is None or is_safe_name(arg)
 
 
-def _is_name(context: LoadContext, arg: Any) -> bool:
-    context.check_keys([arg])  # raises `Refusal` for a name that is unsafe to hash
+def _is_label(context: LoadContext, arg: Any) -> bool:
+    context.check_keys([arg])  # raises `Refusal` for a label that is unsafe to hash
     return True
 
 
 def _are_attrs(context: LoadContext, arg: Any) -> bool:
     are_pairs = type(arg) is tuple and all(type(pair) is tuple and len(pair) == 2 for pair in arg)
-    return are_pairs and all(_is_name(context, key) for key, _ in arg)
+    return are_pairs and all(_is_label(context, key) for key, _ in arg)
 
 
 def _is_column_values(context: LoadContext, arg: Any) -> bool:
@@ -297,7 +303,7 @@ def _is_affordable_index(context: LoadContext, arg: Any) -> bool:
     hashed_safely = arg.dtype == object or issubclass(type(arg.dtype), import_pandas().StringDtype)
     if not hashed_safely and not arg.is_monotonic_increasing:
         cost = len(arg) ** 2 // 100  # the number of bytes that would take as long to read
-        if cost > context.allowance:
+        if cost > context.copy_bytes_left:
             raise Refusal(f"{len(arg)} categories or labels in no order: sort them")
         context.charge(cost)
     return True
@@ -318,17 +324,18 @@ def _are_all(check: Check) -> Check:
 def _is_block(context: LoadContext, arg: Any) -> bool:
     if type(arg) is not tuple or len(arg) != 2 or not _is_array_of("i")(context, arg[0]):
         return False
-    return _is_column_values(context, arg[1]) or _is_array_of("biufcMm", 2)(context, arg[1])
+    values = arg[1]
+    is_matrix = _is_array_of("biufcMm", dimensions=2)
+    return _is_column_values(context, values) or is_matrix(context, values)
 
 
-_NAME_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
 _is_closed_side = _is_one_of("left", "right", "both", "neither")
 
 
 def _is_interval_edge(context: LoadContext, arg: Any) -> bool:
     pd = import_pandas()
-    plain_kinds = (int, float, pd.Timestamp, pd.Timedelta)
-    return any(type(arg) is kind for kind in plain_kinds) or _is_scalar_of("iuf")(context, arg)
+    edge_types = (int, float, pd.Timestamp, pd.Timedelta)
+    return any(type(arg) is cls for cls in edge_types) or _is_scalar_of("iuf")(context, arg)
 
 
 CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
@@ -339,10 +346,10 @@ CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
     categories: (_is_array_of("i"), _is_affordable_index, _has_type(bool)),
     periods: (_is_array_of("i"), _is_period_frequency),
     intervals: (_is_index, _is_index, _is_closed_side),
-    index: (_are_index_keys, _is_name, _is_index_frequency),
-    steps: (_has_type(int), _has_type(int), _has_type(int), _is_name),
-    levels: (_are_all(_is_affordable_index), _are_all(_is_array_of("i")), _are_all(_is_name)),
-    column: (_is_column_values, _is_index, _is_name, _are_attrs),
+    index: (_are_index_keys, _is_label, _is_index_frequency),
+    steps: (_has_type(int), _has_type(int), _has_type(int), _is_label),
+    levels: (_are_all(_is_affordable_index), _are_all(_is_array_of("i")), _are_all(_is_label)),
+    column: (_is_column_values, _is_index, _is_label, _are_attrs),
     table: (_are_all(_is_block), _is_index, _is_index, _are_attrs),
     moment: (_is_scalar_of("M"), _is_zone),
     duration: (_is_scalar_of("m"),),
@@ -385,9 +392,10 @@ def _record_copies(context: LoadContext, args: Any) -> int:
             or _is_index(context, arg)
             or type(arg) is import_numpy().ndarray
         ):
-            size += int(arg.nbytes) if id(arg) in context.copied_arrays else 0
+            if id(arg) in context.copied_arrays:
+                size += int(arg.nbytes)
             context.copied_arrays[id(arg)] = arg
     return size
 
 
-CONSTRUCTORS = {(__name__, maker.__name__): _checked_constructor(maker) for maker in CHECKS}
+CONSTRUCTORS = {(__name__, build.__name__): _checked_constructor(build) for build in CHECKS}
