@@ -80,7 +80,7 @@ def test_of_endless_prints_the_beginning_and_the_end_are_kept() -> None:
     program = (
         "from pyboinc.slave import stdout; stdout.send_to_stderr()\n"
         "for number in range(120_000): print('line', number)\n"
-        "print('the end', end=''); stdout.send_rest(); stdout.send_rest()"
+        "print('the end', end=''); stdout.flush_with_tail(); stdout.flush_with_tail()"
     )
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
     assert run.stdout == b""
@@ -97,7 +97,7 @@ def test_stdout_is_still_what_programs_expect() -> None:
         "sys.stdout.reconfigure(line_buffering=False)\n"
         "sys.stdout.buffer.write(b'bytes '); print('\\udcff \\u2603')\n"
         "subprocess.run([sys.executable, '-c', 'print(1)'], stdout=sys.stdout, check=True)\n"
-        "sys.stdout.close(); stdout.send_rest()"
+        "sys.stdout.close(); stdout.flush_with_tail()"
     )
     run = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
     assert (run.stdout, run.stderr) == (b"1\n", "bytes \\udcff \u2603\n".encode())

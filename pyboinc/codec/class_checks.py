@@ -26,19 +26,7 @@ METHOD: Any = type((lambda: None).__get__(0))
 
 SCALARS = (str, int, float, bytes, complex)
 
-VALUE_TYPES: set[type] = {
-    type(None),
-    type(Ellipsis),
-    bool,
-    int,
-    float,
-    complex,
-    str,
-    bytes,
-    bytearray,
-    range,
-    slice,
-}
+VALUE_TYPES: set[type] = {*SCALARS, bool, bytearray, range, slice, type(None), type(Ellipsis)}
 """Leaf types, whose values contain no others.  Library types are added when first constructed."""
 
 _SAFE_HASHES: set[Any] = {object.__hash__, tuple.__hash__} | {base.__hash__ for base in SCALARS}

@@ -19,11 +19,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
 KNOWN_GLOBALS: dict[tuple[str, str], Any] = {}
 """Names that resolve alike for every job.  A library's names are added on first use."""
 
-_PROVIDERS = (
-    "pyboinc.codec.arrays",
-    "pyboinc.codec.tables",
-    "pyboinc.codec.generators",
-)
+_PROVIDERS = ("pyboinc.codec.arrays", "pyboinc.codec.tables", "pyboinc.codec.generators")
 
 
 def find_global(context: LoadContext, module: Any, name: Any) -> Any:

@@ -29,20 +29,9 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
 NONE, NAN, NA = -1, -2, -3
 """Sentinel lengths for a missing string, one for each missing-value marker in pandas."""
 
-_UNITS_SINCE_PANDAS_2_2 = {
-    "A": "Y",
-    "H": "h",
-    "T": "min",
-    "S": "s",
-    "L": "ms",
-    "U": "us",
-    "N": "ns",
-}
-_OTHER_UNIT_NAMES = {
-    **_UNITS_SINCE_PANDAS_2_2,
-    **{new: old for old, new in _UNITS_SINCE_PANDAS_2_2.items()},
-}
-"""Maps each time unit that pandas renamed from its old name to the new one, and back."""
+_NEW_UNIT_NAMES = {"A": "Y", "H": "h", "T": "min", "S": "s", "L": "ms", "U": "us", "N": "ns"}
+_OTHER_UNIT_NAMES = {**_NEW_UNIT_NAMES, **{new: old for old, new in _NEW_UNIT_NAMES.items()}}
+"""Maps each time unit that pandas 2.2 renamed from its old name to the new one, and back."""
 
 _MAX_NAME_LENGTH = 100  # characters in a time zone name or frequency; more indicates an attack
 _NAME_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
@@ -383,15 +372,12 @@ def _checked_constructor(function: Callable[..., Any]) -> Constructor:
 
 def _record_copies(context: LoadContext, args: Any) -> int:
     """Record the arrays in *args*, and return the size of those seen before: one copy is free."""
+    ndarray = import_numpy().ndarray
     size = 0
     for arg in args:
         if type(arg) is tuple:
             size += _record_copies(context, arg)
-        elif (
-            _is_column_values(context, arg)
-            or _is_index(context, arg)
-            or type(arg) is import_numpy().ndarray
-        ):
+        elif type(arg) is ndarray or _is_column_values(context, arg) or _is_index(context, arg):
             if id(arg) in context.copied_arrays:
                 size += int(arg.nbytes)
             context.copied_arrays[id(arg)] = arg

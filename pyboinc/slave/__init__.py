@@ -51,6 +51,7 @@ READ_BY_SLAVES = "read_by_slaves"
 """The folder in ``.pyboinc`` in which local slaves record which of the user's files they read."""
 
 _MAX_SEED_NOTES_BYTES = 1024
+_ONLY_IF_EMPTY = 1  # as a size limit for notes
 
 FILES_FOLDER = "files"
 """The slave's working directory within the slot, separate from BOINC's own files."""
@@ -78,7 +79,7 @@ class Classes(codec.Registry):
         super().__init__({})
         self._all_trusted = trusted
         self.modules = frozenset(modules)
-        self._module_to_import = ""
+        self._module_to_import: str | None = None
 
     def decode(self, data: bytes, budget: codec.Budget = codec.DEFAULT) -> Any:
         """Decode *data*, importing the modules whose classes it refers to.
@@ -86,12 +87,12 @@ class Classes(codec.Registry):
         Each import happens between two decoding attempts, so that an error in the user's module is
         not mistaken for bad data.
         """
-        for _ in self.modules:
-            self._module_to_import = ""
+        for _ in self.modules:  # each failed attempt imports one of them
+            self._module_to_import = None
             try:
                 return codec.decode(data, self, budget)
             except RejectedResult:
-                if not self._module_to_import:
+                if self._module_to_import is None:
                     raise
             __import__(self._module_to_import)
         return codec.decode(data, self, budget)
@@ -157,7 +158,7 @@ class Instance:
             self._input = self.classes.decode(self._read_input())
             self._has_input = True
             if self.task is None:
-                self._write_notes(VARIABLE_NOTES, 1, self._write_variables)
+                self._write_notes(VARIABLE_NOTES, _ONLY_IF_EMPTY, self._write_variables)
         if self.on_input_read is not None:
             on_input_read, self.on_input_read = self.on_input_read, None
             on_input_read()
@@ -187,6 +188,10 @@ class Instance:
             )
         if self.alter_output is not None:
             output = self.alter_output(output)
+        self._write_output(self._encode_output(output))
+        self.has_returned = True
+
+    def _encode_output(self, output: Any) -> bytes:
         classes = self.classes.for_object(output)
         try:  # sets are sorted, because validators compare the bytes
             data = codec.encode(output, "output", classes, in_order=True)
@@ -199,21 +204,22 @@ class Instance:
                 f"the output has {len(data)} bytes; the limit is {self.max_output}: return less, "
                 "or let the master raise the limit (max_output)"
             )
-        if self.task is None:
-            self._write_notes(SEED_NOTES, _MAX_SEED_NOTES_BYTES, self._write_seeds)
-            # A slower atomic write is unnecessary: the file is used only after a successful exit.
-            name = self._path_in_slot(OUTPUT)
-            try:
-                write(name, data)
-            except OSError:
-                if os.path.exists(name):
-                    os.unlink(name)  # incomplete, and the slave may catch the error and exit with 0
-                raise
-        else:
-            # Not atomic either: the client takes the file only after the task reports completion.
+        return data
+
+    def _write_output(self, data: bytes) -> None:
+        # A slower atomic write is unnecessary: the file is used only after a successful exit.
+        if self.task is not None:
             with self.task.critical:
                 write(self.task.resolve(OUTPUT), data)
-        self.has_returned = True
+            return
+        self._write_notes(SEED_NOTES, _MAX_SEED_NOTES_BYTES, self._write_seeds)
+        path = self._path_in_slot(OUTPUT)
+        try:
+            write(path, data)
+        except OSError:
+            if os.path.exists(path):
+                os.unlink(path)  # incomplete, and the slave may catch the error and exit with 0
+            raise
 
     def _write_notes(self, name: str, max_bytes: int, write_to: Callable[[int], None]) -> None:
         """Open the file *name* for *write_to*, if it exists and is smaller than *max_bytes*."""
@@ -230,9 +236,9 @@ class Instance:
             os.close(descriptor)
 
     def _write_seeds(self, descriptor: int) -> None:
-        from pyboinc.slave.seeds import note_seeds
+        from pyboinc.slave.seeds import write_seeds
 
-        note_seeds(descriptor, self._read_input())
+        write_seeds(descriptor, self._read_input())
 
     def _write_variables(self, descriptor: int) -> None:
         from pyboinc.slave.module_variables import write_variables
@@ -254,7 +260,9 @@ class Instance:
             self.task.report_progress(fraction)
             return
         # Measure from the first report, which after a restart may include earlier work.
-        start, done_at_start = self._first_report = self._first_report or (now, fraction)
+        if self._first_report is None:
+            self._first_report = now, fraction
+        start, done_at_start = self._first_report
         rate = max(0.0, fraction - done_at_start) / (now - start) if now > start else 0.0
         write_atomically(self._path_in_slot(FRACTION_DONE), b"%.6f %.9f\n" % (fraction, rate))
 
@@ -422,7 +430,8 @@ def _modules_beside_program() -> list[str]:
     """Return the names of the modules in the folder of the program."""
     directory = sys.path[0] or "."
     names = sorted(os.listdir(directory)) if os.path.isdir(directory) else []
-    return [name[:-3] for name in names if name.endswith(".py") and name[:-3].isidentifier()]
+    stems = [name[: -len(".py")] for name in names if name.endswith(".py")]
+    return [stem for stem in stems if stem.isidentifier()]
 
 
 def read(path: str) -> bytes:

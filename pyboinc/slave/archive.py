@@ -36,10 +36,10 @@ MIN_KEY_BITS = 3072
 
 _MAX_KEY_BITS = 8192
 _EXPONENT = 65537
-_PUBLIC_KEY = re.compile(
+_PUBLIC_KEY_PATTERN = re.compile(
     r"\A" + KEY_FORMAT + r"\n([1-9a-f][0-9a-f]*)\n([1-9a-f][0-9a-f]*)\n\Z", re.ASCII
 )
-_HEADER = re.compile(
+_HEADER_PATTERN = re.compile(
     rb"\A" + FORMAT.encode() + rb"\nkey ([0-9a-f]{16})\nsignature ([0-9a-f]{2,2048})\n"
 )
 _SHA256_PREFIX = bytes.fromhex("3031300d060960864801650304020105000420")
@@ -62,7 +62,7 @@ def modulus_of(public_key: str) -> int:
     Raises :class:`~pyboinc.errors.RejectedArchive` if the text is not a key, the key has an
     unsupported size, or its exponent is not 65537 (a small exponent allows forged signatures).
     """
-    match = _PUBLIC_KEY.match(public_key)
+    match = _PUBLIC_KEY_PATTERN.match(public_key)
     if match is None:
         raise RejectedArchive(
             f"this is no public key of PyBOINC (its first line is {KEY_FORMAT!r}); "
@@ -102,7 +102,7 @@ def open_archive(data: bytes, public_key: str) -> tuple[dict[str, Any], bytes]:
     key.  Only the header is parsed before the signature is verified.
     """
     modulus = modulus_of(public_key)
-    header = _HEADER.match(data)
+    header = _HEADER_PATTERN.match(data)
     if header is None:
         raise RejectedArchive(
             f"this is no signed archive (its first line is {FORMAT!r}); "

@@ -78,8 +78,12 @@ CHANNELS = (
 DEFAULT_CHECKPOINT_SECONDS = 300
 """The checkpoint interval if the volunteer's preference is 0, as in BOINC's API."""
 
-_SOFT_LINK = re.compile(rb"\A\s*<soft_link>(.*?)</soft_link>")
-_PROJECT_FILE = re.compile(rb"\.\./\.\./projects/(?!\.)[^/\\:\0]+/(?!\.\.?\Z)[^/\\:\0]+")
+_SOFT_LINK_PATTERN = re.compile(rb"\A\s*<soft_link>(.*?)</soft_link>")
+_PROJECT_FILE_PATTERN = re.compile(
+    rb"\.\./\.\./projects/"
+    rb"(?!\.)[^/\\:\0]+/"  # the project's directory, which does not begin with a dot
+    rb"(?!\.\.?\Z)[^/\\:\0]+"  # a name in it, other than "." and ".."
+)
 
 
 def resolve(name: str) -> str:
@@ -93,12 +97,12 @@ def resolve(name: str) -> str:
     """
     try:
         with open(name, "rb") as file:
-            link = _SOFT_LINK.match(file.read(2048))
+            link = _SOFT_LINK_PATTERN.match(file.read(2048))
     except OSError:
         return name
     if link is None:
         return name
-    if not _PROJECT_FILE.fullmatch(link.group(1)):
+    if not _PROJECT_FILE_PATTERN.fullmatch(link.group(1)):
         raise SlaveError(
             f"{os.path.basename(name)} is a soft link that no BOINC client makes: it leads to "
             f"{link.group(1)!r}, which is not in the project's directory"
@@ -218,12 +222,14 @@ class Task:
         self._pid = None if is_child else os.getpid()
         self._parent_pid = system.parent_pid()
         self._memory_name = self.init_data["comm_obj_name"]
+        self._channels = self._open_channels()
+
+    def _open_channels(self) -> Channels | None:
         size = len(CHANNELS) * CHANNEL_SIZE
         try:
-            memory = system.shared_memory(slot, self._memory_name, size)
-            self._channels: Channels | None = Channels(memory)
+            return Channels(system.shared_memory(self.slot, self._memory_name, size))
         except FileNotFoundError:  # without <api_version> progress can't be reported
-            self._channels = None
+            return None
 
     def read_init_data(self) -> None:
         """Read ``init_data.xml``, at the start and when the client says that it has changed."""
@@ -325,10 +331,10 @@ class Task:
         """Return whether the client or this process's parent has died."""
         if os.getpid() != self._pid:
             return False  # this is a subprocess of the slave
-        client = self._client_pid()
-        return system.parent_pid() != self._parent_pid or (
-            client > 0 and not system.is_alive(client)
-        )
+        if system.parent_pid() != self._parent_pid:
+            return True
+        client_pid = self._client_pid()
+        return client_pid > 0 and not system.is_alive(client_pid)
 
     # -- checkpoints
 

@@ -37,10 +37,10 @@ def report_new_files(directory: str, files_before: Container[str]) -> None:
     new_files = [name for name in files_in(directory) if name not in files_before]
     if new_files:
         not_shown = len(new_files) - _MAX_FILES_SHOWN
-        more = f" and {not_shown} more" if not_shown > 0 else ""
+        listing = ", ".join(new_files[:_MAX_FILES_SHOWN])
+        if not_shown > 0:
+            listing += f" and {not_shown} more"
         try:
-            sys.stderr.write(
-                f"wrote {', '.join(new_files[:_MAX_FILES_SHOWN])}{more}, {STAYS_THERE}\n"
-            )
+            sys.stderr.write(f"wrote {listing}, {STAYS_THERE}\n")
         except (AttributeError, OSError, ValueError):
             pass  # the user's function closed stderr, replaced it, or set it to None

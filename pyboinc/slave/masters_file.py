@@ -35,32 +35,32 @@ _FUTURE_FLAGS = sum(
 def run_rest(module: ModuleType, code: CodeType, error: BaseException) -> None:
     """Execute the rest of *module*, a master's file, after its *code* raised *error*."""
     path, failed_line = code.co_filename, _line_of(code, error)
-    is_past_master_call = _handle_error(module, failed_line, error)
+    is_past_master_call = isinstance(error, NoMasterHere)
+    _record_error(module, failed_line, error)
     for statement in ast.parse(read(path)).body:
-        if statement.lineno <= failed_line or (
-            is_past_master_call and not _is_definition(statement)
-        ):
+        if statement.lineno <= failed_line:
+            continue
+        if is_past_master_call and not _is_definition(statement):
             continue
         tree = ast.Module([statement], [])
         compiled = compile(tree, path, "exec", code.co_flags & _FUTURE_FLAGS, dont_inherit=True)
         try:
             exec(compiled, module.__dict__)
         except (Exception, SystemExit, NoMasterHere) as next_error:  # noqa: BLE001  # any user error
-            is_past_master_call = is_past_master_call or _handle_error(
-                module, statement.lineno, next_error
-            )
+            if not is_past_master_call:
+                _record_error(module, statement.lineno, next_error)
+                is_past_master_call = isinstance(next_error, NoMasterHere)
 
 
-def _handle_error(module: ModuleType, line: int, error: BaseException) -> bool:
-    """Mark *module* and return True if it called ``pyboinc_master``; else print *error*."""
+def _record_error(module: ModuleType, line: int, error: BaseException) -> None:
+    """Mark *module* if *error* comes from its call of ``pyboinc_master``; else print *error*."""
     if isinstance(error, NoMasterHere):
         setattr(module, MASTER_MARK, True)
-        return True
+        return
     sys.stderr.write(
         f"{module.__name__} is a master, of which line {line} does not work in a slave; what it "
         f"defines is missing here ({type(error).__name__}: {error})\n"
     )
-    return False
 
 
 def _line_of(code: CodeType, error: BaseException) -> int:

@@ -22,24 +22,23 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 
 _PLAIN_TYPES = (bool, int, float, str, list, tuple, dict)
 
-_short_repr = Repr()
-"""Abbreviates large values."""
-
+_short_repr = Repr()  # abbreviates large values
 _short_repr.maxlist = _short_repr.maxtuple = _short_repr.maxdict = 100
 _short_repr.maxstring = _short_repr.maxother = 200
+
 _INITIAL_VALUES = ("0", "0.0", "''", "[]", "{}", "()")
 """Typical initial values of counters and caches, which are expected to differ in a slave."""
 
 
 def plain_variables(module: ModuleType) -> dict[str, str]:
     """Return the reprs of the plain variables of *module*, its classes and instances, by name."""
-    texts = {
+    reprs = {
         name: _short_repr.repr(item)
         for name, item in _variables(module)
         if type(item) in _PLAIN_TYPES and "__" not in name
     }
     # Default reprs contain an address, which differs between processes.
-    return {name: text for name, text in texts.items() if " at 0x" not in text}
+    return {name: text for name, text in reprs.items() if " at 0x" not in text}
 
 
 def _variables(module: ModuleType) -> Iterator[tuple[str, Any]]:
@@ -54,8 +53,8 @@ def _variables(module: ModuleType) -> Iterator[tuple[str, Any]]:
             yield f"{name}.{attribute}", item
 
 
-def write_variables(notes: int, master_mark: str) -> None:
-    """Write the module variables that the slave may read, as JSON, to the descriptor *notes*.
+def write_variables(descriptor: int, master_mark: str) -> None:
+    """Write the module variables that the slave may read, as JSON, to the file *descriptor*.
 
     The master's own module is recognised by the attribute named *master_mark*.
     """
@@ -66,18 +65,23 @@ def write_variables(notes: int, master_mark: str) -> None:
     folder = os.path.join(os.path.dirname(path), "")
     variables_by_module = {}
     for module_name, module in list(sys.modules.items()):
-        if module is not main and str(getattr(module, "__file__", "")).startswith(folder):
-            # From the master's module, only the names that the slave itself uses are relevant.
-            readers = [main] if hasattr(module, master_mark) else [main, module]
-            names = set(vars(main)).union(*map(_names_read, readers))
-            variables_by_module[module_name] = {
-                name: text
-                for name, text in plain_variables(module).items()
-                if name.rpartition(".")[2] in names
-                and text not in _INITIAL_VALUES
-                and folder not in f"{text[:-1]}/"  # local paths are expected to differ
-            }
-    os.write(notes, json.dumps(variables_by_module).encode() + b"\n")
+        if module is main or not str(getattr(module, "__file__", "")).startswith(folder):
+            continue
+        used_names = set(vars(main)) | _names_read(main)
+        if not hasattr(module, master_mark):  # of the master's, only what the slave uses counts
+            used_names |= _names_read(module)
+        variables_by_module[module_name] = {
+            name: text
+            for name, text in plain_variables(module).items()
+            if name.rpartition(".")[2] in used_names and not _is_expected_to_differ(text, folder)
+        }
+    os.write(descriptor, json.dumps(variables_by_module).encode() + b"\n")
+
+
+def _is_expected_to_differ(text: str, folder: str) -> bool:
+    """Return whether the repr *text* is an initial value, or has a path in the slave's *folder*."""
+    # A slash takes the place of the closing quote, so that the folder itself matches too.
+    return text in _INITIAL_VALUES or folder in text[:-1] + "/"
 
 
 def _names_read(namespace: Any) -> set[str]:

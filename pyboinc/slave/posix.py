@@ -126,7 +126,9 @@ def children(process: int) -> list[int]:
 
 def children_by_search(process: int) -> Iterator[int]:
     """Like :func:`children`, but scans /proc; for kernels without CONFIG_PROC_CHILDREN."""
-    for name in os.listdir("/proc") if os.path.isdir("/proc") else ():
+    if not os.path.isdir("/proc"):
+        return
+    for name in os.listdir("/proc"):
         if name.isdigit():
             try:
                 with open(f"/proc/{name}/stat", "rb") as file:
@@ -142,7 +144,7 @@ class ProcessGroup:
     """This process and the slave's subprocesses, which are paused and terminated together."""
 
     def __init__(self) -> None:
-        self._group = 0  # the process group id, or 0 if this process does not lead a group
+        self._group_id: int | None = None  # None if this process does not lead a group
         self._shells_cpu_time = 0.0  # used by the shells of `pause`; not counted for the task
 
     def create(self) -> None:
@@ -152,17 +154,13 @@ class ProcessGroup:
         except PermissionError:
             pass  # a session leader already has its own group
         if os.getpgrp() == os.getpid():
-            self._group = os.getpid()
+            self._group_id = os.getpid()
 
     def cpu_time(self) -> float:
         """Return the CPU time of this process and of its children that have ended."""
         times = os.times()
-        return (
-            time.process_time()
-            + times.children_user
-            + times.children_system
-            - self._shells_cpu_time
-        )
+        children_time = times.children_user + times.children_system - self._shells_cpu_time
+        return time.process_time() + children_time
 
     def pause(self, seconds: float, name: str, client: int) -> None:
         """Pause the group for *seconds*; *name* and *client* are for Windows only.
@@ -170,27 +168,27 @@ class ProcessGroup:
         The calling thread is paused too, so a separate shell stops and resumes the group.  A fork
         would not do, because it would run libraries' fork handlers in the middle of their work.
         """
-        target = -self._group if self._group else os.getpid()
+        target = os.getpid() if self._group_id is None else -self._group_id
         # One shell sends both signals in order, and has exited before we continue.  However the
         # signals are delayed, no stray signal can therefore arrive afterwards.
-        shell = self._shell(
+        shell_pid = self._start_shell(
             f"exec 2> /dev/null; kill -s STOP -- {target}; sleep {seconds:.1f} || sleep 2; "
             f"kill -s CONT -- {target}"
         )
         try:
-            _, _, usage = os.wait4(shell, 0)
+            _, _, usage = os.wait4(shell_pid, 0)
             self._shells_cpu_time += usage.ru_utime + usage.ru_stime
         except ChildProcessError:
             pass  # the slave was waiting for any child, and reaped the shell
 
     def end(self) -> None:
         """Schedule the group to be killed in one second; the caller exits by itself."""
-        if self._group:
+        if self._group_id is not None:
             try:
-                self._shell(f"sleep 1; kill -s KILL -- -{self._group} 2> /dev/null")
+                self._start_shell(f"sleep 1; kill -s KILL -- -{self._group_id} 2> /dev/null")
             except OSError:
                 pass  # the client, if there is one, also kills them
 
-    def _shell(self, script: str) -> int:
+    def _start_shell(self, script: str) -> int:
         """Start a shell that runs *script*, outside of this process group."""
         return os.posix_spawn("/bin/sh", ["sh", "-c", script], {}, setpgroup=0)

@@ -82,7 +82,8 @@ def _run_module(module: ModuleType, code: CodeType) -> None:
     try:
         exec(code, module.__dict__)
     except (Exception, SystemExit, NoMasterHere) as error:  # a master's set-up may raise anything
-        if not isinstance(error, NoMasterHere) and "pyboinc_master" not in names_in(code):
+        is_master = isinstance(error, NoMasterHere) or "pyboinc_master" in names_in(code)
+        if not is_master:
             raise
         from pyboinc.slave.masters_file import run_rest
 
@@ -114,27 +115,29 @@ class Program:
         self.path = os.path.join(directory, *slave.split("/"))
         self.main = ModuleType("__main__")
         self.code: CodeType | None = None
-        self.specs = dict(_specs(directory))
-        self.specs.update(_specs_in_package(directory))
+        self.specs = dict(_find_modules(directory))
+        self.specs.update(_find_modules_of_package(directory))
         search_path = _search_path(directory)
         folders = [os.path.join(directory, *name[:-1].split("/")) for name in search_path]
         for folder in folders:
-            self.specs.update(_specs(folder))
-        self._import_path = list(dict.fromkeys([os.path.dirname(self.path), directory, *folders]))
+            self.specs.update(_find_modules(folder))
+        import_path = [os.path.dirname(self.path), directory, *folders]
+        self._import_path = list(dict.fromkeys(import_path))  # without duplicates
         modules = [name for name, spec in self.specs.items() if spec.origin != self.path]
         # The search path is included, because the master needs it to decode the output.
         self.classes = Classes([*modules, *search_path])
         self._main_spec = self._make_main_spec()
         self.data_files = _data_files(self)
-        #: whether the program uses pyboinc's functions without importing them
-        self.needs_names = False
+        self._omits_imports = False  # it uses pyboinc's functions without importing them
 
     def _make_main_spec(self) -> _MainSpec:
         name = name_for_children(self.directory, self.slave)
         main = _MainSpec(name, _Loader(name, self.path), origin=self.path)
         main.has_location = True
-        names = [name for name, spec in self.specs.items() if spec.origin == self.path]
-        main.parent = max(names, key=len, default="").rpartition(".")[0] or None
+        # The slave's file may be importable under several names; the longest has its package.
+        aliases = [alias for alias, spec in self.specs.items() if spec.origin == self.path]
+        package, _, _ = max(aliases, key=len, default="").rpartition(".")
+        main.parent = package or None
         return main
 
     def prepare(self) -> None:
@@ -155,7 +158,7 @@ class Program:
             if self.code is None:
                 self.code = compile_file(self.path)
                 if "pyboinc" not in names_in(self.code):
-                    self.needs_names = True
+                    self._omits_imports = True
                     _add_slave_functions(self.main.__dict__)
         except _READ_ERRORS:
             pass  # execute() raises it again
@@ -174,7 +177,7 @@ class Program:
         """Run the slave as ``__main__``; its exceptions propagate."""
         if self.code is None:
             self.code = compile_file(self.path)
-        if self.needs_names:
+        if self._omits_imports:
             self._add_types(self.main.__dict__)
         exec(self.code, self.main.__dict__)
 
@@ -209,12 +212,12 @@ def _raise(error: OSError) -> None:
     raise error
 
 
-def _specs(directory: str, package: Sequence[str] = ()) -> Iterator[tuple[str, ModuleSpec]]:
+def _find_modules(directory: str, package: Sequence[str] = ()) -> Iterator[tuple[str, ModuleSpec]]:
     """Yield (name, spec) for each module under *directory*, with *package* as the name's prefix."""
-    for folder, folders, files in os.walk(directory, onerror=_raise):
-        folders[:] = [name for name in folders if name.isidentifier()]
+    for folder, subfolders, files in os.walk(directory, onerror=_raise):
+        subfolders[:] = [name for name in subfolders if name.isidentifier()]
         relative = os.path.relpath(folder, directory)
-        parents = [*package, *([] if relative == os.curdir else relative.split(os.sep))]
+        parents = list(package) if relative == os.curdir else [*package, *relative.split(os.sep)]
         for file in files:
             stem, extension = os.path.splitext(file)
             is_package = stem == "__init__"
@@ -228,7 +231,7 @@ def _specs(directory: str, package: Sequence[str] = ()) -> Iterator[tuple[str, M
                 yield name, spec
 
 
-def _specs_in_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]:
+def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]:
     """Yield (qualified name, spec) for each module, if *directory* was originally a package."""
     try:
         package = read(os.path.join(directory, PACKAGE_FILE)).decode().split(".")
@@ -241,7 +244,7 @@ def _specs_in_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]:
             spec = ModuleSpec(name, None, is_package=True)
             spec.submodule_search_locations = [directory] if is_innermost else []
             yield name, spec
-    yield from _specs(directory, package)
+    yield from _find_modules(directory, package)
 
 
 def _search_path(directory: str) -> list[str]:
@@ -268,20 +271,22 @@ def _data_files(program: Program) -> list[str]:
     These are all files other than modules, plus any module whose file name appears in the source
     code, because the program may run that file as a subprocess.
     """
-    modules = {spec.origin for spec in program.specs.values()} | {program.path}
-    data: list[str] = []
-    sources: list[str] = []
-    for folder, folders, files in os.walk(program.directory, onerror=_raise):
-        folders[:] = [name for name in folders if name not in ("__pycache__", PARTS_FOLDER)]
-        for name in {*files} - {PACKAGE_FILE, SEARCH_PATH_FILE}:
-            path = os.path.join(folder, name)
-            (sources if path in modules else data).append(path)
-    texts = [read(path) for path in sources]
-    for path in sources:
+    module_paths = {spec.origin for spec in program.specs.values()} | {program.path}
+    paths = []
+    for folder, subfolders, files in os.walk(program.directory, onerror=_raise):
+        subfolders[:] = [name for name in subfolders if name not in ("__pycache__", PARTS_FOLDER)]
+        for name in files:
+            if name not in (PACKAGE_FILE, SEARCH_PATH_FILE):
+                paths.append(os.path.join(folder, name))
+    sources = [read(path) for path in paths if path in module_paths]
+
+    def is_data(path: str) -> bool:
+        if path not in module_paths:
+            return True
         file_name = os.path.basename(path).encode()
-        if path != program.path and any(file_name in text for text in texts):
-            data.append(path)
-    return sorted(os.path.relpath(path, program.directory) for path in data)
+        return path != program.path and any(file_name in source for source in sources)
+
+    return sorted(os.path.relpath(path, program.directory) for path in paths if is_data(path))
 
 
 def place_data(program: Program, directory: str) -> None:
@@ -339,14 +344,14 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
     import zipfile
 
     try:
-        with zipfile.ZipFile(archive) as members:
-            for member in members.infolist():
-                if not member.is_dir() and not member.filename.startswith(OUTSIDE_FOLDER + "/"):
-                    executable = member.external_attr >> 16 & 0o100  # the high half is st_mode
-                    mode = 0o555 if executable else 0o444
-                    _unpack_file(
-                        directory, member.filename, members.read(member), mode | _ADDED_PERMISSIONS
-                    )
+        with zipfile.ZipFile(archive) as zip_file:
+            for member in zip_file.infolist():
+                if member.is_dir() or member.filename.startswith(OUTSIDE_FOLDER + "/"):
+                    continue
+                original_mode = member.external_attr >> 16
+                is_executable = original_mode & 0o100
+                mode = (0o555 if is_executable else 0o444) | _ADDED_PERMISSIONS
+                _unpack_file(directory, member.filename, zip_file.read(member), mode)
     except OSError as error:
         raise ConfigurationError(
             f"the slave's archive {archive} can not be used: {error}; mend that and run it again"
@@ -361,7 +366,7 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
 def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
     """Write the member *name* atomically into *directory*, unless it already has this content."""
     parts = name.split("/")
-    if not all(parts) or {".", ".."} & set(parts) or "\\" in name or "\0" in name:
+    if any(part in ("", ".", "..") for part in parts) or "\\" in name or "\0" in name:
         raise ValueError(f"a member named {name!r}")
     path = os.path.join(directory, *parts)
     try:

@@ -19,6 +19,10 @@ _SYSTEM_FOLDERS = tuple(
 )
 """Files in these system folders are never sent with a job, so no advice mentions them."""
 
+_WRITE_MODE_PATTERN = r"""["'][wax][bt+]*["']"""  # such as "wb"
+# numpy and some other libraries give the name of a missing file only in the message.
+_FILE_IN_MESSAGE_PATTERN = r"^(.+) not found|'(.+?)'"
+
 
 def remedy(error: BaseException, folders: Sequence[str], is_function: bool = False) -> str | None:
     """Return advice for *error* if running as a slave explains it, otherwise None.
@@ -43,8 +47,8 @@ def remedy(error: BaseException, folders: Sequence[str], is_function: bool = Fal
         return "a job has one output: put several values into a tuple"
     if isinstance(error, EOFError) and str(error) == "EOF when reading a line":
         return "nobody answers a slave's input(): ask in the master, and send it the answer"
-    name = getattr(error, "filename", None)
-    if isinstance(error, PermissionError) and str(name).startswith(folders[0] + os.sep):
+    archive_prefix = folders[0] + os.sep
+    if isinstance(error, PermissionError) and str(error.filename).startswith(archive_prefix):
         return "what was sent with a slave is read-only: let it write into the current directory"
     return None
 
@@ -53,7 +57,8 @@ def _remedy_for_missing_file(
     error: FileNotFoundError, folders: Sequence[str], is_function: bool
 ) -> str | None:
     missing = _users_file_name(error, folders)
-    if missing and os.path.exists(os.path.join(folders[0], missing)):
+    archive_folder = folders[0]
+    if missing and os.path.exists(os.path.join(archive_folder, missing)):
         return (
             "it was sent, and is not in the current directory: name it by its path from the "
             f"program, as Path(__file__).parent / {missing!r}"
@@ -70,8 +75,7 @@ def why_no_input() -> str:
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_name != "<module>":
         frame = frame.f_back
-    importer = frame and frame.f_back
-    if frame and importer and importer.f_code.co_filename.startswith("<frozen importlib"):
+    if frame is not None and _was_called_by_import(frame):
         name = frame.f_globals["__name__"]
         return (
             f"the slave {name} was imported, and began its work: put that work below "
@@ -81,6 +85,11 @@ def why_no_input() -> str:
         "a slave gets its input from a master, or try one job of a batch by itself: "
         "pyboinc replay JOB"
     )
+
+
+def _was_called_by_import(frame: FrameType) -> bool:
+    caller = frame.f_back
+    return caller is not None and caller.f_code.co_filename.startswith("<frozen importlib")
 
 
 def _how_to_send(missing: str, is_function: bool) -> str:
@@ -152,7 +161,7 @@ def _how_to_write(error: FileNotFoundError) -> str | None:
     from traceback import extract_tb
 
     lines = [frame.line or "" for frame in extract_tb(error.__traceback__)]
-    if not re.search(r"""["'][wax][bt+]*["']""", "\n".join(lines)):  # a write mode, such as "wb"
+    if not re.search(_WRITE_MODE_PATTERN, "\n".join(lines)):
         return None
     return (
         f"there is no folder {os.path.dirname(name)}: a slave has a directory of its own, which is "
@@ -187,8 +196,7 @@ def _users_file_name(error: FileNotFoundError, folders: Sequence[str]) -> str | 
     if not isinstance(name, (str, bytes)):
         import re
 
-        # numpy and some other libraries give the name only in the message
-        match = re.search(r"^(.+) not found|'(.+?)'", str(error))
+        match = re.search(_FILE_IN_MESSAGE_PATTERN, str(error))
         name = (match.group(1) or match.group(2)) if match else "FILE"
     name = os.fsdecode(name)
     for folder in folders:

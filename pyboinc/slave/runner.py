@@ -49,7 +49,7 @@ def run(program: Program) -> int:
         try:
             program.execute()
         finally:
-            stdout.send_rest()  # so that its output precedes any error message
+            stdout.flush_with_tail()  # so that its output precedes any error message
         status = 0
     except SystemExit as exit_:
         status = _exit_status(exit_)
@@ -66,7 +66,7 @@ def run(program: Program) -> int:
         )
         status = 1
     _run_exitfuncs()
-    stdout.send_rest()
+    stdout.flush_with_tail()
     try:
         sys.stderr.flush()
     except (AttributeError, OSError, ValueError):
@@ -138,11 +138,12 @@ def main(arguments: Sequence[str]) -> int:
     """Run ``ARCHIVE SLAVE [MAX_OUTPUT]`` in the current directory; return the exit status."""
     if len(arguments) not in (2, 3):
         raise ConfigurationError("usage: python -m pyboinc.slave.runner ARCHIVE SLAVE [MAX_OUTPUT]")
-    archive, name, *limit = arguments
+    archive, name = arguments[:2]
     slot = os.getcwd()
     task = slave.connect_to_client(slot)
     unpack(archive if task is None else task.resolve(archive), os.path.join(slot, PROGRAM))
-    return start(slot, name, task, *map(int, limit))
+    max_output = int(arguments[2]) if len(arguments) == 3 else None
+    return start(slot, name, task, max_output)
 
 
 def start(slot: str, name: str, task: Task | None, max_output: int | None = None) -> int:

@@ -21,14 +21,15 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any
 
 
-def note_seeds(notes: int, job_input: bytes) -> None:
-    """Write one line to the file descriptor *notes* for each distinct seed in this process.
+def write_seeds(descriptor: int, job_input: bytes) -> None:
+    """Write one line to the file *descriptor* for each distinct seed in this process.
 
     Each line includes a checksum of *job_input*, because the same job may run twice.
     """
     digests = {_seed_digest(generator) for generator in _generators()}
     checksum = crc32(job_input)
-    os.write(notes, b"".join(b"%08x %s\n" % (checksum, digest) for digest in sorted(digests)))
+    lines = [b"%08x %s\n" % (checksum, digest) for digest in sorted(digests)]
+    os.write(descriptor, b"".join(lines))
 
 
 def _generators() -> list[Any]:

@@ -55,7 +55,7 @@ class _ToStderr(io.RawIOBase):
         self._dropped_bytes += max(0, len(self._last_bytes) - LAST_BYTES)
         self._last_bytes = self._last_bytes[-LAST_BYTES:]
 
-    def send_end(self) -> None:
+    def write_tail(self) -> None:
         """Write the buffered tail, preceded by the number of bytes that were dropped."""
         if not self._last_bytes:
             return
@@ -85,7 +85,7 @@ def send_to_stderr() -> None:
     )
 
 
-def send_rest() -> None:
+def flush_with_tail() -> None:
     """Flush stdout and write its buffered tail; called before an error message and at exit."""
     try:
         sys.stdout.flush()
@@ -93,4 +93,4 @@ def send_rest() -> None:
     except (AttributeError, OSError, ValueError):
         return  # the program closed stdout, replaced it, or set it to None
     if isinstance(raw_file, _ToStderr):
-        raw_file.send_end()
+        raw_file.write_tail()

@@ -27,7 +27,7 @@ import sys
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, RejectedArchive, SlaveError
-from pyboinc.slave import runner as slave_runner
+from pyboinc.slave import runner
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, open_archive
 from pyboinc.slave.program import unpack
 
@@ -59,11 +59,9 @@ def run(public_key: str) -> int:
     for name in THREAD_COUNT_VARIABLES:
         os.environ.setdefault(name, "1")
     task = slave.connect_to_client(slot)
-    path = os.path.join(slot, ARCHIVE)
-    fields, zipped = open_archive(
-        _read_archive(path if task is None else task.resolve(ARCHIVE)), public_key
-    )
-    directory = os.path.join(slot, slave_runner.PROGRAM)
+    path = os.path.join(slot, ARCHIVE) if task is None else task.resolve(ARCHIVE)
+    fields, zipped = open_archive(_read_archive(path), public_key)
+    directory = os.path.join(slot, runner.PROGRAM)
     try:
         _clear(directory)
         unpack(io.BytesIO(zipped), directory)
@@ -72,7 +70,7 @@ def run(public_key: str) -> int:
         if task is None or not isinstance(cause, OSError) or cause.errno == errno.EINVAL:
             raise  # retrying will not help; EINVAL means a file name that this system forbids
         task.exit_temporarily(RETRY_SECONDS, f"can not unpack the slave's archive: {cause}")
-    return slave_runner.start(slot, fields["slave"], task)
+    return runner.start(slot, fields["slave"], task)
 
 
 def _read_archive(path: str) -> bytes:

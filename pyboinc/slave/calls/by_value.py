@@ -41,12 +41,14 @@ def codes_in_line(source: str | bytes, name: str, line: int) -> list[CodeType]:
     notebook cell (bytes).
     """
     if source not in _function_codes:
-        path, text, flags = "<cell>", source, _ALLOW_TOP_LEVEL_AWAIT
         if isinstance(source, str):
             with open(source, "rb") as file:
-                path, text, flags = source, file.read(), 0
-        whole = compile(text, path, "exec", flags, dont_inherit=True)
-        _function_codes[source] = list(_codes_within(whole))
+                module_code = compile(file.read(), source, "exec", dont_inherit=True)
+        else:
+            module_code = compile(
+                source, "<cell>", "exec", _ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True
+            )
+        _function_codes[source] = list(_codes_within(module_code))
     codes = _function_codes[source]
     return [code for code in codes if (code.co_name, code.co_firstlineno) == (name, line)]
 

@@ -42,6 +42,8 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from types import TracebackType
     from typing import Any, Union
 
+    from .random_streams import Streams
+
     #: a tuple of plain arguments, or a fully encoded call
     Call = Union[tuple[Any, ...], bytes]
     #: (module, qualified name, arguments, attributes, traceback); if the arguments or attributes
@@ -79,14 +81,14 @@ def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
 
     A container in which nothing changes is returned itself, not copied.
     """
-    kind = type(value)
-    if kind not in (list, tuple, dict):
+    cls = type(value)
+    if cls not in (list, tuple, dict):
         return replace(value)
-    items = list(value.values() if kind is dict else value)
+    items = list(value.values() if cls is dict else value)
     new_items = [replace_items(item, replace) for item in items]
     if all(map(operator.is_, new_items, items)):
         return value
-    return dict(zip(value, new_items)) if kind is dict else kind(new_items)
+    return dict(zip(value, new_items)) if cls is dict else cls(new_items)
 
 
 class CallClasses(slave.Classes):
@@ -115,9 +117,9 @@ class CallClasses(slave.Classes):
         self.shared_values_folder = ""
         self.attachments: Mapping[str, bytes] = {}
         for name, definition in self._definitions.items():
-            module, colon, path = name.partition(":")
+            module, colon, qualified_name = name.partition(":")
             if colon and not isinstance(definition, type):
-                self.add_function(module, path, definition)
+                self.add_function(module, qualified_name, definition)
 
     def part(self, name: str) -> Any:
         """Return the definition, path or large value that a call refers to as *name*.
@@ -142,13 +144,14 @@ class CallClasses(slave.Classes):
         """
         if type(encoded_call) is not bytes:
             return function(*encoded_call)
-        own_function, has_placeholders, states, *call = self.decode(encoded_call, CALLS_BUDGET)
+        call = self.decode(encoded_call, CALLS_BUDGET)
+        own_function, has_placeholders, states, args, kwargs = call
         if has_placeholders:
-            call = replace_items(call, self._restore)
-        for generator, state in zip(generators_in(call) if states else [], states):
-            seed_for_call(generator, state, key)
-        arguments, keywords = call
-        return (own_function or function)(*arguments, **keywords)
+            args, kwargs = replace_items([args, kwargs], self._restore)
+        if states:  # of the random generators among the arguments
+            for generator, state in zip(generators_in([args, kwargs]), states):
+                seed_for_call(generator, state, key)
+        return (own_function or function)(*args, **kwargs)
 
     def _restore(self, value: Any) -> Any:
         """Return the argument that the placeholder *value* stands for, or else *value* itself."""
@@ -234,12 +237,14 @@ def calls_and_attachments(value: Any) -> tuple[Sequence[Call], Mapping[str, byte
 
 def _write_files(attachments: Mapping[str, bytes], program_folder: str, job_folder: str) -> None:
     """Write the file *attachments* to the paths in *job_folder* where the calls expect them."""
-    for name in [name for name in attachments if name.startswith(FILE_PREFIX)]:
+    for name, content in attachments.items():
+        if not name.startswith(FILE_PREFIX):
+            continue
         path = portable_paths.absolute_path(name[len(FILE_PREFIX) :], program_folder)
         if not path.startswith(os.path.join(job_folder, "")):
             raise SlaveError("a file of a call is not in the folder of the job: " + name)
         os.makedirs(os.path.dirname(path), exist_ok=True)
-        slave.write_atomically(path, attachments[name])
+        slave.write_atomically(path, content)
 
 
 def do_calls(
@@ -257,21 +262,41 @@ def do_calls(
     function, initializer = reader.read(slave.read(os.path.join(archive, VARIABLES_FILE)))
     definitions, installed = reader.read(slave.read(os.path.join(archive, DEFINITIONS_FILE)))
     streams = reader.streams(manifest["generator_states"])
+
+    keys, packed_calls = job_input
+    calls, attachments = calls_and_attachments(packed_calls)
     classes = CallClasses(manifest["modules"], installed, definitions, program_folder, job_folder)
-    keys, value = job_input
-    calls, attachments = calls_and_attachments(value)
     classes.attachments = attachments
     classes.shared_values_folder = os.path.join(archive, SHARED_VALUES_FOLDER)
     _write_files(attachments, program_folder, job_folder)
+
     working_directory = os.getcwd()
     files_before = files_in(working_directory)
     if initializer is not None:
         initializer()
     sys.audit("pyboinc.function", function, initializer)  # lets a local trial run compare them
+    results, exceptions = _run_calls(job, function, split_keys(keys), calls, classes, streams)
+    report_new_files(working_directory, files_before)
+    try:
+        return _encode_results(results, classes), exceptions
+    except EncodeError:
+        _replace_unsendable(manifest["name"], results, exceptions, classes)
+        return _encode_results(results, classes), exceptions
+
+
+def _run_calls(
+    job: Any,
+    function: Callable[..., Any] | None,
+    keys: list[bytes],
+    calls: Sequence[Call],
+    classes: CallClasses,
+    streams: Streams,
+) -> tuple[list[Any], dict[int, EncodedException]]:
+    """Run *calls* until the output may fill up; return (results, exceptions by index)."""
     results: list[Any] = []
-    raised: dict[int, EncodedException] = {}
-    for number, (key, call) in enumerate(zip(split_keys(keys), calls)):
-        slave.begin(CallInstance(job, number, len(calls), classes))
+    exceptions: dict[int, EncodedException] = {}
+    for index, (key, call) in enumerate(zip(keys, calls)):
+        slave.begin(CallInstance(job, index, len(calls), classes))
         streams.begin(key)
         try:
             result = classes.call(call, key, function or _call_first_argument)
@@ -280,18 +305,14 @@ def do_calls(
             raise
         except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
             results.append(None)
-            raised[number] = _encode_exception(error, classes)
+            exceptions[index] = _encode_exception(error, classes)
         if len(calls) > 1:
-            job.fraction_done((number + 1) / len(calls))
-            is_power_of_two = not number & (number + 1)
+            done = index + 1
+            job.fraction_done(done / len(calls))
+            is_power_of_two = done & (done - 1) == 0
             if is_power_of_two and _exceed_half_the_output(results, classes, job.max_output):
                 break
-    report_new_files(working_directory, files_before)
-    try:
-        return _encode_results(results, classes), raised
-    except EncodeError:
-        _replace_unsendable(manifest["name"], results, raised, classes)
-        return _encode_results(results, classes), raised
+    return results, exceptions
 
 
 def _exceed_half_the_output(results: list[Any], classes: CallClasses, max_bytes: int) -> bool:
@@ -299,10 +320,11 @@ def _exceed_half_the_output(results: list[Any], classes: CallClasses, max_bytes:
 
     This is checked after 1, 2, 4, 8, ... calls, because doubling them might then exceed the limit.
     """
-    accepted = classes.for_objects()
+    registry = classes.for_objects()
     half = codec.Budget(bytes=max_bytes // 2, opcodes=codec.DEFAULT.opcodes // 2)
     try:
-        codec.decode(codec.encode(results, "the results", accepted, SIGNED_BUDGET), accepted, half)
+        data = codec.encode(results, "the results", registry, SIGNED_BUDGET)
+        codec.decode(data, registry, half)
     except EncodeError:  # a result is unsendable regardless of size; that is reported later
         return False
     except RejectedResult:
@@ -312,11 +334,11 @@ def _exceed_half_the_output(results: list[Any], classes: CallClasses, max_bytes:
 
 def _copy_if_mutable(result: Any) -> Any:
     """Return *result*, or a copy if a later call could change it, for example a shared buffer."""
-    kind = type(result)
-    if kind in PLAIN_TYPES:
+    cls = type(result)
+    if cls in PLAIN_TYPES:
         return result
-    if kind in (list, tuple) and PLAIN_TYPES.issuperset(map(type, result)):
-        return kind(result)  # about 100 times faster than deepcopy
+    if cls in (list, tuple) and PLAIN_TYPES.issuperset(map(type, result)):
+        return cls(result)  # about 100 times faster than deepcopy
     from copy import deepcopy
 
     try:
@@ -339,43 +361,54 @@ def _encode_results(results: list[Any], classes: CallClasses) -> list[Any] | byt
 
 
 def _replace_unsendable(
-    name: str, results: list[Any], raised: dict[int, EncodedException], classes: CallClasses
+    name: str, results: list[Any], exceptions: dict[int, EncodedException], classes: CallClasses
 ) -> None:
     """Replace each result that can not be encoded with None, and record its ``EncodeError``."""
-    accepted = classes.for_objects()
-    for number, result in enumerate(results):
+    registry = classes.for_objects()
+    for index, result in enumerate(results):
         try:
-            codec.encode(result, f"the result of {name}()", accepted, CALLS_BUDGET)
+            codec.encode(result, f"the result of {name}()", registry, CALLS_BUDGET)
         except EncodeError as error:
-            results[number], raised[number] = None, _encode_exception(error, classes)
+            results[index] = None
+            exceptions[index] = _encode_exception(error, classes)
 
 
 def _encode_exception(error: BaseException, classes: CallClasses) -> EncodedException:
     """Encode *error* for the master to re-raise, with any advice appended to the traceback."""
+    traceback_text = _format_traceback(error, classes.program_folder)
+    args = _exception_arguments(error, classes)
+    registry = classes.for_objects()
+    args = tuple(args) if _can_encode(args, registry) else (str(error),)
+    attributes = {name: item for name, item in vars(error).items() if _can_encode(item, registry)}
+    cls = type(error)
+    if _can_encode((args, attributes), classes.for_plain_values()):
+        return cls.__module__, cls.__qualname__, args, attributes, traceback_text
+    data = codec.encode((args, attributes), "the exception", registry, in_order=True)
+    return cls.__module__, cls.__qualname__, data, {}, traceback_text
+
+
+def _format_traceback(error: BaseException, program_folder: str) -> str:
+    """Return the traceback of *error* with short paths, followed by any advice."""
     import traceback
 
     trace = None if isinstance(error, EncodeError) else _without_our_frames(error.__traceback__)
-    traceback_text = "".join(traceback.format_exception(type(error), error, trace))
-    traceback_text = traceback_text.replace(classes.program_folder + os.sep, "")
-    advice = remedy(error, (classes.program_folder, os.getcwd()), is_function=True)
+    text = "".join(traceback.format_exception(type(error), error, trace))
+    text = text.replace(program_folder + os.sep, "")
+    advice = remedy(error, (program_folder, os.getcwd()), is_function=True)
     if skipped_lines and isinstance(error, (NameError, AttributeError)):
         advice = "not possible on this computer was " + "; ".join(skipped_lines)
-    if advice:
-        traceback_text = f"{traceback_text.rstrip()} ({advice})\n"
-    cls = type(error)
-    args: Any = error.args
+    return f"{text.rstrip()} ({advice})\n" if advice else text
+
+
+def _exception_arguments(error: Any, classes: CallClasses) -> Any:
+    """Return the arguments from which the master rebuilds *error*."""
+    group_class = loaded("builtins", "BaseExceptionGroup")  # since Python 3.11
+    if group_class is not None and isinstance(error, group_class):
+        members = [_encode_exception(member, classes) for member in error.exceptions]
+        return (error.message, *members)
     if isinstance(error, OSError):  # its `args` omit the file name
-        args = OSError.__reduce__(error)[1]
-    if isinstance(error, loaded("builtins", "BaseExceptionGroup") or ()):  # since Python 3.11
-        inner: Any = error
-        args = inner.message, *[_encode_exception(item, classes) for item in inner.exceptions]
-    accepted = classes.for_objects()
-    arguments = tuple(args) if _can_encode(args, accepted) else (str(error),)
-    attributes = {name: item for name, item in vars(error).items() if _can_encode(item, accepted)}
-    if _can_encode((arguments, attributes), classes.for_plain_values()):
-        return cls.__module__, cls.__qualname__, arguments, attributes, traceback_text
-    data = codec.encode((arguments, attributes), "the exception", accepted, in_order=True)
-    return cls.__module__, cls.__qualname__, data, {}, traceback_text
+        return OSError.__reduce__(error)[1]
+    return error.args
 
 
 def _can_encode(value: Any, registry: codec.Registry) -> bool:

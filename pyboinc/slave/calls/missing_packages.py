@@ -64,7 +64,9 @@ class _Finder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        return ModuleSpec(name, self) if name.partition(".")[0] in self._packages else None  # type: ignore[arg-type]
+        if name.partition(".")[0] not in self._packages:
+            return None
+        return ModuleSpec(name, self)  # type: ignore[arg-type]  # it has a loader's methods
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         return _StandIn(spec.name)

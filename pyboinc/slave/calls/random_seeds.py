@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 _MAX_NUMBERS_DRAWN = 100_000
 _STATE_WORDS = 624  # of a Mersenne Twister; the position follows them
+_MAX_CHOSEN_SEED_WORDS = 600  # the system seeds with 624 words
+_WORD_MASK = 0xFFFFFFFF
 
 
 def numba_state(address: int) -> Any:
@@ -38,11 +40,11 @@ def numba_state(address: int) -> Any:
 def numba_generators() -> dict[str, Any]:
     """Return functions that return the addresses of numba's generators, by name."""
     library = sys.modules.get("numba._helperlib")
-    names = {"numba": "rnd_get_py_state_ptr", "numba.numpy": "rnd_get_np_state_ptr"}
+    getters = {"numba": "rnd_get_py_state_ptr", "numba.numpy": "rnd_get_np_state_ptr"}
     return {
-        name: getattr(library, function)
-        for name, function in names.items()
-        if hasattr(library, function)
+        name: getattr(library, getter)
+        for name, getter in getters.items()
+        if hasattr(library, getter)
     }
 
 
@@ -57,11 +59,12 @@ def is_python_seed_chosen(state: Any) -> bool:
     copy = random.Random()
     copy.setstate(state)
     next_numbers = copy.getrandbits(128).to_bytes(16, "little")
-    return not any(next_numbers in _numbers_since(start) for start in (*_STATES_AT_IMPORT, state))
+    starts = (*_STATES_AT_IMPORT, state)
+    return not any(next_numbers in _output_after_system_seed(start) for start in starts)
 
 
 @lru_cache(maxsize=4)
-def _numbers_since(state: Any) -> bytes:
+def _output_after_system_seed(state: Any) -> bytes:
     """Return the output that follows *state* if it is fresh from a system seed; otherwise b""."""
     if not _was_just_seeded_with_many_words(state[1]):
         return b""
@@ -103,10 +106,18 @@ def _was_just_seeded_with_many_words(state: Any) -> bool:
     """
     if state[0] != 1 << 31 or state[_STATE_WORDS] != _STATE_WORDS:
         return False  # numbers were drawn, or it was seeded in another way
-    fixed, mixed, seed_words = 19650218, 0, set()
+    seed_words = set()
+    fixed_word = 19650218
+    previous_mixed = 0
     for i in range(1, _STATE_WORDS):
-        fixed = 1812433253 * (fixed ^ fixed >> 30) + i & 0xFFFFFFFF
-        before, last = mixed, state[i - 1]
-        mixed = (state[i] + i ^ (last ^ last >> 30) * 1566083941) & 0xFFFFFFFF
-        seed_words.add(mixed - (fixed ^ (before ^ before >> 30) * 1664525) & 0xFFFFFFFF)
-    return len(seed_words) > 600
+        fixed_word = (_scramble(fixed_word, 1812433253) + i) & _WORD_MASK
+        # Undo the second round, and then the first.
+        mixed = ((state[i] + i) ^ _scramble(state[i - 1], 1566083941)) & _WORD_MASK
+        seed_word = (mixed - (fixed_word ^ _scramble(previous_mixed, 1664525))) & _WORD_MASK
+        seed_words.add(seed_word)
+        previous_mixed = mixed
+    return len(seed_words) > _MAX_CHOSEN_SEED_WORDS
+
+
+def _scramble(word: int, multiplier: int) -> int:
+    return (word ^ (word >> 30)) * multiplier

@@ -10,10 +10,10 @@ from __future__ import annotations
 import __future__
 
 import ast
+import operator
 import os
 import sys
 import time
-from functools import reduce
 from importlib.machinery import SourceFileLoader
 from importlib.util import spec_from_file_location
 from types import ModuleType
@@ -79,7 +79,7 @@ def import_program(archive: str, job_folder: str) -> tuple[dict[str, Any], str]:
     os.environ.update(manifest["environment"])
     if hasattr(time, "tzset"):
         time.tzset()
-    script = manifest["script"] and path_of(manifest["script"])
+    script = path_of(manifest["script"]) if manifest["script"] else ""  # a notebook has none
     sys.argv[:] = [script, *manifest["arguments"]]
     sys.path[:0] = map(path_of, manifest["import_path"])
     sys.dont_write_bytecode = True
@@ -109,9 +109,9 @@ class _Finder:
     def __init__(self, paths: Mapping[str, str]) -> None:
         self._paths = paths
 
-    def find_spec(self, name: str, _: object = None, __: object = None) -> ModuleSpec | None:
-        path = self._paths.get(name)
-        return spec_from_file_location(name, path, loader=_Loader(name, path)) if path else None
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        file = self._paths.get(name)
+        return spec_from_file_location(name, file, loader=_Loader(name, file)) if file else None
 
 
 class _Loader(SourceFileLoader):
@@ -184,7 +184,7 @@ class VariableReader:
     def __init__(
         self,
         program_folder: str,
-        is_same: Callable[[Any, Any], bool] = lambda here, at_home: here is at_home,
+        is_same: Callable[[Any, Any], bool] = operator.is_,
     ) -> None:
         self._program_folder = program_folder
         self._is_same = is_same
@@ -193,11 +193,13 @@ class VariableReader:
     def read(self, data: bytes) -> Any:
         """Return the value in *data*, and set the variables that come with it."""
         value, variables = Unpickler(data, self._program_folder, self.generators).load()
-        for (module, path), item in variables.items():
-            *owners, name = path.split(".")
-            owner = reduce(getattr, owners, sys.modules[module])
-            if not self._is_same(getattr(owner, name, self), item):
-                setattr(owner, name, item)
+        for (module, dotted_name), new_value in variables.items():
+            *owner_names, name = dotted_name.split(".")
+            owner = sys.modules[module]
+            for owner_name in owner_names:
+                owner = getattr(owner, owner_name)
+            if not self._is_same(getattr(owner, name, self), new_value):
+                setattr(owner, name, new_value)
         return value
 
     def streams(self, states: Mapping[str, str]) -> Streams:
