@@ -169,7 +169,8 @@ def _data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], 
             refused.append(f"{name} ({reason})")
         else:
             files[name] = path.read_bytes()
-    return files, [f"not sent: {shorten_list(refused, _MAX_FILES_SHOWN)}"] if refused else []
+    notes = [f"not sent: {shorten_list(refused, _MAX_FILES_SHOWN)}"] if refused else []
+    return files, notes
 
 
 def _environment(reads: Mapping[str, str]) -> dict[str, str]:

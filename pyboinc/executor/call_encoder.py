@@ -152,13 +152,20 @@ class CallEncoder(_PathEncoder, AllClasses):
     def add_definition(self, definition: Any) -> str:
         """Register an object to be sent in the archive; return the name that calls use for it."""
         module = getattr(definition, "__module__", "")
-        path = getattr(definition, "__qualname__", "")
-        name = f"{module}:{path}"
-        if not path or loaded(module, path) is not definition:
-            known_names = (name for name, known in self.definitions.items() if known is definition)
-            name = next(known_names, f"{type(definition).__name__}-{len(self.definitions):032}")
+        qualname = getattr(definition, "__qualname__", "")
+        if qualname and loaded(module, qualname) is definition:
+            name = f"{module}:{qualname}"
+        else:
+            name = self._invent_name(definition)
         self.definitions[name] = definition
         return name
+
+    def _invent_name(self, definition: Any) -> str:
+        """Return a name for an object that can't be imported; the same name each time."""
+        for name, known in self.definitions.items():
+            if known is definition:
+                return name
+        return f"{type(definition).__name__}-{len(self.definitions):032}"
 
     def name_count(self) -> int:
         """Count the classes and definitions seen so far; an increase requires a new archive."""
@@ -172,7 +179,9 @@ class CallEncoder(_PathEncoder, AllClasses):
         """Return the original object that *name* refers to."""
         if name in self._call_values:
             return self._call_values[name].item
-        return self.definitions[name] if name in self.definitions else super().part(name)
+        if name in self.definitions:
+            return self.definitions[name]
+        return super().part(name)
 
     def part_name(self, item: Any) -> str | None:
         """Return the name by which calls refer to *item*, or None to encode it inline."""
@@ -187,7 +196,8 @@ class CallEncoder(_PathEncoder, AllClasses):
             return None
         if id(item) not in self._values_by_id:
             self._values_by_id[id(item)] = self._encode_large_value(item)
-        if (large := self._values_by_id[id(item)]) is None:
+        large = self._values_by_id[id(item)]
+        if large is None:
             return None
         name = large.name
         if name in self._call_values:  # equal but distinct objects: the call may mutate one

@@ -10,7 +10,7 @@ edition are discarded, unless the function returns a different result on every c
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -78,15 +78,17 @@ class CallQueue:
         """Return *edition* and all editions linked to it by a chain of passed checks."""
         file = self._checks_path
         lines = file.read_text("ascii").splitlines() if file.exists() else []
-        pairs = [line.split() for line in lines]
-        valid, todo = set[str](), [edition.hex()]
-        while todo:
-            if (later := todo.pop()) not in valid:
-                valid.add(later)
-                todo += [earlier for earlier, other in pairs if other == later]
+        passed_checks = [line.split() for line in lines]
+        valid: set[str] = set()
+        pending = [edition.hex()]
+        while pending:
+            current = pending.pop()
+            if current not in valid:
+                valid.add(current)
+                pending += [old for old, new in passed_checks if new == current]
         return {bytes.fromhex(key) for key in valid}
 
-    def prepare_archive(self, _: Iterable[Call]) -> Bundle:
+    def prepare_archive(self, _: Sequence[Call]) -> Bundle:
         """Return the archive for a job with these calls."""
         return self.function.archive
 
@@ -100,8 +102,9 @@ class CallQueue:
         parts = self._earlier.changed_parts(self.function)
         if not parts:
             return None
-        parts = [part for part in parts if part != self.name] or parts  # prefer the root causes
-        names = shorten_list([*dict.fromkeys(map(display_name, parts))], _MAX_NAMES_SHOWN)
+        root_causes = [part for part in parts if part != self.name]
+        unique_names = dict.fromkeys(map(display_name, root_causes or parts))
+        names = shorten_list(list(unique_names), _MAX_NAMES_SHOWN)
         return f"{self.name}() is computed anew: since the last run {names} changed"
 
     def best_check_first(self, calls: list[Call]) -> list[Call]:
@@ -194,7 +197,8 @@ class CallQueue:
             check.call = replace(check.call, future=Future())
             self.waiting.appendleft(check.call)
             return None
-        is_valid = all(keys[name] != check.repeated_keys.get(name) for name in differing)
+        # A difference counts only if both recomputations agree on it.
+        is_valid = not any(keys[name] == check.repeated_keys.get(name) for name in differing)
         self._check = None
         self.new_calls += check.postponed
         self._edition_verdicts |= dict.fromkeys(self._valid_editions(check.edition), is_valid)
@@ -217,19 +221,18 @@ class CallQueue:
             input_bytes += self.input_size(call)
             if calls and (input_bytes > _MAX_INPUT_BYTES or call.chunk is not calls[0].chunk):
                 break
-            if call.chunk is not None:
+            if call.chunk is not None:  # the program chose the job's size
                 max_calls = call.max_calls_in_job
             self.waiting.popleft()
-            if call.future.done():
-                continue
-            if call.future.running() or call.future.set_running_or_notify_cancel():
+            if not call.future.done() and call.start():
                 calls.append(call)
         return calls
 
     def input_size(self, call: Call) -> int:
         """Estimate how many bytes *call* adds to the input of its job."""
-        length = len(call.content)
-        return length if type(call.content) is bytes else length * _BYTES_PER_ARGUMENT
+        if type(call.content) is bytes:
+            return len(call.content)
+        return len(call.content) * _BYTES_PER_ARGUMENT
 
     def encode_input(self, calls: list[Call], _: Bundle) -> bytes:
         """Return the input of a job with these *calls*."""
@@ -240,7 +243,7 @@ class CallQueue:
         are_plain = all(type(content) is tuple and content for content in contents)
         if are_plain and not attachments and len({*map(len, contents)}) == 1:
             # One list per argument decodes a hundred times faster than one tuple per call.
-            contents = list(map(list, zip(*contents, strict=True)))
+            contents = [list(column) for column in zip(*contents, strict=True)]
         else:
             contents = contents, attachments
         keys = b"".join(call.key for call in calls)

@@ -30,9 +30,9 @@ from pyboinc.reuse.object_keys import Reached, is_users
 from pyboinc.slave.calls.random_streams import generators_in, state_digest
 from pyboinc.worker.processes import LINUX
 
-_NUMBERS = frozenset({int, float, complex, bool, type(None)})
+_NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
-_PICKLED_NAME = re.compile(rb"\x8c[\0-\xff](\w+)[\w.]*\x94")
+_PICKLED_NAME_PATTERN = re.compile(rb"\x8c[\0-\xff](\w+)[\w.]*\x94")
 """Matches short strings in a pickle (SHORT_BINUNICODE, then MEMOIZE), module names among them."""
 
 
@@ -114,10 +114,10 @@ class FunctionForVolunteers(ProgramFunction):
     def packages(self) -> list[str]:
         """Return the installed packages that the function, its variables and its calls need."""
         pickles = self.pickled_variables + self.pickled_definitions
-        names = {name.decode() for name in _PICKLED_NAME.findall(pickles)}
+        names = {name.decode() for name in _PICKLED_NAME_PATTERN.findall(pickles)}
         names |= self.reached.packages | self.encoder.packages
-        installed = {name for name in names if not is_users(name)}
-        return sorted(installed & sys.modules.keys() - sys.stdlib_module_names - {"pyboinc"})
+        names -= {"pyboinc", *sys.stdlib_module_names}
+        return sorted(name for name in names if not is_users(name) and name in sys.modules)
 
     def sent_variables(self) -> dict[tuple[str, str], Any]:
         """Return the variables that are sent, keyed by ``(module, name)``."""
@@ -138,15 +138,15 @@ class FunctionForVolunteers(ProgramFunction):
         """Encode calls now, as the program may change the arguments later."""
         arguments = list(arguments)
         self.encoder.begin_calls()
-        unwrapped, first_arguments, first_keywords = unwrap(function)
+        unwrapped, bound_arguments, bound_keywords = unwrap(function)
         # A different function object with the same code, such as a closure, is sent with the call.
         own_function = None if unwrapped is self._unwrapped_function else unwrapped
         names_before = self.encoder.name_count()
         local_calls = super().encode_calls(function, arguments)
         sent_calls: list[Call] = []
         for call, (positional, keywords) in zip(local_calls, arguments, strict=True):
-            whole = (*first_arguments, *positional), {**first_keywords, **keywords}
-            sent_calls.append(self._encode_for_volunteers(call, own_function, whole))
+            all_arguments = (*bound_arguments, *positional), {**bound_keywords, **keywords}
+            sent_calls.append(self._encode_for_volunteers(call, own_function, all_arguments))
         if self.encoder.name_count() > names_before:
             self.pickle_definitions()
         return sent_calls
@@ -159,7 +159,7 @@ class FunctionForVolunteers(ProgramFunction):
             local_call.content, local_call.key, local_call.future, local_call=local_call
         )
         positional, _ = arguments
-        if _NUMBERS.issuperset(map(type, positional)) and positional == local_call.content:
+        if _NUMBER_TYPES.issuperset(map(type, positional)) and positional == local_call.content:
             return sent  # fast path: most calls have only numbers as arguments
         try:
             generators = generators_in(arguments) if local_call.has_own_streams else []

@@ -45,6 +45,10 @@ class Call:
     has_own_streams: bool = False
     """Whether it needs reseeding, because an earlier call received the same random generator."""
 
+    def start(self) -> bool:
+        """Mark the call's future as running; return False if the program has cancelled it."""
+        return self.future.running() or self.future.set_running_or_notify_cancel()
+
 
 def writable_folders(directory: Path) -> list[str]:
     """Return the folders in which calls may write: the job directory and the current one."""
@@ -78,13 +82,17 @@ class JobOutput(NamedTuple):
     file_changes: Sequence[Change] = ()
     """The files written by the job's last call."""
 
+    def result_or_error(self, number: int) -> Any:
+        """Return a call's result, or the ``repr`` of the exception that it raised."""
+        error = self.exceptions.get(number)
+        return self.results[number] if error is None else repr(error)
+
     def keys_of(self, number: int) -> dict[str, bytes]:
         """Return hashes of a call's result and of each file that it wrote, by name.
 
         A call that returns None and writes nothing may print its result, so its text is hashed too.
         """
-        error = self.exceptions.get(number)
-        result = self.results[number] if error is None else repr(error)
+        result = self.result_or_error(number)
         keys = {"its result": key_of(result)}
         if number == len(self.results) - 1:  # only the last call may have written files
             # Skip folders: creating one is only a change if it did not exist yet.
@@ -107,12 +115,15 @@ def unseal_output(state_folder: str, data: bytes) -> JobOutput:
     results: list[Any] = []
     exceptions: dict[int, BaseException] = {}
     for number, record in enumerate(records):
-        value = record.value if record.kind == "plain" else loads(record.value)
-        if record.kind == "raised":
-            error, traceback_text = value
+        if record.kind == "plain":
+            results.append(record.value)
+        elif record.kind == "result":
+            results.append(loads(record.value))
+        else:
+            error, traceback_text = loads(record.value)
             error.__cause__ = SlaveTraceback(traceback_text)
-            exceptions[number], value = error, None
-        results.append(value)
+            exceptions[number] = error
+            results.append(None)
     return JobOutput(results, exceptions, records, file_changes)
 
 

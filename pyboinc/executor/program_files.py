@@ -27,12 +27,11 @@ class ProgramFiles:
         self.script = users_file(main) if is_importable("__main__") else ""
         self.package = getattr(main, "__package__", None) or ""
         #: the path of each module's file
-        self.modules = {
-            name: path
-            for name, module in list(sys.modules.items())
-            if name not in ("__main__", "__mp_main__")
-            and (path := users_file(module)).endswith(".py")
-        }
+        self.modules: dict[str, str] = {}
+        for name, module in list(sys.modules.items()):
+            path = users_file(module)
+            if name not in ("__main__", "__mp_main__") and path.endswith(".py"):
+                self.modules[name] = path
         #: the content of the script and of each module, by file name
         self.sources = {
             relative_name(path, job_directory): Path(path).read_bytes()

@@ -39,7 +39,8 @@ _SENTINELS = {
 """Objects that dataclasses compare by identity, such as ``MISSING``, by ``id``."""
 
 _LOCK_FACTORIES: dict[type, Any] = {
-    type(make()): make for make in (threading.Lock, threading.RLock)
+    type(threading.Lock()): threading.Lock,
+    type(threading.RLock()): threading.RLock,
 }
 
 
@@ -120,20 +121,17 @@ class _Pickler(pickle.Pickler):
             return _LOCK_FACTORIES[type(value)], ()  # each process has its own
         if id(value) in _SENTINELS:
             return getattr, (dataclasses, _SENTINELS[id(value)])
-        is_function = type(value) is FunctionType
-        if not is_function and not isinstance(value, type):
-            return NotImplemented
-        has_name = loaded(value.__module__, value.__qualname__) is value
-        if has_name and is_importable(value.__module__):
-            if not is_function or value.__module__ != "__main__" or value.__closure__:
-                return NotImplemented
-            return by_value.function_of_script, (
-                value.__qualname__,
-                value.__code__,
-                value.__defaults__,
-                value.__kwdefaults__,
-            )
-        return _reduce_function(value) if is_function else _reduce_class(value)
+        if type(value) is FunctionType:
+            return _reduce_function(value)
+        if isinstance(value, type) and not _can_import(value):
+            return _reduce_class(value)
+        return NotImplemented
+
+
+def _can_import(definition: FunctionType | type) -> bool:
+    """Whether another process can find a function or class by its name."""
+    module = definition.__module__
+    return loaded(module, definition.__qualname__) is definition and is_importable(module)
 
 
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
@@ -156,7 +154,17 @@ def _source_of(file: str) -> str | bytes:
     return "".join(linecache.getlines(file)).encode()
 
 
-def _reduce_function(function: FunctionType) -> tuple[Any, ...]:
+def _reduce_function(function: FunctionType) -> Any:
+    """Reduce *function* for pickle; return ``NotImplemented`` if its name is enough."""
+    if not _can_import(function):
+        return _reduce_function_by_value(function)
+    if function.__module__ != "__main__" or function.__closure__:
+        return NotImplemented
+    defaults = function.__defaults__, function.__kwdefaults__
+    return by_value.function_of_script, (function.__qualname__, function.__code__, *defaults)
+
+
+def _reduce_function_by_value(function: FunctionType) -> tuple[Any, ...]:
     module = sys.modules.get(function.__module__)
     is_in_module = function.__globals__ is getattr(module, "__dict__", None)
     variables: dict[str, Any] = {}

@@ -36,13 +36,14 @@ def write(function: Any, initializer: Any, slot: str) -> None:
 
 def _package_variables(packages: set[str]) -> dict[str, bytes]:
     """Hash the public scalar variables of installed *packages*, which include their settings."""
-    return {
-        f"{module_name}{PACKAGE_SEPARATOR}{name}": digest(text_of(value))
-        for module_name, module in list(sys.modules.items())
-        if module_name.partition(".")[0] in packages and not is_users(module_name)
-        for name, value in list(vars(module).items())
-        if name[0] != "_" and type(value) in _PLAIN_TYPES
-    }
+    keys = {}
+    for module_name, module in list(sys.modules.items()):
+        if module_name.partition(".")[0] not in packages or is_users(module_name):
+            continue
+        for name, value in list(vars(module).items()):
+            if not name.startswith("_") and type(value) in _PLAIN_TYPES:
+                keys[f"{module_name}{PACKAGE_SEPARATOR}{name}"] = digest(text_of(value))
+    return keys
 
 
 def settings() -> dict[str, bytes]:

@@ -59,8 +59,8 @@ class Trial:
             error = there.output.exceptions.get(number)
             if self.was_cut_short and not error:
                 continue
-            result_here = _result_or_error(self.output, number)
-            if _is_same_value(result_here, _result_or_error(there.output, number)):
+            result_here = self.output.result_or_error(number)
+            if _is_same_value(result_here, there.output.result_or_error(number)):
                 continue
             if isinstance(error, EncodeError):
                 return str(error)
@@ -74,8 +74,8 @@ class Trial:
         return None
 
     def _differing_surroundings(self, there: Trial) -> list[str]:
-        keys = there.surroundings
-        return [name for name, key in self.surroundings.items() if keys.get(name, key) != key]
+        keys, keys_there = self.surroundings, there.surroundings
+        return [name for name in keys if name in keys_there and keys[name] != keys_there[name]]
 
     def differing_package_settings(self, there: Trial) -> list[tuple[str, str]]:
         """Return ``(module, name)`` for each variable of an installed package that differs."""
@@ -105,14 +105,8 @@ def _is_same_value(first: Any, second: Any) -> bool:
         return False
 
 
-def _result_or_error(output: JobOutput, number: int) -> Any:
-    """Return a call's result, or the ``repr`` of the exception that it raised."""
-    error = output.exceptions.get(number)
-    return output.results[number] if error is None else repr(error)
-
-
 def _result_text(output: JobOutput, number: int) -> str:
-    value = _result_or_error(output, number)
+    value = output.result_or_error(number)
     try:
         return excerpt(value if number in output.exceptions else repr(value))
     except Exception:  # noqa: BLE001  # the user's __repr__ failed, or an int is too long to print
@@ -139,21 +133,22 @@ class Trials:
         self._unpack = unpack
         self._stop_if_asked = stop_if_asked
 
-    def run(self, archive: Bundle, job_input: bytes, state_folder: str = "") -> Trial:
+    def run(self, archive: Bundle, job_input: bytes, state_folder: str | None = None) -> Trial:
         """Run one job with this *archive* and input, and wait for it.
 
         If the job directory's *state_folder* is given, the job is a fork of the program.  Otherwise
         it runs in the sandbox.
         """
         settings = self._settings
+        is_fork = state_folder is not None
         # A fork inherits all of the program's memory, so it gets no limit.
-        memory = math.inf if state_folder else settings.memory
-        preload = () if state_folder else ("pyboinc.executor.trial_sandbox",)
+        memory = math.inf if is_fork else settings.memory
+        preload = () if is_fork else ("pyboinc.executor.trial_sandbox",)
         with tempfile.TemporaryDirectory(
             prefix="pyboinc-try-", ignore_cleanup_errors=True
         ) as folder:
             path = Path(state_folder or folder, "bundles", f"{archive.digest}.zip")
-            if not state_folder:
+            if not is_fork:
                 path.parent.mkdir()
                 path.write_bytes(archive.data)
             worker = Worker(choose_isolation(settings.isolation), preload)

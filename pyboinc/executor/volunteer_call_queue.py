@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 from pathlib import Path
@@ -37,7 +37,7 @@ from pyboinc.slave.files_left import STAYS_THERE
 from pyboinc.worker.own_files import FOLDER
 from pyboinc.worker.processes import LINUX
 
-_MIN_TRIAL_SECONDS = 2.0
+_SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
 
 _MAX_CALLS_TRIED = 32
@@ -67,7 +67,7 @@ class VolunteerCallQueue(CallQueue):
         self._archives: list[tuple[int, Bundle]] = []
         self._refusal: ConfigurationError | None = None
 
-    def prepare_archive(self, calls: Iterable[Any]) -> Bundle:
+    def prepare_archive(self, calls: Sequence[Any]) -> Bundle:
         """Return an archive for *calls*, including the large values they share with other calls.
 
         Raises ``ConfigurationError`` if the function fails its trial.
@@ -79,12 +79,11 @@ class VolunteerCallQueue(CallQueue):
         for archived_names, archive in self._archives:
             if archived_names == name_count and needed.keys() <= archive.parts:
                 return archive
-        useful = self._shared_values(chain(self.waiting, self.new_calls), MAX_ARCHIVE_BYTES // 4)
-        shared_values = {name: value.data for name, value in (needed | useful).items()}
+        later_calls = chain(self.waiting, self.new_calls)
+        needed_later = self._shared_values(later_calls, MAX_ARCHIVE_BYTES // 4)
+        shared_values = {name: value.data for name, value in (needed | needed_later).items()}
         try:
-            archive = self._reuse_archive(needed) or self._pack_and_try(
-                shared_values, next(iter(calls))
-            )
+            archive = self._reuse_archive(needed) or self._pack_and_try(shared_values, calls[0])
         except ConfigurationError as refusal:
             self._refusal = refusal
             raise
@@ -124,11 +123,10 @@ class VolunteerCallQueue(CallQueue):
         while difference and self._add_need(first_call, here, there):
             archive = self._pack(shared_values)
             there, difference = self._compare(archive, here, first_call)
-        sample_size = 0
-        if self._trials.are_timed:
-            sample_size = int(_MIN_TRIAL_SECONDS / max(here.seconds, 0.01))
-        if not difference and (sample := self._sample_calls(sample_size)):
-            _, difference = self._compare(archive, self._call_here(*sample), *sample)
+        if not difference and self._trials.are_timed:
+            sample = self._sample_calls(int(_SAMPLE_SECONDS / max(here.seconds, 0.01)))
+            if sample:
+                _, difference = self._compare(archive, self._call_here(*sample), *sample)
         if difference:
             raise ConfigurationError(f"nothing was sent to {self.function.computers}: {difference}")
         return replace(archive, notes=(*archive.notes, *self._notes(here, there)))
@@ -197,9 +195,9 @@ class VolunteerCallQueue(CallQueue):
             yield f"a call of {self.name}() takes long, so only its beginning was tried here"
         if any(record.printed != ("", "") for record in here.output.records):
             yield f"what {self.name}() prints on other computers is shown by: pyboinc output JOB"
-        yield from (
-            f"{self.name}() {line}" for line in there.stderr.splitlines() if STAYS_THERE in line
-        )
+        for line in there.stderr.splitlines():
+            if STAYS_THERE in line:
+                yield f"{self.name}() {line}"
         if names := sorted(name for _, name in self.function.unsent_variables):
             variables = shorten_list(names, _MAX_NAMES_SHOWN)
             yield (
@@ -231,8 +229,8 @@ class VolunteerCallQueue(CallQueue):
         named_files = {self._file_name(path) for path in first_call.files}
         files_named_once = {self._file_name(path) for path in first_call.files if uses[path] == 1}
         return Needs(
-            {name: key for name, key in reads.items() if name not in files_named_once},
-            self._included_files(),
+            reads={name: key for name, key in reads.items() if name not in files_named_once},
+            included_files=self._included_files(),
             output_folders=self._output_folders(here),
             sends_named_files=not named_files.isdisjoint(reads),
             sends_arguments=ARGUMENTS in reads,
@@ -275,18 +273,21 @@ class VolunteerCallQueue(CallQueue):
         if self._needs.sends_named_files:
             named_files = {self._file_name(path) for call in calls for path in call.files}
             names |= named_files - reads.keys()
-        paths = {name: Path(self._job_directory, name) for name in names}
-        return {
-            FILE_PREFIX + relative_name(str(path), self._job_directory): path.read_bytes()
-            for name, path in paths.items()
-            if path.is_file()
-            and not reason_not_to_send(name, path, RequestedBy.PATTERN | RequestedBy.TEXT)
-        }
+        requested_by = RequestedBy.PATTERN | RequestedBy.TEXT
+        attachments = {}
+        for name in names:
+            path = Path(self._job_directory, name)
+            if path.is_file() and not reason_not_to_send(name, path, requested_by):
+                portable_name = relative_name(str(path), self._job_directory)
+                attachments[FILE_PREFIX + portable_name] = path.read_bytes()
+        return attachments
 
     def input_size(self, call: Any) -> int:
         """Estimate how many bytes *call* adds to the input of its job, including its files."""
-        files = call.files if self._needs.sends_named_files else ()
-        return super().input_size(call) + sum(map(os.path.getsize, filter(os.path.isfile, files)))
+        size = super().input_size(call)
+        if self._needs.sends_named_files:
+            size += sum(os.path.getsize(path) for path in call.files if os.path.isfile(path))
+        return size
 
     def encode_input(self, calls: list[Any], archive: Bundle) -> bytes:
         """Return the input of a job with these *calls*; raises :class:`EncodeError`."""

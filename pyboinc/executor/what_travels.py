@@ -18,13 +18,13 @@ _MAX_CHARACTERS_SHOWN = 30
 """The longest value that is shown in full."""
 
 
-def summary(what: str, parts: Mapping[str, Iterable[str]]) -> str:
-    """Return the headline *what*, followed by the items of *parts* under their headings."""
-    lines = [f"{what}, where others can read it:"]
-    for kind, items in parts.items():
+def summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
+    """Return the *headline*, followed by the items of *sections* under their headings."""
+    lines = [f"{headline}, where others can read it:"]
+    for title, items in sections.items():
         # A line may only end between two items.
         if text := ", ".join(item.replace(" ", _NO_BREAK) for item in items):
-            heading, indent = f"  {kind}".ljust(_INDENT), " " * _INDENT
+            heading, indent = f"  {title}".ljust(_INDENT), " " * _INDENT
             lines += textwrap.wrap(
                 text, _LINE_WIDTH, initial_indent=heading, subsequent_indent=indent
             )
@@ -38,11 +38,14 @@ def files(contents: Mapping[str, bytes]) -> list[str]:
 
 def variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
     """Return each variable's name, with its value or a short description."""
-    return [
-        f"{name if module == '__main__' else f'{module}.{name}'}{_describe_value(value)}"
-        for (module, name), value in sorted(values.items(), key=lambda item: item[0])
-        if not isinstance(value, ModuleType) and getattr(value, "__name__", "") != name
-    ]
+    descriptions = []
+    for module, name in sorted(values):
+        value = values[module, name]
+        if isinstance(value, ModuleType) or getattr(value, "__name__", "") == name:
+            continue  # code is listed with the files
+        full_name = name if module == "__main__" else f"{module}.{name}"
+        descriptions.append(full_name + _describe_value(value))
+    return descriptions
 
 
 def _describe_value(value: Any) -> str:
@@ -54,8 +57,10 @@ def _describe_value(value: Any) -> str:
         return f" = {value!r}" if is_short else f" (text, {len(value):,} letters)"
     if hasattr(value, "columns") and hasattr(value, "index"):  # a table
         return f" ({len(value):,} rows: {_shorten(value.columns)})"
-    if isinstance(shape := getattr(value, "shape", None), tuple) and hasattr(value, "dtype"):
-        return f" ({' x '.join(map(str, shape)) or 1} {value.dtype})"
+    shape = getattr(value, "shape", None)
+    if isinstance(shape, tuple) and hasattr(value, "dtype"):  # an array
+        dimensions = " x ".join(map(str, shape)) or "1"
+        return f" ({dimensions} {value.dtype})"
     if isinstance(value, Mapping):
         return f" ({_shorten(value)})"
     if isinstance(value, Sequence | Collection):
