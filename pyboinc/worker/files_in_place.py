@@ -91,9 +91,9 @@ class FilesInPlace:
         ]
         if any(self._is_outdated(step, is_earlier) for step in steps):
             return False
-        for change, _, _ in steps:
-            if change.kind == REMOVED:
-                disk.remove_tree(Path(self._path(change)))
+        for step in steps:
+            if step.change.kind == REMOVED:
+                disk.remove_tree(Path(self._path(step.change)))
         self._append_to_record(job, steps)
         for step in steps:
             path = self._path(step.change)
@@ -101,11 +101,14 @@ class FilesInPlace:
                 start = _apply(path, step.change, step.bytes_done)
             if start != step.start:  # the program itself appended to the file just now
                 self._append_to_record(job, [step._replace(start=start)])
-        for change, _, _ in reversed(steps):
-            is_restricted = change.kind == FOLDER and ~change.mode & stat.S_IRWXU
-            if is_restricted:  # restrict permissions last, after the folder's files are written
-                os.chmod(self._path(change), change.mode)
+        for step in reversed(steps):
+            self._restrict_folder(step.change)
         return True
+
+    def _restrict_folder(self, change: Change) -> None:
+        """Take away the owner's permissions as the job did, once the folder's files are written."""
+        if change.kind == FOLDER and (change.mode & stat.S_IRWXU) != stat.S_IRWXU:
+            os.chmod(self._path(change), change.mode)
 
     def _path(self, change: Change) -> str:
         return f"{self._folders[change.folder]}/{change.name}"
@@ -129,10 +132,10 @@ class FilesInPlace:
     def _plan_step(self, job: str, change: Change) -> _Step:
         """Find the offset for *change*, and how much of it was appended before a kill."""
         path = self._path(change)
-        if change.kind != FILE or change.start == WHOLE or not os.path.isfile(path):
+        if not _is_append(change) or not os.path.isfile(path):
             return _Step(change, start=0, bytes_done=0)
         size = os.path.getsize(path)
-        missing_job, start = self._first_missing_part.get(_file_key(change), ("", 0))
+        missing_job, start = self._first_missing_part.get(_file_key(change), (None, 0))
         if missing_job == job and start < size:
             with open(path, "rb") as file, _open_content(change.content) as part:
                 file.seek(start)
@@ -170,7 +173,7 @@ class FilesInPlace:
         with disk.wrap_os_errors("write", self._record), open(self._record, "a") as file:
             disk.crash_point("append", self._record)
             file.write("".join(lines))
-            if any(change.kind == FILE and change.start != WHOLE for change, _, _ in steps):
+            if any(_is_append(step.change) for step in steps):
                 # If a power cut lost the line but kept the part, it would be appended twice.
                 file.flush()
                 os.fsync(file.fileno())
@@ -185,6 +188,10 @@ class FilesInPlace:
         parts.pop(job, None)  # so that it becomes the last one
         parts[job] = _Part(start, length, fingerprint)
         self._first_missing_part.pop(key, None)
+
+
+def _is_append(change: Change) -> bool:
+    return change.kind == FILE and change.start != WHOLE
 
 
 def _remove_content_file(change: Change) -> None:
@@ -214,7 +221,8 @@ def _expected_part(change: Change, path: str) -> tuple[int, str]:
     if isinstance(change.content, str):
         length = WHOLE if change.start == WHOLE else os.path.getsize(change.content)
         return length, _fingerprint(change.content, 0, length)
-    return WHOLE if change.start == WHOLE else len(change.content), _digest(change.content)
+    length = WHOLE if change.start == WHOLE else len(change.content)
+    return length, _digest(change.content)
 
 
 def _fingerprint(path: str, start: int, length: int) -> str:
@@ -231,11 +239,10 @@ def _fingerprint(path: str, start: int, length: int) -> str:
         return "folder"
     if not length or (length == WHOLE and status.st_size > MAX_INLINE_BYTES):
         return f"{status.st_size} {status.st_mtime_ns}"
+    bytes_to_hash = MAX_INLINE_BYTES if length == WHOLE else min(length, MAX_INLINE_BYTES)
     with open(path, "rb") as file:
         file.seek(start)
-        return _digest(
-            file.read(MAX_INLINE_BYTES if length == WHOLE else min(length, MAX_INLINE_BYTES))
-        )
+        return _digest(file.read(bytes_to_hash))
 
 
 def _digest(data: bytes) -> str:
@@ -249,7 +256,7 @@ def _apply(path: str, change: Change, bytes_done: int) -> int:
     """
     disk.crash_point("put in place", path)
     os.makedirs(os.path.dirname(path), exist_ok=True)
-    if change.kind == FILE and change.start != WHOLE:
+    if _is_append(change):
         return _append(path, change, bytes_done)
     if change.kind == FOLDER:
         if not os.path.isdir(path):

@@ -33,7 +33,7 @@ from pyboinc.worker.processes import LIFELINE
 from pyboinc.worker.read_recorder import ReadRecorder
 from pyboinc.worker.run_request import RunRequest
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from types import ModuleType
@@ -168,10 +168,11 @@ class _ForkingStarter:
     def _hide_shadowing_modules(self, program: Program) -> None:
         """Remove preloaded modules that would shadow the user's modules of the same name."""
         shadowing = [name for name in self._preloaded if name.partition(".")[0] in program.specs]
-        removed = {name: sys.modules.pop(name, None) for name in shadowing}
-        self._hidden_modules = {
-            name: module for name, module in removed.items() if module is not None
-        }
+        self._hidden_modules = {}
+        for name in shadowing:
+            module = sys.modules.pop(name, None)
+            if module is not None:
+                self._hidden_modules[name] = module
 
 
 def _begin_instance(program: Program, slot: str, max_output: int) -> None:

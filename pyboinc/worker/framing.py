@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import marshal
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from typing import Any
 

@@ -32,8 +32,8 @@ def list_open_files(*modes: int) -> Iterator[OpenFile]:
     """
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         try:
-            has_mode = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE in modes
-            if descriptor > 2 and has_mode and stat.S_ISREG(os.fstat(descriptor).st_mode):
+            mode = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE
+            if descriptor > 2 and mode in modes and stat.S_ISREG(os.fstat(descriptor).st_mode):
                 path = os.readlink(f"/proc/self/fd/{descriptor}")
                 if "/.pyboinc/" not in path:
                     yield OpenFile(descriptor, path)

@@ -13,7 +13,7 @@ import re
 import stat
 import struct
 from collections.abc import Iterable
-from functools import cache, partial
+from functools import cache
 from typing import Any, NamedTuple
 
 # Flags of mount(2) and unshare(2), from Linux's mount.h and sched.h.
@@ -52,8 +52,10 @@ def enter_namespace() -> None:
     Raises ``OSError`` if the system does not allow it.
     """
     user, group = os.geteuid(), os.getegid()
-    _call_c_function("unshare", _CLONE_NEWNS | (_CLONE_NEWUSER if user else 0))
-    if user:  # not root: map our own IDs into the new user namespace
+    if user == 0:  # root
+        _call_c_function("unshare", _CLONE_NEWNS)
+    else:  # also enter a user namespace, and map our own IDs into it
+        _call_c_function("unshare", _CLONE_NEWNS | _CLONE_NEWUSER)
         users, groups = f"{user} {user} 1", f"{group} {group} 1"
         for name, text in (("setgroups", "deny"), ("uid_map", users), ("gid_map", groups)):
             with open(f"/proc/self/{name}", "w", encoding="ascii") as file:
@@ -98,11 +100,18 @@ def _mount_overlay(overlay: Overlay, shared: list[str]) -> None:
     _mount("overlay", path, 0, "overlay", layers)
     for name in ("", "/incompat", "/incompat/volatile", "/incompat/volatile/dirty"):
         os.chmod(f"{work}/work{name}", 0o700)  # or the user could not copy or remove them
-    last_mounted = "//"
-    for inner in sorted(left_uncovered, key=lambda name: name.split("/")):
-        if inner.startswith(f"{path}/") and not inner.startswith(f"{last_mounted}/"):
-            _mount(real + inner.removeprefix(path), inner, _MS_BIND | _MS_REC)
-            last_mounted = inner
+    _uncover(overlay, left_uncovered)
+
+
+def _uncover(overlay: Overlay, paths: Iterable[str]) -> None:
+    """Mount the real files at those *paths* that lie inside *overlay*."""
+    inner_paths = [path for path in paths if path.startswith(f"{overlay.path}/")]
+    last_mounted = None
+    for path in sorted(inner_paths, key=lambda path: path.split("/")):
+        if last_mounted and path.startswith(f"{last_mounted}/"):
+            continue  # it came with its parent
+        _mount(overlay.real + path.removeprefix(overlay.path), path, _MS_BIND | _MS_REC)
+        last_mounted = path
 
 
 def visible_path(path: str) -> str:
@@ -152,14 +161,18 @@ def _folders_of_others(path: str) -> list[str]:
 def _mount_points() -> list[str]:
     with open("/proc/self/mountinfo", "rb") as file:
         points = [line.split()[4] for line in file]
-    return [  # decode octal escapes, such as \040 for a space
-        os.fsdecode(re.sub(rb"\\(\d{3})", lambda code: bytes([int(code[1], 8)]), point))
-        for point in points
-    ]
+    return [os.fsdecode(_decode_octal_escapes(point)) for point in points]
 
 
-_libc = cache(partial(ctypes.CDLL, None, use_errno=True))
-"""The C library, loaded once for a process and its children."""
+def _decode_octal_escapes(text: bytes) -> bytes:
+    r"""Decode escapes such as ``\040``, which stands for a space."""
+    return re.sub(rb"\\(\d{3})", lambda match: bytes([int(match[1], 8)]), text)
+
+
+@cache
+def _libc() -> ctypes.CDLL:
+    """Return the C library, loaded once for a process and its children."""
+    return ctypes.CDLL(None, use_errno=True)
 
 
 def _call_c_function(name: str, *arguments: Any) -> None:

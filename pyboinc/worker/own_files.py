@@ -68,8 +68,9 @@ class Change(NamedTuple):
 
     def content_or_digest(self) -> bytes | str:
         """Return the content, or, if it is stored in a file, the digest in that file's name."""
-        is_in_file = self.kind == FILE and isinstance(self.content, str)
-        return os.path.basename(str(self.content)).partition("-")[0] if is_in_file else self.content
+        if self.kind == FILE and isinstance(self.content, str):
+            return os.path.basename(self.content).partition("-")[0]
+        return self.content
 
 
 class _Paths(NamedTuple):
@@ -95,11 +96,12 @@ def isolate_folders(folders: Iterable[str], shared: Iterable[str], scratch: str)
     child = os.fork()
     if child == 0:  # try it in a child first: a failed setup can't be undone
         try:
-            OwnFiles(folders, shared, scratch, watcher).check()
+            OwnFiles(folders, shared, scratch, watcher).check_kernel()
             os._exit(0)
         finally:
             os._exit(1)
-    if os.waitpid(child, 0)[1]:
+    _, status = os.waitpid(child, 0)
+    if status != 0:
         return None
     return OwnFiles(folders, shared, scratch, watcher)
 
@@ -123,7 +125,7 @@ class OwnFiles:
         if not self._overlays:
             raise FileNotFoundError
 
-    def check(self) -> None:
+    def check_kernel(self) -> None:
         """Raise an error if the kernel marks every new folder as opaque (before Linux 5.15)."""
         self.begin()
         self._watcher.end()
@@ -183,9 +185,10 @@ class OwnFiles:
             elif kind == stat.S_IFLNK:
                 yield Change(LINK, overlay.number, name, content=target)
             elif kind == stat.S_IFDIR:
-                if is_new := overlays.is_opaque(own):
+                was_recreated = overlays.is_opaque(own)
+                if was_recreated:
                     yield Change(REMOVED, overlay.number, name)
-                if is_new or mode != _mode(real):
+                if was_recreated or mode != _mode(real):
                     yield Change(FOLDER, overlay.number, name, mode)
                 _add_permissions(own, mode, stat.S_IRWXU)
                 yield from self._changes_in(overlay, f"{name}/")
@@ -209,7 +212,9 @@ class OwnFiles:
             return WHOLE, ""
         if was_observed:
             return start, ""
-        return WHOLE if os.path.getsize(own) == start else start, prefix_digest
+        if os.path.getsize(own) == start:  # rewritten with identical content
+            return WHOLE, prefix_digest
+        return start, prefix_digest
 
     def _content(self, own: str, start: int, end: int) -> bytes | str:
         """Return the file's bytes from *start* on; if they are too many, a path to them."""
@@ -269,9 +274,12 @@ class OwnFiles:
     def _on_open(self, path: Any, _: Any, flags: int) -> None:
         """Share a file opened for in-place changes; record the size of one opened to append."""
         writes = flags & (os.O_WRONLY | os.O_RDWR)
-        if not (writes or self._has_locked) or flags & os.O_EXCL or isinstance(path, int):
+        if not writes and not self._has_locked:
             return
-        if (paths := self._resolve(path)) is None:
+        if flags & os.O_EXCL or isinstance(path, int):  # a new file, or a descriptor
+            return
+        paths = self._resolve(path)
+        if paths is None:
             return
         is_own, exists = os.path.lexists(paths.own), os.path.lexists(paths.real)
         if self._has_locked:
@@ -279,8 +287,8 @@ class OwnFiles:
             if not is_own and (exists or writes):
                 _share(paths)
             return
-        truncates_or_appends = flags & (os.O_TRUNC | os.O_APPEND)
-        if exists and not is_own and not (truncates_or_appends and overlays.can_copy(paths.real)):
+        is_in_place = not flags & (os.O_TRUNC | os.O_APPEND)
+        if exists and not is_own and (is_in_place or not overlays.can_copy(paths.real)):
             _share(paths)
         elif flags & os.O_APPEND and not (exists and is_own):
             self._note_append(paths.visible, exists)
@@ -297,7 +305,9 @@ class OwnFiles:
         path = os.fsdecode(arguments[-1])
         if path.startswith("file:"):
             path = unquote(path.removeprefix("file:").partition("?")[0])
-        paths = self._resolve(path) if path not in ("", ":memory:") else None
+        if path in ("", ":memory:"):
+            return
+        paths = self._resolve(path)
         if paths and not os.path.lexists(paths.own):
             _share(paths)
 
@@ -338,13 +348,13 @@ def _share(paths: _Paths) -> None:
     os.symlink(paths.real, paths.visible)
 
 
-def _mode(path: str) -> int:
-    return stat.S_IMODE(os.lstat(path).st_mode) if os.path.lexists(path) else -1
+def _mode(path: str) -> int | None:
+    return stat.S_IMODE(os.lstat(path).st_mode) if os.path.lexists(path) else None
 
 
 def _add_permissions(path: str, mode: int, needed: int) -> None:
     """Add the *needed* permissions to *path*; a call may have removed them."""
-    if ~mode & needed:
+    if (mode & needed) != needed:
         os.chmod(path, mode | needed)
 
 

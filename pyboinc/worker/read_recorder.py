@@ -23,7 +23,7 @@ from hashlib import blake2b
 from pyboinc import slave
 from pyboinc.app.content_key import content_key
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Any

@@ -11,7 +11,7 @@ import os
 
 from pyboinc.worker.framing import Receiver
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from socket import socket
     from typing import Any

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sys
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
@@ -65,8 +65,9 @@ def _parts_of(value: Any) -> dict[Any, Any]:
     if _is_instance(value, "pandas", "Series"):
         return {0: value.to_numpy()}
     if _is_numpy(value):
-        indexes = sys.modules["numpy"].ndindex(value.shape) if value.dtype.kind == "O" else ()
-        return {key: value[key] for key in value.dtype.names or indexes}
+        if value.dtype.kind == "O":  # an array of Python objects
+            return {index: value[index] for index in sys.modules["numpy"].ndindex(value.shape)}
+        return {field: value[field] for field in value.dtype.names or ()}
     return _attributes_of(value)
 
 
@@ -123,45 +124,77 @@ def _changer_for(value: Any) -> Callable[[Any, int], Any] | None:
 def _has_other_values(value: Any) -> bool:
     """Whether *value* can be changed; an empty array or a one-member enum, for example, can't."""
     if _is_numpy(value):
-        return bool(value.size) and value.dtype.kind in "biufcSUmM"
+        return bool(value.size) and value.dtype.kind in "biufcSUmM"  # numbers, text and times
     if hasattr(type(value), "__members__"):
         return len(type(value).__members__) > 1
     return True
 
 
+def _cycle(position: int, count: int, step: int) -> int:
+    """Return another of *count* positions on a circle; no *step* leads back to *position*."""
+    return (position + 1 + step % (count - 1)) % count
+
+
+def _other_letter(code: int, step: int) -> int:
+    """Return the code of a lowercase letter that differs from the character *code*."""
+    return ord("a") + _cycle(code - ord("a"), 26, step)
+
+
 def _other_member(value: Any, step: int) -> Any:
     members: list[Any] = list(type(value).__members__.values())
-    return members[(members.index(value) + 1 + step % (len(members) - 1)) % len(members)]
+    return members[_cycle(members.index(value), len(members), step)]
+
+
+def _is_finite(value: float) -> bool:
+    return abs(value) < float("inf")  # false for NaN too
 
 
 def _other_float(value: float, step: int) -> float:
     """Scale *value* up by roughly 1 to 97 %, or down if that would overflow."""
-    if value - value != 0 or value == 0:  # infinite, NaN or zero: nothing to scale
+    if value == 0 or not _is_finite(value):  # nothing to scale
         return step / 8
-    other = value * (1 + 0.01 * (1 + step % 97) + 1e-7 * step)
-    return other if other - other == 0 else value / (2 + step)
+    percent = 1 + step % 97
+    scaled = value * (1 + 0.01 * percent + 1e-7 * step)  # the last term makes each step unique
+    return scaled if _is_finite(scaled) else value / (2 + step)
+
+
+def _other_bool(value: bool, _step: int) -> bool:
+    return not value
+
+
+def _other_rational(value: Any, step: int) -> Any:
+    return value + step
+
+
+def _other_complex(value: complex, step: int) -> complex:
+    return complex(_other_float(value.real, step), value.imag)
+
+
+def _other_decimal(value: Any, step: int) -> Any:
+    return type(value)(step) if value.is_qnan() else value + step
 
 
 def _other_text(value: str, step: int) -> str:
     """Replace one character: a digit by another digit, anything else by a letter."""
     if not value:
         return "x" * (1 + step % 9)
-    index = step % len(value)
-    letter = chr(ord("a") + (ord(value[index]) - ord("a") + 1 + step // len(value) % 25) % 26)
+    step, index = divmod(step, len(value))
     if value[index].isdigit():
-        letter = str((int(value[index]) + 1 + step // len(value) % 9) % 10)
-    return value[:index] + letter + value[index + 1 :]
+        character = str(_cycle(int(value[index]), 10, step))
+    else:
+        character = chr(_other_letter(ord(value[index]), step))
+    return value[:index] + character + value[index + 1 :]
 
 
 def _other_bytes(value: Any, step: int) -> Any:
     changed = bytearray(value or b"\0")
-    index = step % len(changed)
-    changed[index] ^= 1 + step // len(changed) % 255
+    step, index = divmod(step, len(changed))
+    changed[index] ^= 1 + step % 255
     return type(value)(changed)
 
 
 def _other_time(value: Any, step: int) -> Any:
-    from datetime import timedelta
+    from datetime import timedelta  # imported late: few jobs need it
 
     delta = timedelta(days=1 + step % 365)
     try:
@@ -181,27 +214,31 @@ def _other_array(value: Any, step: int) -> Any:
         flat[index] = flat[index] * 1.25 + step if abs(flat[index]) < 1e30 else step
     elif kind in "SU":
         raw = flat[index : index + 1].view("u1" if kind == "S" else "u4")
-        raw[0] = ord("a") + (int(raw[0]) - ord("a") + 1 + step % 25) % 26
-    else:
+        raw[0] = _other_letter(int(raw[0]), step)
+    else:  # an integer or a time: flip some low bits
         raw = flat[index : index + 1].view(f"u{flat.dtype.itemsize}")
         raw[0] ^= 1 + step % 127
     return flat.reshape(value.shape)
 
 
+def _other_numpy_scalar(value: Any, step: int) -> Any:
+    return _other_array(value.reshape(1), step)[0]
+
+
 _CHANGERS: dict[str, Callable[[Any, int], Any]] = {
     "enum.Enum": _other_member,
-    "builtins.bool": lambda value, step: not value,
-    "builtins.int": lambda value, step: value + step,
+    "builtins.bool": _other_bool,
+    "builtins.int": _other_rational,
     "builtins.float": _other_float,
-    "builtins.complex": lambda value, step: complex(_other_float(value.real, step), value.imag),
+    "builtins.complex": _other_complex,
     "builtins.str": _other_text,
     "builtins.bytes": _other_bytes,
     "builtins.bytearray": _other_bytes,
-    "decimal.Decimal": lambda value, step: value + step if value == value else type(value)(step),
-    "fractions.Fraction": lambda value, step: value + step,
+    "decimal.Decimal": _other_decimal,
+    "fractions.Fraction": _other_rational,
     "datetime.date": _other_time,
     "datetime.timedelta": _other_time,
     "numpy.ndarray": _other_array,
-    "numpy.generic": lambda value, step: _other_array(value.reshape(1), step)[0],
+    "numpy.generic": _other_numpy_scalar,
 }
 """The function that changes a leaf, by class name; the first match in the MRO is used."""
