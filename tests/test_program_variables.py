@@ -454,7 +454,7 @@ def test_numbers_drawn_before_make_calls(tmp_path: Path) -> None:
     for _ in range(2):
         again = study.run()
         assert (again.code, again.stdout) == (0, first.stdout), again
-        assert "are those of the recorded calls again" in again.stderr
+        assert "were set back to what the calls were made with" in again.stderr
         assert "other values to large; these are not what the calls were made with" in again.stderr
 
 

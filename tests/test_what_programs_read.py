@@ -6,6 +6,8 @@ Each program is run, one thing is changed, and it is run again.
 from __future__ import annotations
 
 import os
+import random
+import shutil
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -235,3 +237,113 @@ def test_a_file_read_by_a_package_for_itself(tmp_path: Path) -> None:
         (place / ".settled").write_text(text)
         answers.add(place.run(environ={"PYTHONPATH": path, "SETTLED": text}).stdout)
     assert len(answers) == 1 and answers != {""}, answers
+
+
+def install(site: Path, version: str, factor: int) -> None:
+    """Install the package ``pendulum`` as pip does, in the place of any other version."""
+    shutil.rmtree(site, ignore_errors=True)
+    write("pendulum/__init__.py", "from pendulum.constants import FACTOR\n")(site)
+    write("pendulum/constants.py", f"FACTOR = {factor}\n")(site)
+    record = f"pendulum/__init__.py,,\n../bin/swing,{random.random()},\n"
+    write(f"swinging_things-{version}.dist-info/RECORD", record)(site)
+
+
+def test_an_upgraded_package_of_the_master(tmp_path: Path) -> None:
+    """Also if only make_calls imports it; to install the same version again is no change."""
+    site = tmp_path / "site-packages"
+    program = PROGRAM.format(numbers="range(__import__('pendulum').FACTOR)")
+    place = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
+    runs = []
+    for version, factor in (("1.0", 2), ("1.0", 2), ("2.0", 3)):
+        install(site, version, factor)
+        runs.append(place.run(environ={"PYTHONPATH": str(site)}))
+    assert [run.stdout for run in runs] == ["0 1\n", "0 1\n", "0 1 4\n"]
+    assert "made before" not in runs[1].stderr
+    assert "the package pendulum is 2.0, and was 1.0: 2 of 3 calls" in runs[2].stderr
+
+
+def test_an_upgraded_package_of_the_slave(tmp_path: Path) -> None:
+    """On this computer it is a changed slave: results of both versions are not mixed unasked."""
+    site = tmp_path / "site-packages"
+    slave = "from pendulum import FACTOR" + SQUARE.replace("** 2", "* FACTOR")
+    files = {"app_master.py": PROGRAM.format(numbers="range(3)"), "app_slave.py": slave}
+    place, environ = Place(tmp_path / "job", files), {"PYTHONPATH": str(site)}
+    install(site, "1.0", 2)
+    assert place.run(environ=environ).stdout == "0 2 4\n"
+    install(site, "2.0", 3)
+    asked = place.run(environ=environ)
+    assert asked.code == 4 and "from: the package pendulum is 2.0, and was 1.0" in asked.stderr
+    assert place.run("--accept-changes", environ=environ).stdout == "0 2 4\n"
+    assert place.run(environ=environ).stdout == "0 2 4\n"
+
+
+INBOX = """
+import os
+from pyboinc import pyboinc_call, pyboinc_master
+
+squares = []
+
+def make_calls():
+    for name in sorted(os.listdir("inbox")):
+        pyboinc_call("app_slave.py", [name, {given}])
+
+def handle_result(output, job):
+    squares.append(output)
+    if os.path.exists(f"inbox/{{job.input[0]}}"):
+        os.replace(f"inbox/{{job.input[0]}}", f"done/{{job.input[0]}}")
+
+os.makedirs("done", exist_ok=True)
+pyboinc_master(make_calls, handle_result)
+print(*sorted(squares))
+"""
+
+
+@pytest.mark.parametrize(
+    ("given", "number"),
+    [
+        ("int(open(f'inbox/{name}').read())", "pyboinc_get_input()[1]"),
+        ("os.path.abspath(f'inbox/{name}')", "int(open(pyboinc_get_input()[1]).read())"),
+    ],
+    ids=["read by the master", "read by the slave"],
+)
+def test_new_data_where_a_handler_has_moved_a_file(tmp_path: Path, given: str, number: str) -> None:
+    """The file that is there now is the user's, and not a change by the handler."""
+    slave = SQUARE.replace("pyboinc_get_input() **", f"{number} **")
+    place = Place(tmp_path, {"app_master.py": INBOX.format(given=given), "app_slave.py": slave})
+    write("inbox/a", "2")(place)
+    assert [place.run().stdout, place.run().stdout] == ["4\n", "4\n"]
+    write("inbox/a", "2")(place)  # as if it had been killed just before it moved the file
+    assert place.run().stdout == "4\n"
+    write("inbox/a", "3")(place)
+    asked = place.run()
+    assert asked.code == 4 and "inbox/a changed" in asked.stderr, asked
+    assert place.run("--fresh").stdout == "9\n"
+
+
+SKIPS_ROWS = """
+import sqlite3, sys
+from pyboinc import pyboinc_call, pyboinc_master
+
+table = sqlite3.connect("results.db", isolation_level=None)
+table.execute("create table if not exists squares (number primary key, square)")
+
+def make_calls():
+    done = {number for (number,) in table.execute("select number from squares")}
+    for number in sorted({*range(int(sys.argv[1]))} - done):
+        pyboinc_call("app_slave.py", number)
+
+def handle_result(output, job):
+    table.execute("insert or replace into squares values (?, ?)", (job.input, output))
+
+pyboinc_master(make_calls, handle_result)
+print(*table.execute("select sum(square) from squares").fetchone())
+"""
+
+
+def test_a_removed_database_of_results(tmp_path: Path) -> None:
+    """What it had is called for again, although the program has made an empty one meanwhile."""
+    place = Place(tmp_path, {"app_master.py": SKIPS_ROWS, "app_slave.py": SQUARE})
+    assert place.run("3").stdout == "5\n"
+    assert place.run("4", "--keep-results").stdout == "14\n"
+    (place / "results.db").unlink()
+    assert [place.run("4").stdout, place.run("4").stdout] == ["14\n", "14\n"]

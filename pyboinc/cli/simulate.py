@@ -128,8 +128,9 @@ class _SimulateCommand(click.Command):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         specific = (*PROGRAM_FLAGS, *BATCH_FLAGS)
+        options = [option for option in self.get_params(ctx) if isinstance(option, click.Option)]
         sections = {
-            "For both": [option for option in self.get_params(ctx) if option not in specific],
+            "For both": [option for option in options if option not in specific],
             "To test a program": PROGRAM_FLAGS,
             "To plan a batch": BATCH_FLAGS,
         }

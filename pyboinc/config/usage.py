@@ -48,7 +48,10 @@ def usage(program: str) -> str:
         if not setting.is_flag:
             text += f" Default: {setting.default_in_words}."
         first, *more = wrap(text, _WIDTH - _TEXT_COLUMN)
-        lines += [f"{flag:{_TEXT_COLUMN}}{first}", *(" " * _TEXT_COLUMN + line for line in more)]
+        lines += [
+            f"{flag:{_TEXT_COLUMN - 1}} {first}",
+            *(" " * _TEXT_COLUMN + line for line in more),
+        ]
     lines += [
         "",
         "pyboinc config shows what each setting is here; pyboinc --help, what else there is.",

@@ -61,6 +61,7 @@ class RunRecord:
     slaves: list[str] = field(default_factory=list)
     modules: list[str] = field(default_factory=list)  # local modules whose classes may be sent
     preload: list[str] = field(default_factory=list)  # modules to import ahead of a slave
+    packages: dict[str, str] = field(default_factory=dict)  # the versions that local slaves used
     replaced: dict[str, str] = field(default_factory=dict)  # maps an archive to its replacement
     accepted: list[list[str]] = field(default_factory=list)  # groups of equivalent archives
 

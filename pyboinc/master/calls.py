@@ -25,6 +25,7 @@ from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.compact import ProgramCalls
 from pyboinc.jobdir.spool_and_journal import SpooledCall
 from pyboinc.reuse.known_jobs import KnownJobs
+from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.slave_versions import Versions
 
 MODULES_OF_INPUTS = {
@@ -197,11 +198,18 @@ class Calls:
         """Return the bundles of slave programs only, without those of functions."""
         return list({bundle.slave: bundle for bundle in self._bundles_by_slave.values()}.values())
 
+    def local_packages(self) -> dict[str, str]:
+        """Return the versions of the packages that the slaves import, if they run locally."""
+        if self._directory.run_record.backend != "local":
+            return {}
+        return installed_versions(name for slave in self.slave_bundles() for name in slave.external)
+
     def record_slaves(self) -> None:
         """Save in the run record which slaves were called and which modules they use."""
         record = self._directory.run_record
         record.slaves = sorted({*record.slaves, *self.slaves})
         record.modules = sorted({*record.modules, *self.modules})
+        record.packages = self.local_packages() | record.packages
         record.preload = list(dict.fromkeys([*record.preload, *self.preload]))
         self._directory.save(record)
 

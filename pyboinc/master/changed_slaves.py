@@ -111,6 +111,7 @@ def _use_current_slaves(
             # Without *accept*, a real change gets this far only if no result can be lost.
             if accept or not changes or changes - own_changes:
                 versions.replace(archive, current)
+    directory.run_record.packages |= calls.local_packages()
 
 
 def _has_only_failures(directory: JobDirectory) -> bool:

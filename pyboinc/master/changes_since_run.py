@@ -18,6 +18,8 @@ from pyboinc.master.caller import program_arguments
 from pyboinc.master.files_to_include import is_safe_relative_path
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.origin import Origin, find_origin
+from pyboinc.reuse.package_versions import describe_upgrades, installed_versions
+from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.read_by_slaves import find_changed_reads
 from pyboinc.reuse.slave_versions import Versions
 
@@ -51,6 +53,8 @@ def find_slave_changes(directory: JobDirectory, phase: int | None = None) -> lis
             changes.add(f"{slave} is gone")
             continue
         bundle = pack(directory.path, name_now, record.include)
+        if record.packages:
+            changes.update(describe_upgrades(record.packages, installed_versions(bundle.external)))
         versions.add(bundle.digest, bundle.data)
         changes_by_phase = []
         compared_phases = sorted(phases) if phase is None else [phase]
@@ -114,7 +118,9 @@ def origin_of_program(
 ) -> Origin:
     """Return what the calls of *program* depend on now; *previous* is the origin of *edition*."""
     arguments = () if program is None else program_arguments()
-    existed_before = open_handler_log(directory, edition).changes_kept_by_user()
+    existed_before = open_handler_log(directory, edition).changes_kept_by_user(
+        PROGRAM_READS.new_databases
+    )
     return find_origin(directory.path, program, arguments, previous, existed_before)
 
 

@@ -177,9 +177,9 @@ class ProgramVariables:
         notes = []
         if values:
             notes.append(
-                f"this run gave other values to {', '.join(values)}; these are those of the "
-                "recorded calls again, but what the program has made of the others before is "
-                f"not: {advice}"
+                f"this run gave other values to {', '.join(values)}; these were set back to what "
+                "the calls were made with, as handlers get all results again. To avoid that, "
+                f"{advice}"
             )
         if mismatched:
             notes.append(

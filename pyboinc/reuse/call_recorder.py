@@ -333,5 +333,7 @@ def describe_change(name: str) -> str:
     if name == _WORKING_DIRECTORY:
         return f"{name.removeprefix('$ ')} is another one"
     if name.startswith(_VARIABLE_PREFIX):
+        if name[1:] == os_hooks.ALL_VARIABLES:
+            return "environment variables were added or removed"
         return f"the variable {name[1:]} was changed"
     return f"{name} was changed"

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from fnmatch import fnmatch
 from pathlib import Path
@@ -28,11 +28,12 @@ _MAX_LOG_BYTES = 256 << 20
 
 _FILES = "files"
 _REMOVED = "removed"
+_LEFT_ABSENT = "left absent"
 _VARIABLES = "variables"
 _CHANGED_BETWEEN_PHASES = "between phases"
 _PROGRAM_ENDED = "ended"
-_EVENT_KINDS = (_REMOVED, _CHANGED_BETWEEN_PHASES, _PROGRAM_ENDED)
-"""The kinds of log line that only mark an event."""
+_EVENT_KINDS = (_REMOVED, _LEFT_ABSENT, _CHANGED_BETWEEN_PHASES, _PROGRAM_ENDED)
+"""The kinds of log line that only mark an event; ``False`` as the value takes a mark back."""
 
 
 class HandlerLog:
@@ -62,7 +63,8 @@ class HandlerLog:
     def _load(self) -> None:
         for (kind, name), value in _read_log(self._path, self._edition).items():
             if kind in _EVENT_KINDS:
-                self._names_by_event[kind].add(name)
+                if value:
+                    self._names_by_event[kind].add(name)
                 continue
             if isinstance(value, list):  # the master was killed while it had the database open
                 key = self._current_key(kind, name)
@@ -72,11 +74,18 @@ class HandlerLog:
                 self.existed_before[name] = value
             else:
                 self._keys_when_read[kind, name] = value
+        # If a handler moved an input away and a file is there again, the user has put it there.
+        for name in self._names_by_event[_LEFT_ABSENT]:
+            if self.existed_before.get(name) and os.path.lexists(self._path_keys.path_of(name)):
+                del self.existed_before[name]
 
     def note_change(self, path: str) -> None:
         """Record that the program is about to create, change or remove the file *path*."""
         name = self._path_keys.name_of(path)
         self._unchanged_databases.pop(name, None)
+        if name in self._names_by_event[_LEFT_ABSENT]:
+            self._names_by_event[_LEFT_ABSENT].remove(name)
+            self._append(name, False, _LEFT_ABSENT)
         if name not in self.existed_before:
             self.existed_before[name] = os.path.lexists(path)
             self._append(name, self.existed_before[name])
@@ -111,23 +120,27 @@ class HandlerLog:
         self.note_change(path)
         name = self._path_keys.name_of(path)
         self._note_event(name, _REMOVED)
+        self._note_event(name, _LEFT_ABSENT)
 
     def _note_event(self, name: str, kind: str) -> None:
         if name not in self._names_by_event[kind]:
             self._names_by_event[kind].add(name)
             self._append(name, True, kind)
 
-    def changes_kept_by_user(self) -> dict[str, bool]:
+    def changes_kept_by_user(self, recreated: Container[str]) -> dict[str, bool]:
         """Return ``existed_before`` without the files that the user has deleted.
 
-        A user who deletes earlier answers wants them computed again.
+        A user who deletes earlier answers wants them computed again.  *recreated* has the paths of
+        files that were missing until this run created them.
         """
-        removed = self._names_by_event[_REMOVED]
-        return {
-            name: existed
-            for name, existed in self.existed_before.items()
-            if not existed or name in removed or os.path.lexists(self._path_keys.path_of(name))
-        }
+        removed_by_handlers = self._names_by_event[_REMOVED]
+        kept = {}
+        for name, existed in self.existed_before.items():
+            path = self._path_keys.path_of(name)
+            is_missing = path in recreated or not os.path.lexists(path)
+            if not existed or name in removed_by_handlers or not is_missing:
+                kept[name] = existed
+        return kept
 
     def note_read(self, kind: str, path: str) -> None:
         """Record the content of a file, directory or variable that is about to be read."""

@@ -19,6 +19,7 @@ from typing import Any
 from pyboinc.app.code_keys import key_of_file
 from pyboinc.app.file_contents import load_digests, save_digests
 from pyboinc.reuse.os_hooks import ALL_VARIABLES, STANDARD_INPUT, short_digest, variable_value
+from pyboinc.reuse.package_versions import describe_upgrades, imported_packages, installed_versions
 from pyboinc.reuse.path_keys import PathKeys
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.without_handlers import key_of_calls
@@ -61,6 +62,8 @@ class Origin:
     """Files that the program wrote before making its calls."""
     early: dict[str, str] = field(default_factory=dict)
     """Variables that were set before PyBOINC started recording reads."""
+    packages: dict[str, str] = field(default_factory=dict)
+    """The versions of the installed packages that the program has imported."""
     others: list[str] = field(default_factory=list)
     """Sources that can't be compared, such as servers and pipes."""
     is_accepted: bool = False
@@ -103,10 +106,11 @@ class Origin:
             if self.variables.get(name, value) == value:
                 continue
             if name == ALL_VARIABLES:
-                phrases.append("there are others in the environment")
+                phrases.append("environment variables were added or removed")
             else:
-                phrases.append(f"{name} has another value in the environment")
+                phrases.append(f"the environment variable {name} changed")
         phrases += self._path_changes(current)
+        phrases += describe_upgrades(self.packages, current.packages)
         if not phrases:
             for name, key in self.early.items():
                 if current.early.get(name, key) != key:
@@ -174,6 +178,7 @@ def find_origin(
         folders=path_keys.keys("folders", PROGRAM_READS.folders, earlier.folders),
         patterns=path_keys.keys("patterns", PROGRAM_READS.patterns, earlier.patterns),
         written=path_keys.keys("files", sorted(PROGRAM_READS.written)),
+        packages=installed_versions({*earlier.packages, *imported_packages()}),
         others=list(PROGRAM_READS.incomparable_sources),
     )
     save_digests(root / ".pyboinc")

@@ -61,6 +61,8 @@ class ProgramReads(Recorder):
         self.earlier = EarlierContents()
         self.databases: dict[str, object] = {}
         """The SQLite databases that were opened, each with its last observed state."""
+        self.new_databases: set[str] = set()
+        """The databases that this run has created."""
         self.old_databases: set[str] = set()
         """The databases that already existed when they were opened."""
         self._note_late_change: Callable[[str], None] | None = None
@@ -125,6 +127,8 @@ class ProgramReads(Recorder):
         exists = os.path.isfile(name)
         if name not in self.databases:
             self.databases[name] = _state_of_database(name)
+            if not exists:
+                self.new_databases.add(name)
             if exists and self.earlier.rows is not None:
                 self.earlier.rows[name] = committed_rows(name)
         if exists:

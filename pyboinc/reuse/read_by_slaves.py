@@ -64,9 +64,12 @@ def record_changed_reads(directory: JobDirectory, accept: bool) -> None:
     contents = {}
     for change in _find_changes(directory):
         entry = change.entry
-        keys = [*entry.keys, change.new_key] if accept else [change.new_key]
-        # Mark the program's own writes now: they are forgotten when it makes new calls.
-        path = entry.path.with_suffix(WRITTEN_SUFFIX) if change.is_own else entry.path
+        keeps_old_keys = accept or change.is_own
+        keys = [*entry.keys, change.new_key] if keeps_old_keys else [change.new_key]
+        # Mark the program's own writes now: they are forgotten when it makes new calls.  A file
+        # that it has only moved away stays watched, as the user may put new data in its place.
+        is_own_write = change.is_own and change.new_key != _GONE
+        path = entry.path.with_suffix(WRITTEN_SUFFIX) if is_own_write else entry.path
         contents[path] = b"".join(os.fsencode(field) + b"\0" for field in (entry.name, *keys))
     disk.publish_all(contents)
 

@@ -1,0 +1,64 @@
+"""Finds the versions of installed packages, without importing them.
+
+A master compares them between runs, because an upgraded package may make different calls or
+compute different results.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Mapping
+from functools import cache
+from hashlib import sha256
+from importlib.machinery import PathFinder
+from pathlib import Path
+
+from pyboinc.users_files import is_users_file
+
+_USED_BY_PYBOINC = frozenset(
+    ["pyboinc", "pyboinc_simulator", "click", "rich", "markdown_it", "mdurl", "pygments"]
+)
+"""Packages that every master may have imported, and that only show its progress."""
+
+
+def imported_packages() -> set[str]:
+    """Return the top-level names of all that this process has imported for the user."""
+    names = {name.partition(".")[0] for name in list(sys.modules)}
+    return {name for name in names - _USED_BY_PYBOINC if not name.startswith("_")}
+
+
+def installed_versions(names: Iterable[str]) -> dict[str, str]:
+    """Return the version of each installed package among *names*.
+
+    The standard library, the user's own modules and missing packages are left out.
+    """
+    versions = {name: _version_of(name) for name in sorted(set(names) - sys.stdlib_module_names)}
+    return {name: version for name, version in versions.items() if version is not None}
+
+
+def describe_upgrades(recorded: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
+    """Return a phrase for each package that has different versions in the two mappings."""
+    return [
+        f"the package {name} is {current[name]}, and was {version}"
+        for name, version in recorded.items()
+        if current.get(name, version) != version
+    ]
+
+
+@cache
+def _version_of(name: str) -> str | None:
+    """Return a package's version; for one that no installer has recorded, a hash of its file."""
+    spec = PathFinder.find_spec(name)
+    if spec is None or spec.origin is None or is_users_file(spec.origin):
+        return None
+    main_file = Path(spec.origin)
+    if not main_file.is_file():  # in a zip archive
+        return None
+    top_level = main_file.parent if spec.submodule_search_locations else main_file
+    record_line = f"\n{main_file.relative_to(top_level.parent).as_posix()},".encode()
+    # Most distributions are named like their package, so their list of files is searched first.
+    records = top_level.parent.glob("*.dist-info/RECORD")
+    for record in sorted(records, key=lambda path: name not in path.parent.name.lower()):
+        if record_line in b"\n" + record.read_bytes():
+            return record.parent.stem.rpartition("-")[2]
+    return sha256(main_file.read_bytes()).hexdigest()[:8]
