@@ -156,7 +156,9 @@ def syncfs_reports_errors(system: str, release: str) -> bool:
     Earlier kernels return 0 even if data was lost (syncfs(2), "Versions").
     """
     version = re.match(r"(\d+)\.(\d+)", release)
-    return system == "linux" and version is not None and (*map(int, version.groups()),) >= (5, 8)
+    if system != "linux" or version is None:
+        return False
+    return (int(version[1]), int(version[2])) >= (5, 8)
 
 
 def _write_all(descriptor: int, data: bytes | bytearray) -> None:
@@ -305,10 +307,12 @@ def _rename(source: Path | str, target: Path | str) -> None:
     try:
         os.rename(source, target)
     except OSError as error:
-        kind = os.lstat(source).st_mode if error.errno == errno.EXDEV else 0
-        if not (stat.S_ISREG(kind) or stat.S_ISLNK(kind)):
+        if error.errno != errno.EXDEV:
             raise
-        _copy(source, target, stat.S_ISREG(kind))
+        mode = os.lstat(source).st_mode
+        if not (stat.S_ISREG(mode) or stat.S_ISLNK(mode)):
+            raise
+        _copy(source, target, is_plain_file=stat.S_ISREG(mode))
         os.unlink(source)
 
 

@@ -65,17 +65,13 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
         self, func: Any, callback: Callable[[Future[Any]], object] | None = None
     ) -> Future[list[Any]]:
         """Submit the calls in *func*, joblib's ``BatchedCalls``; return a future of the results."""
-        items = [_without_context(*item) for item in func.items]
-        batch = _BatchResults(
-            [
-                self._executor.submit(
-                    call,
-                    *map(_as_shared, args),
-                    **{name: _as_shared(value) for name, value in keywords.items()},
-                )
-                for call, args, keywords in items
-            ]
-        )
+        calls = [_without_context(*call) for call in func.items]
+        futures = []
+        for function, arguments, keywords in calls:
+            arguments = [_as_shared(value) for value in arguments]
+            keywords = {name: _as_shared(value) for name, value in keywords.items()}
+            futures.append(self._executor.submit(function, *arguments, **keywords))
+        batch = _BatchResults(futures)
         if callback is not None:
             batch.add_done_callback(callback)
         return batch

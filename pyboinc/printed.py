@@ -23,12 +23,12 @@ _ALLOWED_BLANKS = (
 )
 """Spaces, and two joiners that some writing systems need; ``str.isprintable`` rejects them."""
 
-_NOT_ASCII = re.compile(r"[^ -~\n\t]")
+_UNUSUAL_CHARACTER_PATTERN = re.compile(r"[^ -~\n\t]")
 
 
 def printable(text: str) -> str:
     """Return *text* with escapes for characters that could deceive a reader or a terminal."""
-    return _NOT_ASCII.sub(_letter_or_escape, text)
+    return _UNUSUAL_CHARACTER_PATTERN.sub(_letter_or_escape, text)
 
 
 def printable_line(text: str) -> str:
@@ -43,9 +43,9 @@ def excerpt(text: str) -> str:
 
 def excerpt_line(text: str) -> str:
     """Return untrusted output as a single printable line, truncated if it is long."""
-    return printable_line(
-        text if len(text) <= _MAX_LINE_CHARACTERS else f"{text[:_MAX_LINE_CHARACTERS]}..."
-    )
+    if len(text) > _MAX_LINE_CHARACTERS:
+        text = f"{text[:_MAX_LINE_CHARACTERS]}..."
+    return printable_line(text)
 
 
 def shorten_list(names: Sequence[str], max_shown: int, between: str = ", ") -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from itertools import count
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # type checkers take this as true, and we need not import typing
 if TYPE_CHECKING:
     from collections.abc import Iterator
 

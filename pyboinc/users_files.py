@@ -43,10 +43,8 @@ def is_users_file(path: str) -> bool:
     """Return whether the absolute *path*, and also its target if it is a link, is the user's."""
     folder, name = os.path.split(path)
     is_link = os.path.islink(path)
-    real = os.path.realpath(path) if is_link else os.path.join(_real_folder(folder), name)
-    return _is_outside_system_and_python(path) and (
-        real == path or _is_outside_system_and_python(real)
-    )
+    real_path = os.path.realpath(path) if is_link else os.path.join(_real_folder(folder), name)
+    return all(map(_is_outside_system_and_python, {path, real_path}))
 
 
 _real_folder = lru_cache(maxsize=4096)(os.path.realpath)
@@ -61,11 +59,8 @@ def users_file(module: object) -> str:
 
 def _is_outside_system_and_python(path: str) -> bool:
     path = os.path.join(path, "")  # the trailing slash makes /usr/lib itself match "/usr/lib/"
-    if (
-        "/site-packages/" in path
-        or "/dist-packages/" in path
-        or path.startswith(_installed_folders())
-    ):
+    is_in_package = "/site-packages/" in path or "/dist-packages/" in path
+    if is_in_package or path.startswith(_installed_folders()):
         return False
     return path.startswith(_SHARED_MEMORY) or not path.startswith(_SYSTEM_FOLDERS)
 

@@ -172,9 +172,8 @@ def _folders_before_wildcard(relative_pattern: str) -> str:
     """Return the folders before the first wildcard of a pattern, as ``data/.cache/``."""
     if relative_pattern == ".":
         return ""
-    folders = takewhile(
-        lambda part: not _WILDCARD_PATTERN.search(part), relative_pattern.split("/")
-    )
+    parts = relative_pattern.split("/")
+    folders = takewhile(lambda part: not _WILDCARD_PATTERN.search(part), parts)
     return "".join(f"{folder}/" for folder in folders)
 
 

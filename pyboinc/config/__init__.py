@@ -186,6 +186,7 @@ def load(
     environ = os.environ if environ is None else environ
     from_arguments = _settings_from_arguments(arguments or {})
     program = program_text.read_program_text() if argv else ProgramText("")
+    # In "pyboinc run --seed 1 app.py --quorum 2" there are flags before and after the program.
     before_program = split_argv(flags_of_run).flags
     settled_names = {*from_arguments, *(setting.name for setting, _ in before_program)}
     after_program = split_argv(argv, program.flags).flags
@@ -237,9 +238,10 @@ def _choose_backend(values: dict[str, Any], origins: dict[str, str]) -> None:
             )
         values["backend"], origins["backend"] = "lab", origins["lab"]
     if values["backend"] is None:
-        names_project = origins["project_dir"] not in ("default", "BOINC_PROJECT_DIR")
-        values["backend"] = "boinc" if names_project else "local"
-        if names_project:
+        if origins["project_dir"] in ("default", "BOINC_PROJECT_DIR"):
+            values["backend"] = "local"
+        else:
+            values["backend"] = "boinc"
             origins["backend"] = f"default, as {origins['project_dir']} names a project"
 
 

@@ -6,7 +6,6 @@ import re
 import sys
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from itertools import takewhile
 from typing import NamedTuple
 
 from pyboinc.config.program_text import ProgramText, read_program_text
@@ -16,7 +15,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters, unquoted
 from pyboinc.typed.spelling import find_misspelt
 
-_FLAG = re.compile(r"--?[^\W\d_]")  # -5 is a number
+_FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # -5 is a number
 
 _typed_arguments: list[str] = []
 """The original arguments, saved by :func:`take_flags` before it edits ``sys.argv``."""
@@ -72,7 +71,7 @@ def split_argv(
     while words:
         word = words.pop()
         name, equals, value = word.partition("=")
-        setting = BY_FLAG.get(name) or BY_FLAG.get(flag_with_plain_dashes(name))
+        setting = BY_FLAG.get(_repair_dashes(name))
         if word == "--":
             return SplitArguments(flags, [*others, word, *reversed(words)])
         if setting is None or setting.flag in not_ours:
@@ -91,13 +90,20 @@ def split_argv(
     return SplitArguments(flags, others)
 
 
-def flag_with_plain_dashes(name: str) -> str:
+def _repair_dashes(name: str) -> str:
     """Repair the dashes of a flag that was pasted from a word processor or a web page.
 
-    Return an empty string if there is nothing to repair; ``-seed`` is not taken to mean ``--seed``.
+    Any other *name* is returned unchanged; ``-seed`` is not taken to mean ``--seed``.
     """
-    text = plain_characters(name)
-    return "--" + text.lstrip("-") if text != name and text.startswith("-") else ""
+    plain_name = plain_characters(name)
+    if plain_name == name or not plain_name.startswith("-"):
+        return name
+    return "--" + plain_name.lstrip("-")
+
+
+def before_double_dash(argv: Sequence[str]) -> Sequence[str]:
+    """Return the arguments that may be flags: those before ``--``."""
+    return argv[: argv.index("--")] if "--" in argv else argv
 
 
 def as_argv(values: Mapping[str, object]) -> list[str]:
@@ -110,7 +116,8 @@ def as_argv(values: Mapping[str, object]) -> list[str]:
     for name, value in values.items():
         setting = BY_NAME[name]
         if setting.is_flag:
-            words += [setting.flag] if value else []
+            if value:
+                words.append(setting.flag)
         elif isinstance(value, list | tuple):
             words += [f"{setting.flag}={format_value(item)}" for item in value]
         elif value is not None:
@@ -161,12 +168,13 @@ def select_flags_for_pyboinc(
 
 def notes_on_flags(argv: Sequence[str], program: ProgramText) -> Iterator[str]:
     """Yield a warning for each flag that looks like a typo of a PyBOINC flag."""
-    for word in takewhile("--".__ne__, argv):
+    for word in before_double_dash(argv):
         typed = word.partition("=")[0]
-        name, repaired = plain_characters(typed), flag_with_plain_dashes(typed)
-        if repaired in BY_FLAG:
+        name = plain_characters(typed)
+        repaired = _repair_dashes(typed)
+        if repaired != typed and repaired in BY_FLAG:
             yield f"{typed} is not a flag, but was taken for {repaired}: its dashes differ"
-        elif not _FLAG.match(name) or name in BY_FLAG or program.has(name):
+        elif not _FLAG_PATTERN.match(name) or name in BY_FLAG or program.may_accept(name):
             continue
         elif meant := find_misspelt(name, BY_FLAG):
             yield f"{typed} is not a flag of PyBOINC and was left to the program (not {meant}?)"

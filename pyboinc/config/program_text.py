@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from pyboinc.users_files import is_users_file, users_file
 
-_FLAG_IN_TEXT = re.compile(r"""["'](--?[^\W\d_][\w-]*)""")
+_QUOTED_FLAG_PATTERN = re.compile(r"""["'](--?[^\W\d_][\w-]*)""")
 
 _MAX_MODULES_IN_FOLDER = 200
 """The maximum number of modules, and of packages, that are considered in one folder."""
@@ -26,10 +26,10 @@ class ProgramText(NamedTuple):
     flags: frozenset[str] = frozenset()
     """The string literals in the source that look like flags."""
 
-    def has(self, flag: str) -> bool:
+    def may_accept(self, flag: str) -> bool:
         """Return whether *flag* is one of these flags, possibly abbreviated or as in ``-n5``."""
-        short = flag[:2] if not flag.startswith("--") else flag
-        return any(own.startswith(flag) or own == short for own in self.flags)
+        without_value = flag if flag.startswith("--") else flag[:2]
+        return without_value in self.flags or any(known.startswith(flag) for known in self.flags)
 
 
 def read_program_text(include_unimported: bool = False) -> ProgramText:
@@ -42,7 +42,7 @@ def read_program_text(include_unimported: bool = False) -> ProgramText:
     if not os.path.isfile(main):
         return ProgramText("")
     text = "\n".join(_read_sources(main, include_unimported))
-    return ProgramText(os.path.basename(main), frozenset(_FLAG_IN_TEXT.findall(text)))
+    return ProgramText(os.path.basename(main), frozenset(_QUOTED_FLAG_PATTERN.findall(text)))
 
 
 def _read_sources(main: str, include_unimported: bool) -> list[str]:
@@ -52,18 +52,18 @@ def _read_sources(main: str, include_unimported: bool) -> list[str]:
     files = {main} | {file for file in imported if file.startswith(folder)}
     candidates = {file for file in imported if file.endswith(".py")}
     if include_unimported:
-        places = map(os.path.abspath, sys.path)
-        candidates |= _modules_in({os.path.dirname(main), *filter(is_users_file, places)})
-    texts = [*map(_read_source, files)]
+        search_folders = filter(is_users_file, map(os.path.abspath, sys.path))
+        candidates |= _modules_in({os.path.dirname(main), *search_folders})
+    sources = [_read_source(file) for file in files]
     # Add a candidate only if the source read so far mentions it.  Unrelated files, such as slaves
     # and tests, may define flags that are not the program's.
-    while named_files := {file for file in candidates - files if _mentions_module(texts, file)}:
-        texts += map(_read_source, named_files)
-        files |= named_files
+    while mentioned := {file for file in candidates - files if _mentions_module(sources, file)}:
+        sources += map(_read_source, mentioned)
+        files |= mentioned
         if include_unimported:
-            packages = {file for file in named_files if os.path.basename(file) == "__init__.py"}
+            packages = {file for file in mentioned if os.path.basename(file) == "__init__.py"}
             candidates |= _modules_in(map(os.path.dirname, packages))
-    return texts
+    return sources
 
 
 def _modules_in(folders: Iterable[str]) -> set[str]:
@@ -72,15 +72,15 @@ def _modules_in(folders: Iterable[str]) -> set[str]:
     for folder in folders:
         for pattern in "*.py", "*/__init__.py":
             files.update(islice(iglob(f"{escape(folder)}/{pattern}"), _MAX_MODULES_IN_FOLDER))
-    return {*filter(is_users_file, files)}
+    return {file for file in files if is_users_file(file)}
 
 
-def _mentions_module(texts: list[str], file: str) -> bool:
-    """Return whether any of *texts* mentions *file* as a module (``table``, not ``table.py``)."""
+def _mentions_module(sources: list[str], file: str) -> bool:
+    """Return whether *sources* mention *file* as a module (``table``, not ``table.py``)."""
     path = file.removesuffix(".py").removesuffix("/__init__")
     name = os.fsencode(os.path.basename(path)).decode("latin-1")  # as _read_source() does
     pattern = re.compile(rf"(?<!\w){re.escape(name)}(?!\w|\.py\b)")
-    return any(name in text and pattern.search(text) for text in texts)
+    return any(name in source and pattern.search(source) for source in sources)
 
 
 def _read_source(file: str) -> str:

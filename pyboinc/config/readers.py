@@ -25,14 +25,14 @@ from pyboinc.typed.quantities import COUNT, SECONDS, SHARE, Units, parse_number
 Reader = Callable[[object], Any]
 
 # In some locales 1.125 means 1125, so format_value() writes the unambiguous 1.1250 instead.
-_LOOKS_LIKE_THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
+_AMBIGUOUS_DECIMAL_PATTERN = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 
 MAX_COUNT = 1_000_000
 """The upper bound for counts that have no natural limit, such as the number of runs."""
 
+_MAX_PORT = 65_535
 _WORDS_FOR_TRUE = frozenset({"1", "true", "yes", "on"})
 _WORDS_FOR_FALSE = frozenset({"0", "false", "no", "off"})
-
 
 _EXAMPLES = {"b": "64MB", "d": "3d", "gflop": "3600 GFLOP", "%": "20%"}
 """Example values for error messages, keyed by a unit that identifies the kind of quantity."""
@@ -54,7 +54,10 @@ def positive_number(high: float, units: Units) -> Callable[[object], float]:
 
 
 def _example(units: Units) -> str:
-    return next((f", as in {text}" for unit, text in _EXAMPLES.items() if unit in units), "")
+    for unit, example in _EXAMPLES.items():
+        if unit in units:
+            return f", as in {example}"
+    return ""
 
 
 def whole_number(low: int, high: int, units: Units = COUNT) -> Callable[[object], int]:
@@ -138,7 +141,8 @@ def address(value: object) -> str:
     """Read a listening address: PORT, localhost:PORT or IP:PORT."""
     text = str(value).strip()
     host, colon, port = text.rpartition(":")
-    if not (port.isascii() and port.isdigit() and int(port) < 2**16) or (colon and not host):
+    is_port = port.isascii() and port.isdigit() and int(port) <= _MAX_PORT
+    if not is_port or (colon and not host):
         raise ValueError("is no address; give for example 127.0.0.1:8080, or port 0 for any")
     if not host or host.lower() == "localhost":
         host = "127.0.0.1"
@@ -151,7 +155,7 @@ def address(value: object) -> str:
     return f"{host}:{int(port)}"
 
 
-_URL = re.compile(
+_URL_PATTERN = re.compile(
     r"(https?)://([a-z0-9-]+(?:\.[a-z0-9-]+)*)(?::([0-9]{1,5}))?((?:/[a-z0-9._~-]+)*)/*",
     re.ASCII | re.IGNORECASE,
 )
@@ -179,10 +183,12 @@ def lab_url(value: object) -> str:
 
 
 def _normalised_url(value: object) -> str | None:
-    match = _URL.fullmatch(str(value).strip())
-    if match is None or int(match[3] or 1) >= 2**16:
+    match = _URL_PATTERN.fullmatch(str(value).strip())
+    if match is None:
         return None
     scheme, host, port, path = match.groups()
+    if port and int(port) > _MAX_PORT:
+        return None
     default_port = {"http": 80, "https": 443}[scheme.lower()]
     shown_port = f":{int(port)}" if port and int(port) != default_port else ""
     return f"{scheme}://{host}{shown_port}".lower() + f"{path}/"
@@ -190,8 +196,11 @@ def _normalised_url(value: object) -> str | None:
 
 def file_names(value: object) -> tuple[str, ...]:
     """Read file names or glob patterns, given as a list or as a comma-separated string."""
-    names = value.split(",") if isinstance(value, str) else value
-    names = [names] if isinstance(names, PurePath) else names
+    names = value
+    if isinstance(value, str):
+        names = value.split(",")
+    elif isinstance(value, PurePath):
+        names = [value]
     if not isinstance(names, Iterable) or not all(
         isinstance(name, str | PurePath) for name in names
     ):
@@ -208,8 +217,8 @@ def faults(value: object) -> dict[FaultKind, float]:
             return parse_faults(value)
         if not isinstance(value, Mapping):
             raise ValueError("is not a set of faults; give for example crash=0.05,late=0.02")
-        values = {kind_named(str(kind)): p for kind, p in value.items()}
-        probabilities = {kind: _fault_probability(kind, p) for kind, p in values.items()}
+        given = {kind_named(str(name)): number for name, number in value.items()}
+        probabilities = {kind: _fault_probability(kind, number) for kind, number in given.items()}
         check_probabilities(probabilities)
     except ConfigurationError as error:
         raise ValueError(f"is not possible: {error}") from None
@@ -246,9 +255,9 @@ def format_value(value: object) -> str:
         return str(value).lower()
     if isinstance(value, float):
         text = repr(value).removesuffix(".0")
-        return text + "0" if _LOOKS_LIKE_THOUSANDS.fullmatch(text) else text
+        return text + "0" if _AMBIGUOUS_DECIMAL_PATTERN.fullmatch(text) else text
     if isinstance(value, tuple):
         return ",".join(map(str, value))
     if isinstance(value, Mapping):
-        return ",".join(f"{kind}={format_value(p)}" for kind, p in value.items())
+        return ",".join(f"{kind}={format_value(number)}" for kind, number in value.items())
     return str(value)

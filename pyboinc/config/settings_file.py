@@ -17,12 +17,12 @@ from pyboinc.typed.spelling import find_misspelt, suggest_name
 FILE_NAME = "pyboinc.toml"
 
 # Names that FILE_NAME can end up with in editors, or in file managers that hide extensions.
-_VARIANT_OF_NAME = re.compile(r"\.?pyboinc\.toml(\.txt|\.toml)?", re.IGNORECASE)
-_ANY_SETTINGS_FILE = re.compile(
+_NAME_VARIANT_PATTERN = re.compile(r"\.?pyboinc\.toml(\.txt|\.toml)?", re.IGNORECASE)
+_SETTINGS_FILE_PATTERN = re.compile(
     r"\.?([\w ()-]+)\.(?:toml|tml|ini|cfg|conf|json|ya?ml|txt)(?:\.txt)?", re.IGNORECASE
 )
 
-_TOOL_TABLE = re.compile(rb"^\s*\[tool\.\W?pyboinc\b", re.MULTILINE)
+_TOOL_TABLE_PATTERN = re.compile(rb"^\s*\[tool\.\W?pyboinc\b", re.MULTILINE)
 
 _NAMES_IN_LIMITS = (*limits.LIMIT_READERS, "max_output")
 """The settings allowed in the [limits] table."""
@@ -38,7 +38,7 @@ def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
     accepted if it is the only candidate.
     """
     names = _names_in(directory)
-    variants = [name for name in names if _VARIANT_OF_NAME.fullmatch(name)]
+    variants = [name for name in names if _NAME_VARIANT_PATTERN.fullmatch(name)]
     if FILE_NAME not in variants and len(variants) > 1:
         raise ConfigurationError(
             f"{directory} has {' and '.join(variants)}; keep the settings in one, called"
@@ -51,9 +51,9 @@ def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
     if "pyproject.toml" in names and _has_tool_table(directory / "pyproject.toml"):
         ignored.append("[tool.pyboinc] in pyproject.toml")
     ignored += _files_in_current_directory(directory)
-    return directory / chosen, [
-        f"{name} is not read: settings stand in {directory / chosen}" for name in ignored
-    ]
+    path = directory / chosen
+    notes = [f"{name} is not read: settings stand in {path}" for name in ignored]
+    return path, notes
 
 
 def _names_in(directory: Path) -> list[str]:
@@ -64,13 +64,13 @@ def _names_in(directory: Path) -> list[str]:
 
 
 def _has_similar_name(name: str) -> bool:
-    match = _ANY_SETTINGS_FILE.fullmatch(name)
+    match = _SETTINGS_FILE_PATTERN.fullmatch(name)
     return match is not None and find_misspelt(match[1], ["pyboinc"]) is not None
 
 
 def _has_tool_table(path: Path) -> bool:
     try:
-        return _TOOL_TABLE.search(path.read_bytes()) is not None
+        return _TOOL_TABLE_PATTERN.search(path.read_bytes()) is not None
     except OSError:
         return False
 
@@ -86,7 +86,7 @@ def _files_in_current_directory(job_directory: Path) -> list[str]:
         return []
     if cwd == job_directory or cwd == job_directory.resolve():
         return []
-    return [str(cwd / name) for name in _names_in(cwd) if _VARIANT_OF_NAME.fullmatch(name)]
+    return [str(cwd / name) for name in _names_in(cwd) if _NAME_VARIANT_PATTERN.fullmatch(name)]
 
 
 def settings_from_file(path: Path) -> dict[str, GivenValue]:

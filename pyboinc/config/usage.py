@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from itertools import takewhile
 
+from pyboinc.config.command_line import before_double_dash
 from pyboinc.config.program_text import read_program_text
 from pyboinc.config.table import SETTINGS
 from pyboinc.typed.characters import plain_characters
@@ -22,7 +22,7 @@ def asks_for_help(argv: Sequence[str]) -> bool:
     A program with its own help text will already have shown it and exited.  ``-h`` counts only if
     it is the sole argument and the program does not define it.
     """
-    words = [plain_characters(word) for word in takewhile("--".__ne__, argv)]
+    words = [plain_characters(word) for word in before_double_dash(argv)]
     if any(word.lstrip("-") == "help" and word.startswith("--") for word in words):
         return True
     if len(words) != 1 or words[0] not in _HELP_WORDS:
@@ -47,11 +47,9 @@ def usage(program: str) -> str:
         text = f"{setting.help[0].upper()}{setting.help[1:]}."
         if not setting.is_flag:
             text += f" Default: {setting.default_in_words}."
-        first, *more = wrap(text, _WIDTH - _TEXT_COLUMN)
-        lines += [
-            f"{flag:{_TEXT_COLUMN - 1}} {first}",
-            *(" " * _TEXT_COLUMN + line for line in more),
-        ]
+        first_line, *more_lines = wrap(text, _WIDTH - _TEXT_COLUMN)
+        lines.append(f"{flag:{_TEXT_COLUMN - 1}} {first_line}")
+        lines += [" " * _TEXT_COLUMN + line for line in more_lines]
     lines += [
         "",
         "pyboinc config shows what each setting is here; pyboinc --help, what else there is.",

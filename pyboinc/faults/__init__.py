@@ -179,8 +179,8 @@ class FaultPlan:
 
         *key* names the occasion, for example ("poll", 17) or ("rename", 3).
         """
-        p = self.probabilities.get(kind, 0.0)
-        return p > 0 and uniform(self.seed, kind, *key) < p
+        probability = self.probabilities.get(kind, 0.0)
+        return probability > 0 and uniform(self.seed, kind, *key) < probability
 
 
 def check_probabilities(
@@ -191,15 +191,15 @@ def check_probabilities(
         raise ConfigurationError(
             f"failure_rate: {failure_rate!r} is not a probability; give a number from 0 to 1"
         )
-    for kind, p in probabilities.items():
-        if not 0 <= p <= 1:
+    for kind, probability in probabilities.items():
+        if not 0 <= probability <= 1:
             raise ConfigurationError(
-                f"fault {kind}: {p!r} is not a probability; give a number from 0 to 1"
+                f"fault {kind}: {probability!r} is not a probability; give a number from 0 to 1"
             )
     ending_kinds = [kind for kind in ENDING_KINDS if probabilities.get(kind)]
     total = failure_rate + sum(probabilities[kind] for kind in ending_kinds)
     if total > 1 + 1e-9:  # 0.7 + 0.2 + 0.1 is not quite 1 in binary
-        names = (["failure_rate"] if failure_rate else []) + [str(kind) for kind in ending_kinds]
+        names = ["failure_rate", *ending_kinds] if failure_rate else ending_kinds
         raise ConfigurationError(
             f"the probabilities of {', '.join(names)} sum to {total:g}: an instance ends in one"
             " way only, so together they may be 1 at most"
@@ -223,18 +223,18 @@ def parse_faults(text: str) -> dict[FaultKind, float]:
     ending kinds that sum to more than 1.
     """
     faults: dict[FaultKind, float] = {}
-    for item in filter(None, (part.strip(" ,;") for part in _FAULT_SEPARATOR.split(text))):
-        name, equals, number = item.partition("=")
+    for item in filter(None, (part.strip(" ,;") for part in _SEPARATOR_PATTERN.split(text))):
+        name, _, number = item.partition("=")
         kind = kind_named(name)
         if kind in faults:
             raise ConfigurationError(f"fault {kind} is given twice in {text!r}; give it once")
-        faults[kind] = _read_probability(kind, number.strip() if equals else "")
+        faults[kind] = _read_probability(kind, number.strip())
     check_probabilities(faults)
     return faults
 
 
 # A comma before a digit is a decimal comma: crash=0,1,late=0,05.
-_FAULT_SEPARATOR = re.compile(r"[,;](?!\s*\d)")
+_SEPARATOR_PATTERN = re.compile(r"[,;](?!\s*\d)")
 
 
 def _read_probability(kind: FaultKind, number: str) -> float:

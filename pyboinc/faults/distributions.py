@@ -26,6 +26,7 @@ from functools import cache
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
+from pyboinc.printed import pluralize
 from pyboinc.typed.quantities import Units, parse_number
 from pyboinc.typed.spelling import suggest_name
 
@@ -40,6 +41,26 @@ def _standard_normal() -> Callable[[float], float]:
     from statistics import NormalDist  # slow to import, and rarely needed
 
     return NormalDist().inv_cdf
+
+
+def _constant_quantile(u: float, value: float) -> float:
+    return value
+
+
+def _uniform_quantile(u: float, low: float, high: float) -> float:
+    return low + (high - low) * u
+
+
+def _exponential_quantile(u: float, mean: float) -> float:
+    return -mean * math.log1p(-u)
+
+
+def _weibull_quantile(u: float, shape: float, scale: float) -> float:
+    return scale * math.pow(-math.log1p(-u), 1 / shape)
+
+
+def _lognormal_quantile(u: float, mu: float, sigma: float) -> float:
+    return math.exp(_normal_quantile(u, mu, sigma))
 
 
 def _normal_quantile(u: float, mean: float, deviation: float) -> float:
@@ -60,7 +81,8 @@ def _empirical_quantile(u: float, *points: float) -> float:
     above = bisect_right(shares, u)
     if above == len(shares):
         return values[-1]
-    u0, u1, value0, value1 = shares[above - 1], shares[above], values[above - 1], values[above]
+    u0, u1 = shares[above - 1], shares[above]
+    value0, value1 = values[above - 1], values[above]
     return value0 + (value1 - value0) * (u - u0) / (u1 - u0)
 
 
@@ -77,19 +99,11 @@ class _Family(NamedTuple):
 
 
 _FAMILIES = {
-    "constant": _Family(lambda u, value: value, {"value": _ANY_NUMBER}),
-    "uniform": _Family(
-        lambda u, low, high: low + (high - low) * u, {"low": _ANY_NUMBER, "high": _ANY_NUMBER}
-    ),
-    "exponential": _Family(lambda u, mean: -mean * math.log1p(-u), {"mean": _NOT_NEGATIVE}),
-    "weibull": _Family(
-        lambda u, shape, scale: scale * math.pow(-math.log1p(-u), 1 / shape),
-        {"shape": _POSITIVE, "scale": _POSITIVE},
-    ),
-    "lognormal": _Family(
-        lambda u, mu, sigma: math.exp(_normal_quantile(u, mu, sigma)),
-        {"mu": (-50.0, 50.0), "sigma": _NOT_NEGATIVE},
-    ),
+    "constant": _Family(_constant_quantile, {"value": _ANY_NUMBER}),
+    "uniform": _Family(_uniform_quantile, {"low": _ANY_NUMBER, "high": _ANY_NUMBER}),
+    "exponential": _Family(_exponential_quantile, {"mean": _NOT_NEGATIVE}),
+    "weibull": _Family(_weibull_quantile, {"shape": _POSITIVE, "scale": _POSITIVE}),
+    "lognormal": _Family(_lognormal_quantile, {"mu": (-50.0, 50.0), "sigma": _NOT_NEGATIVE}),
     "normal": _Family(_normal_quantile, {"mean": _ANY_NUMBER, "deviation": _NOT_NEGATIVE}),
     "gamma": _Family(_gamma_quantile, {"shape": (0.05, 50.0), "scale": _POSITIVE}),
     # These two take any number of pairs of parameters.
@@ -140,7 +154,9 @@ class Distribution:
             value = _FAMILIES[self.family].quantile(u, *self.parameters)
         except OverflowError:
             value = math.inf
-        return self.low if value < self.low else self.high if value > self.high else value
+        if value < self.low:
+            return self.low
+        return self.high if value > self.high else value
 
     def clipped(self, low: float, high: float) -> Distribution:
         """Return the same distribution, with no value below *low* or above *high*."""
@@ -161,7 +177,7 @@ def _check_parameters(family: str, parameters: tuple[float, ...]) -> None:
     ranges = _FAMILIES[family].ranges
     if len(parameters) != len(ranges):
         raise ConfigurationError(
-            f"{family} takes {len(ranges)} number{'s' * (len(ranges) > 1)}"
+            f"{family} takes {pluralize(len(ranges), 'number')}"
             f" ({', '.join(ranges)}), not {len(parameters)}; write decimals with a point"
         )
     for (name, (min_value, max_value)), value in zip(ranges.items(), parameters, strict=True):
@@ -221,14 +237,14 @@ def read_family(text: str, units: Units) -> tuple[str, tuple[float, ...]]:
     if family == "fixed":  # an alias used in host description files
         family = "constant"
     # In a bare number a comma is a decimal comma, not a separator: 0,5 means 0.5.
-    parts = rest.split(";" if ";" in rest or not colon else ",")
+    separator = "," if colon and ";" not in rest else ";"
+    parts = rest.split(separator)
     if family == "empirical":
-        pairs = [part.partition("=") for part in parts]
-        points = [
-            (_read_number(text, u, _NO_UNITS), _read_number(text, value, units))
-            for u, _, value in pairs
-        ]
-        return family, tuple(number for point in points for number in point)
+        points = []
+        for part in parts:
+            share, _, value = part.partition("=")
+            points += [_read_number(text, share, _NO_UNITS), _read_number(text, value, units)]
+        return family, tuple(points)
     if family in _UNITLESS_FAMILIES:
         units = _NO_UNITS
     return family, tuple(_read_number(text, part, units) for part in parts)
@@ -262,14 +278,15 @@ class _QuantileTable:
 
     def __init__(self, hazard: Callable[[float], float], low: float, high: float) -> None:
         count = math.ceil(math.log(high / low) / self.STEP) + 1
-        self.values = [math.log(low) + i * self.STEP for i in range(count)]
-        self.hazards = [math.log(hazard(math.exp(value))) for value in self.values]
+        self.log_values = [math.log(low) + i * self.STEP for i in range(count)]
+        self.log_hazards = [math.log(hazard(math.exp(log_x))) for log_x in self.log_values]
 
     def quantile(self, u: float) -> float:
         log_hazard = math.log(-math.log1p(-max(u, _ALMOST_ZERO)))
-        index = min(max(bisect_right(self.hazards, log_hazard), 1), len(self.hazards) - 1)
-        first, last = self.hazards[index - 1], self.hazards[index]
-        return math.exp(self.values[index - 1] + self.STEP * (log_hazard - first) / (last - first))
+        index = min(max(bisect_right(self.log_hazards, log_hazard), 1), len(self.log_hazards) - 1)
+        below, above = self.log_hazards[index - 1], self.log_hazards[index]
+        offset = self.STEP * (log_hazard - below) / (above - below)
+        return math.exp(self.log_values[index - 1] + offset)
 
 
 @cache

@@ -69,14 +69,14 @@ BYTES_PER_SECOND: Units = {
 SECONDS, MINUTES, HOURS, DAYS = map(_time_units, (1, 60, 3_600, 86_400))
 SHARE: Units = {"%": (1, 100), "percent": (1, 100)}
 
-_NUMBER_WITH_UNIT = re.compile(
+_QUANTITY_PATTERN = re.compile(
     r"\s*(?P<digits>\d[\d _'.,]*|[.,]\d[\d_]*)"
     r"(?:e(?P<exponent>[+-]?\d{1,4}))?\s*(?P<unit>[^\W\d_]+(?:/s)?|%|)\s*",
     re.IGNORECASE,
 )
-_PLAIN_DIGITS = re.compile(r"\d*|\d+(?:_\d+)+")
-_GROUPED_DIGITS = re.compile(r"\d{1,3}(?:([ '.,])\d{3})(?:\1\d{3})*")
-_INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
+_PLAIN_DIGITS_PATTERN = re.compile(r"\d*|\d+(?:_\d+)+")  # 1000, 1_000
+_GROUPED_DIGITS_PATTERN = re.compile(r"\d{1,3}(?:([ '.,])\d{3})(?:\1\d{3})*")  # 1 000 000, 1'000
+_INFINITY_PATTERN = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
 _MAX_CHARACTERS = 1_000
 """Longer input is rejected without being parsed."""
 
@@ -93,7 +93,7 @@ class WrittenFloat(float):
     text: str
 
 
-class _Digits(NamedTuple):
+class _Decimal(NamedTuple):
     """An exact decimal number, whose value is ``digits / 10**decimals``."""
 
     digits: int
@@ -126,14 +126,15 @@ def _parse_text(value: str, units: Units, whole: bool) -> float | None:
     text = plain_characters(unquoted(value))
     if len(text) > _MAX_CHARACTERS:
         return None
-    if _INFINITE.fullmatch(text):
+    if _INFINITY_PATTERN.fullmatch(text):
         return float(text)
     sign = -1 if text.startswith("-") else 1
-    text = text[1:] if text[:1] in ("+", "-") else text
+    if text.startswith(("+", "-")):
+        text = text[1:]
     total: float = 0
     position = 0
-    while position == 0 or position < len(text):
-        part = _NUMBER_WITH_UNIT.match(text, position)
+    while True:
+        part = _QUANTITY_PATTERN.match(text, position)
         if part is None or (position > 0 and not part["unit"]):
             return None
         number = _parse_part(part, units, whole)
@@ -141,22 +142,23 @@ def _parse_text(value: str, units: Units, whole: bool) -> float | None:
             return None
         total += number
         position = part.end()
-        if position < len(text) and not part["unit"]:
+        if position == len(text):
+            return sign * total
+        if not part["unit"]:  # a number without a unit must stand alone
             return None
-    return sign * total
 
 
 def _parse_part(part: re.Match[str], units: Units, whole: bool) -> float | None:
-    """Return the number that a match of ``_NUMBER_WITH_UNIT`` means; None for an unknown unit."""
+    """Return the number that a match of ``_QUANTITY_PATTERN`` means; None for an unknown unit."""
     unit = part["unit"].lower()
     if unit and unit not in units:
         return None
-    digits = _parse_digits(part["digits"].strip(), whole and not part["exponent"])
-    if digits is None:
+    decimal = _parse_decimal(part["digits"].strip(), whole and not part["exponent"])
+    if decimal is None:
         return None
     numerator, denominator = units[unit] if unit else (1, 1)
-    power = int(part["exponent"] or 0) - digits.decimals
-    numerator *= digits.digits * int(10 ** max(power, 0))
+    power = int(part["exponent"] or 0) - decimal.decimals
+    numerator *= decimal.digits * int(10 ** max(power, 0))
     denominator *= int(10 ** max(-power, 0))
     quotient, remainder = divmod(numerator, denominator)
     if quotient > sys.float_info.max:
@@ -164,15 +166,15 @@ def _parse_part(part: re.Match[str], units: Units, whole: bool) -> float | None:
     return numerator / denominator if remainder else quotient
 
 
-def _parse_digits(text: str, whole: bool) -> _Digits | None:
+def _parse_decimal(text: str, whole: bool) -> _Decimal | None:
     """Parse the decimal number in *text*, which has no sign, exponent or unit."""
     marks = [letter for letter in text if letter in ".,"]
     before, mark, after = text, "", ""
     if marks and marks.count(marks[-1]) == 1:  # a mark that repeats can only group thousands
         before, mark, after = text.rpartition(marks[-1])
-    if not _PLAIN_DIGITS.fullmatch(after) or (mark == "," and not after):
+    if not _PLAIN_DIGITS_PATTERN.fullmatch(after) or (mark == "," and not after):
         return None
-    if _PLAIN_DIGITS.fullmatch(before):
+    if _PLAIN_DIGITS_PATTERN.fullmatch(before):
         may_group_thousands = len(after) == 3 and len(before) <= 3 and before and int(before)
         if may_group_thousands and (whole or mark == ","):
             as_fraction = f"{int(before)}.{int(after):03}".rstrip("0").rstrip(".")
@@ -180,7 +182,7 @@ def _parse_digits(text: str, whole: bool) -> _Digits | None:
                 f"can be {as_fraction} or {int(before + after)}; write the one that is meant, "
                 "without a mark between thousands"
             )
-    elif not _GROUPED_DIGITS.fullmatch(before):
+    elif not _GROUPED_DIGITS_PATTERN.fullmatch(before):
         return None
     decimals = re.sub(r"\D", "", after)
-    return _Digits(int(re.sub(r"\D", "", before) + decimals), len(decimals))
+    return _Decimal(int(re.sub(r"\D", "", before) + decimals), len(decimals))

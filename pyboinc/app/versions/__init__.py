@@ -43,9 +43,9 @@ PLATFORMS = (
 
 WINDOWS = "windows_x86_64"
 
-_APP = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,39}")
-_VERSION = re.compile(r"(0|[1-9][0-9]{0,3})\.[0-9]{1,2}")
-_VERSION_FOLDER = re.compile(r"[0-9]+\.[0-9]+")
+_APP_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,39}")
+_VERSION_PATTERN = re.compile(r"(0|[1-9][0-9]{0,3})\.[0-9]{1,2}")
+_VERSION_FOLDER_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
 
 _MODULES_LABEL = "Modules of packages in it: "
 
@@ -100,7 +100,7 @@ def versions_in(folder: Path) -> list[Version]:
     return sorted(
         Version(version.name, platform.name)
         for version in folder.iterdir()
-        if _VERSION_FOLDER.fullmatch(version.name) and version.is_dir()
+        if _VERSION_FOLDER_PATTERN.fullmatch(version.name) and version.is_dir()
         for platform in version.iterdir()
         if platform.is_dir() and not platform.name.startswith(".")
     )
@@ -114,11 +114,11 @@ def system_of(platform: str) -> str:
 
 def app_version(app: str, version: str, platform: str, public_key: str) -> AppVersion:
     """Return a validated :class:`AppVersion`; raise ``ConfigurationError`` for an invalid name."""
-    if not _APP.fullmatch(app):
+    if not _APP_PATTERN.fullmatch(app):
         raise ConfigurationError(
             f"an app's name is a word of letters, digits and underscores, not {app!r}"
         )
-    if not _VERSION.fullmatch(version):
+    if not _VERSION_PATTERN.fullmatch(version):
         raise ConfigurationError(
             f"BOINC's versions are two numbers, as in 1.0 or 2.15, not {version!r}"
         )
@@ -138,17 +138,21 @@ def version_xml(
     Files that contain a Python are marked for gzip transfer, which cuts them to a third of their
     size.  *packages* lists the files in site-packages.
     """
-    files = [
-        f"    <file>\n        <physical_name>{name}</physical_name>\n"
-        + ("        <main_program/>\n" if name == main else "")
-        + ("        <gzip/>\n" if name in others or name.endswith(".exe") else "")
-        + "    </file>\n"
-        for name in [main, *others]
+    modules = " ".join(_top_level_modules(packages)) or "-"
+    lines = [
+        "<version>",
+        f"    <!-- {version.key_statement} -->",
+        f"    <!-- {_MODULES_LABEL}{modules} -->",
     ]
-    api = f"    <api_version>{_API_VERSION}</api_version>\n"
-    modules = f"{_MODULES_LABEL}{' '.join(_top_level_modules(packages)) or '-'}"
-    comments = f"    <!-- {version.key_statement} -->\n    <!-- {modules} -->\n"
-    return f"<version>\n{comments}{''.join(files)}{api}</version>\n".encode()
+    for name in [main, *others]:
+        lines += ["    <file>", f"        <physical_name>{name}</physical_name>"]
+        if name == main:
+            lines.append("        <main_program/>")
+        if name in others or name.endswith(".exe"):
+            lines.append("        <gzip/>")
+        lines.append("    </file>")
+    lines += [f"    <api_version>{_API_VERSION}</api_version>", "</version>\n"]
+    return "\n".join(lines).encode()
 
 
 def _top_level_modules(packages: Iterable[str]) -> list[str]:

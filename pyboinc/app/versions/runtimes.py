@@ -68,9 +68,10 @@ UNUSED_MODULES = frozenset(
 
 SUMS = "SHA256SUMS"
 _PINNED = Path(__file__).with_name("pythons.sha256")
-_LINE = re.compile(
+_CHECKSUM_LINE_PATTERN = re.compile(
     r"(?P<digest>[0-9a-f]{64}) [ *]?"
-    r"(?P<name>cpython-(?P<version>(?P<python>[0-9]+\.[0-9]+)\.[0-9]+)\+(?P<release>[0-9]{8})-(?P<target>[a-z0-9_-]+)-install_only_stripped\.tar\.gz)",
+    r"(?P<name>cpython-(?P<version>(?P<python>[0-9]+\.[0-9]+)\.[0-9]+)"
+    r"\+(?P<release>[0-9]{8})-(?P<target>[a-z0-9_-]+)-install_only_stripped\.tar\.gz)",
     re.ASCII,
 )
 _TIMEOUT_SECONDS = 60
@@ -99,7 +100,7 @@ def _parse_checksums(sums: str) -> dict[tuple[str, str], Archive]:
         (line["python"], line["target"]): Archive(
             line["name"], line["digest"], line["version"], line["release"]
         )
-        for line in map(_LINE.fullmatch, sums.splitlines())
+        for line in map(_CHECKSUM_LINE_PATTERN.fullmatch, sums.splitlines())
         if line
     }
 
@@ -126,10 +127,10 @@ class Runtimes:
         archive = self._archives.get((PYTHON_HERE, TARGETS[platform]))
         if archive is None:
             others = [python for python, target in self._archives if target == TARGETS[platform]]
-            raise ConfigurationError(
-                f"{self._sums} names no Python {PYTHON_HERE} for {platform}"
-                + (f"; it has {', '.join(others)}: run pyboinc with one of them" if others else "")
-            )
+            message = f"{self._sums} names no Python {PYTHON_HERE} for {platform}"
+            if others:
+                message += f"; it has {', '.join(others)}: run pyboinc with one of them"
+            raise ConfigurationError(message)
         return archive
 
     def fetch(self, archive: Archive) -> None:
@@ -138,7 +139,7 @@ class Runtimes:
             self._read(archive)  # to learn now, not in the middle of a build, that it is missing
             return
         cached = self._local_path(archive)
-        if cached.is_file() and _file_digest(cached) == archive.digest:
+        if cached.is_file() and sha256(cached.read_bytes()).hexdigest() == archive.digest:
             return
         say(f"fetching {archive.name}")
         url = f"{self._base_url}/{archive.release}/{quote(archive.name)}"
@@ -176,10 +177,6 @@ class Runtimes:
             return self._cache / archive.name
         in_release = self._folder / archive.release / archive.name
         return in_release if in_release.is_file() else self._folder / archive.name
-
-
-def _file_digest(path: Path) -> str:
-    return sha256(path.read_bytes()).hexdigest()
 
 
 def _describe_error(error: Exception) -> str:

@@ -28,14 +28,14 @@ def _manylinux_tags(machine: str) -> list[str]:
     return [tags[0], f"manylinux2014_{machine}", *tags[1:]]
 
 
-_MACOS = ("10_15", "11_0", "12_0", "13_0", "14_0")
+_MACOS_VERSIONS = ("10_15", "11_0", "12_0", "13_0", "14_0")
 
 _TAGS = {
     "windows_x86_64": ["win_amd64"],
     "x86_64-pc-linux-gnu": _manylinux_tags("x86_64"),
     "aarch64-unknown-linux-gnu": _manylinux_tags("aarch64"),
-    "arm64-apple-darwin": [f"macosx_{version}_arm64" for version in _MACOS[1:]],
-    "x86_64-apple-darwin": [f"macosx_{version}_x86_64" for version in _MACOS],
+    "arm64-apple-darwin": [f"macosx_{version}_arm64" for version in _MACOS_VERSIONS[1:]],
+    "x86_64-apple-darwin": [f"macosx_{version}_x86_64" for version in _MACOS_VERSIONS],
 }
 """The tags of wheels that run on each platform, from the oldest system to the newest.
 
@@ -54,7 +54,7 @@ _SYSTEMS = {
 # pip can select wheels for another platform, but it always evaluates dependency markers, such as
 # "colorama; sys_platform == 'win32'", for the local one.  No option changes that, so this script
 # patches pip's marker environment before running pip.
-_PIP = """\
+_PIP_SCRIPT = """\
 import json, sys
 from pip._vendor.packaging import markers
 target = json.loads(sys.argv.pop(1))
@@ -63,11 +63,13 @@ from pip._internal.cli.main import main
 sys.exit(main())
 """
 
-_WHEEL = re.compile(r"([^-]+)-([^-+]+)(?:\+[^-]+)?(?:-[0-9][^-]*)?-[^-]+-[^-]+-([^-]+)\.whl")
+_WHEEL_NAME_PATTERN = re.compile(
+    r"([^-]+)-([^-+]+)(?:\+[^-]+)?(?:-[0-9][^-]*)?-[^-]+-[^-]+-([^-]+)\.whl"
+)
 """Captures the name, version and platform tags in a wheel's file name."""
 
-_VERSION = re.compile(r"[0-9]+(\.[0-9]+)*((a|b|rc|\.post|\.dev)[0-9]+)*", re.ASCII)
-_REQUIREMENT = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(.*)", re.ASCII)
+_VERSION_PATTERN = re.compile(r"[0-9]+(\.[0-9]+)*((a|b|rc|\.post|\.dev)[0-9]+)*", re.ASCII)
+_REQUIREMENT_PATTERN = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(.*)", re.ASCII)
 
 _BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
 """Suffixes of build-time files, which are dropped.  Any other file may be read at run time: astropy
@@ -152,7 +154,7 @@ class Wheels:
         return sorted((self._scratch / platform).glob("*.whl"))
 
     def _parse_names(self, platform: str) -> list[_WheelName]:
-        matches = [_WHEEL.fullmatch(wheel.name) for wheel in self._wheels(platform)]
+        matches = [_WHEEL_NAME_PATTERN.fullmatch(wheel.name) for wheel in self._wheels(platform)]
         return [_WheelName(*match.groups()) for match in matches if match]
 
     def _download(self, platform: str, python: Archive) -> str | None:
@@ -169,14 +171,14 @@ class Wheels:
         command += ["--implementation", "cp", "--python-version", python.version]
         command += [word for tag in _TAGS[platform] for word in ("--platform", tag)]
         markers = json.dumps(_marker_environment(platform, python))
-        command = [sys.executable, "-P", "-c", _PIP, markers, *command]
+        command = [sys.executable, "-P", "-c", _PIP_SCRIPT, markers, *command]
         process = subprocess.run(
             command, capture_output=True, text=True, errors="replace", check=False
         )
-        if not process.returncode:
+        if process.returncode == 0:
             return None
         lines = process.stderr.strip().splitlines() or ["pip failed"]
-        if any("connection broken by" in line for line in lines):
+        if "connection broken by" in process.stderr:
             raise ConfigurationError(
                 f"--with {' '.join(self._requirements)}: the package index can not be reached; "
                 "check the network and pip's settings"
@@ -186,7 +188,7 @@ class Wheels:
 
 def _requirement(name: str) -> str:
     """Return the pip requirement for *name*, translating an import name to its distribution."""
-    match = _REQUIREMENT.fullmatch(name.strip())
+    match = _REQUIREMENT_PATTERN.fullmatch(name.strip())
     if match is None:
         raise ConfigurationError(f"--with {name}: a package's name is expected, as in --with numpy")
     package, rest = match.groups()
@@ -199,7 +201,9 @@ def _installed_versions() -> dict[str, str]:
     versions = {
         package.name: (package.version or "").partition("+")[0] for package in distributions()
     }
-    return {name: version for name, version in versions.items() if _VERSION.fullmatch(version)}
+    return {
+        name: version for name, version in versions.items() if _VERSION_PATTERN.fullmatch(version)
+    }
 
 
 def _marker_environment(platform: str, python: Archive) -> dict[str, str]:
@@ -226,17 +230,21 @@ def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
         for member in files.namelist():
             # NAME.data holds files for other locations, such as scripts; keep only its libraries.
             path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
-            first = path.partition("/")[0]
-            if not (path.endswith(("/", *_BUILD_SUFFIXES)) or first.endswith(".data")):
+            is_library = not path.partition("/")[0].endswith(".data")
+            if is_library and not path.endswith(("/", *_BUILD_SUFFIXES)):
                 yield path, files.read(member)
 
 
-def _oldest_system(platform: str, wheels: Iterable[str]) -> str:
-    """Return the oldest system that all *wheels*, each given by its platform tags, can run on."""
-    order, newest = _TAGS[platform], 0
-    for tags in wheels:
-        known = [order.index(tag) for tag in tags.split(".") if tag in order]
-        newest = max(newest, min(known, default=0))
-    system, *version = order[newest].replace("manylinux2014", "manylinux_2_17").split("_")
-    names = {"manylinux": "glibc", "macosx": "macOS"}
-    return f"{names[system]} {'.'.join(version[:2]).removesuffix('.0')}" if system in names else ""
+def _oldest_system(platform: str, wheel_tags: Iterable[str]) -> str:
+    """Return the oldest system that can run all wheels, given the platform tags of each."""
+    tags_by_age = _TAGS[platform]
+    required_index = 0
+    for tags in wheel_tags:
+        indexes = [tags_by_age.index(tag) for tag in tags.split(".") if tag in tags_by_age]
+        required_index = max(required_index, min(indexes, default=0))
+    required_tag = tags_by_age[required_index].replace("manylinux2014", "manylinux_2_17")
+    if required_tag.startswith("win"):
+        return ""
+    system, major, minor, *_ = required_tag.split("_")
+    name = "glibc" if system == "manylinux" else "macOS"
+    return f"{name} {major}.{minor}".removesuffix(".0")
