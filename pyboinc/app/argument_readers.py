@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from pyboinc.app.syntax import literal_text, names_used_by, parse
+from pyboinc.app.syntax import FUNCTION_NODES, literal_text, names_used_by, parse
 
 _ARGUMENT_READER_PATTERN = re.compile(r"argv|docopt|parse_(known_)?(intermixed_)?args")
 _VARIABLE_READER_PATTERN = re.compile(rb"\benviron|\bgetenv\b|\benvvar\b")
@@ -51,4 +51,4 @@ def _runs_on_import(statement: ast.stmt) -> bool:
     """Return False for a function definition or an ``if __name__`` block, and True otherwise."""
     if isinstance(statement, ast.If):
         return "__name__" not in ast.unparse(statement.test)
-    return not isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef)
+    return not isinstance(statement, FUNCTION_NODES)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 from hashlib import file_digest
 
-TYPE_CHECKING = False
+TYPE_CHECKING = False  # type checkers take this as true, and we need not import typing
 if TYPE_CHECKING:
     from collections.abc import Callable
 

@@ -66,7 +66,7 @@ class DataFiles:
         #: files that are written, whether before or after being read
         self._written: set[str] = set()
         #: files that count as read only because they match a pattern in the source
-        self._found_by_pattern: set[str] = set()
+        self.found_by_pattern: set[str] = set()
 
     def add_from_master(self, tree: ast.Module, module: Path) -> None:
         """Record the files that a master writes after submitting its jobs, which slaves don't need.
@@ -85,7 +85,7 @@ class DataFiles:
         """
         written_before = set(self._written)
         self.add_from_module(tree, module, written_only=True)
-        named_by_slave = self._read.keys() - self._found_by_pattern
+        named_by_slave = self._read.keys() - self.found_by_pattern
         self._written -= named_by_slave - written_before
 
     def add_outputs(self, names: Container[str], tree: ast.Module, module: Path) -> None:
@@ -98,10 +98,6 @@ class DataFiles:
             if f".{name}" in names:
                 expression = PathExpression(PathUse.WRITTEN, evaluator.evaluate(value))
                 self._record_files(expression, module.parent)
-
-    def has_files_found_by_pattern(self) -> bool:
-        """Return whether some files were found only because a pattern matches them."""
-        return bool(self._found_by_pattern)
 
     def add_from_module(self, tree: ast.Module, module: Path, written_only: bool = False) -> None:
         """Record the files referred to by *module*, whose syntax tree is *tree*."""
@@ -137,9 +133,9 @@ class DataFiles:
         else:
             self._read_outside.update(outside)
             if any(map(has_wildcard, expression.values)):
-                self._found_by_pattern |= inside.keys() - self._read.keys()
+                self.found_by_pattern |= inside.keys() - self._read.keys()
             else:
-                self._found_by_pattern -= inside.keys()
+                self.found_by_pattern -= inside.keys()
             self._read.update(inside)
         return bool(inside)
 

@@ -21,7 +21,6 @@ _MAX_VALUE_CHARACTERS = 60
 
 _PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 
-
 _SeenPairs = dict[tuple[int, int], Any]
 """The pairs already compared, by id.  Holding the objects prevents their ids from being reused."""
 

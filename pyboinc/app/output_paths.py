@@ -13,9 +13,7 @@ from functools import cache
 from itertools import chain
 
 from pyboinc.app.path_expressions import path_written
-from pyboinc.app.syntax import last_name
-
-_FUNCTION_NODES = ast.FunctionDef | ast.AsyncFunctionDef
+from pyboinc.app.syntax import FUNCTION_NODES, last_name
 
 _PATH_FUNCTIONS = frozenset(
     {"Path", "str", "fspath", "join", "joinpath", "format", "with_suffix", "with_name"}
@@ -88,7 +86,7 @@ class _ValueFlow:
         for node in self._nodes:
             for child in ast.iter_child_nodes(node):
                 self._parents[child] = node
-            if isinstance(node, _FUNCTION_NODES):
+            if isinstance(node, FUNCTION_NODES):
                 parameters = node.args.posonlyargs + node.args.args
                 self._parameters_by_function[node.name] = [item.arg for item in parameters]
 
@@ -116,7 +114,7 @@ class _ValueFlow:
         function = None
         while node in self._parents:
             node = self._parents[node]
-            if isinstance(node, _FUNCTION_NODES):
+            if isinstance(node, FUNCTION_NODES):
                 function = node
         return function
 

@@ -22,6 +22,7 @@ import sys
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from traceback import walk_tb
 from types import ModuleType
 from typing import Any, Protocol
 
@@ -155,18 +156,13 @@ class Rules:
 def _describe_error(name: str, error: BaseException) -> str:
     """Return a one-line description of the *error* that the app's function *name* raised."""
     location = ""
-    trace = error.__traceback__
-    while trace is not None:
-        if Path(trace.tb_frame.f_code.co_filename).name == TYPES_FILE:
-            location = f" ({TYPES_FILE}, line {trace.tb_lineno})"
-        trace = trace.tb_next
+    for frame, line in walk_tb(error.__traceback__):
+        if Path(frame.f_code.co_filename).name == TYPES_FILE:
+            location = f" ({TYPES_FILE}, line {line})"
     description = f"{name} in {TYPES_FILE} raised {type(error).__name__}"
     if message := first_line(error):
         description += f": {message}"
     return description + location
-
-
-# ---------------------------------------------------------------- the app's own rules
 
 
 def load_app_rules(job_directory: Path) -> AppRules:

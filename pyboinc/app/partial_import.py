@@ -103,9 +103,8 @@ def possible_classes(directory: Path, module: str) -> set[PossibleClass] | None:
         classes: set[PossibleClass] = set()
         for node in module_level_nodes(tree):
             if isinstance(node, ast.ImportFrom):
-                classes.update(
-                    PossibleClass(name, node.module or ".") for name in names_bound(node)
-                )
+                source = node.module or "."
+                classes.update(PossibleClass(name, source) for name in names_bound(node))
             elif isinstance(node, ast.ClassDef | ast.Name):  # as in Point = namedtuple(...)
                 classes.update(PossibleClass(name, None) for name in names_bound(node))
         return classes

@@ -97,7 +97,7 @@ class ProgramFiles:
             if names := output_names([tree, *slave_trees]):
                 for module in self.discovery.slave_modules:
                     self.data.add_outputs(names, module.tree, module.path)
-            if self.data.has_files_found_by_pattern():
+            if self.data.found_by_pattern:
                 self._learn_from_modules_of(path)
 
     def _learn_from_modules_of(self, master: Path) -> None:
@@ -136,8 +136,8 @@ class ProgramFiles:
             self.notes.append(f"{self.name} names {count_text} that are not sent")
         if self.automatic_files:
             size = sum(len(self.files[name]) for name in self.automatic_files)
-            names_text = _format_names(self.automatic_files)
-            self.notes.append(f"{self.name} takes along {names_text} ({size:,} bytes)")
+            names = _format_names(self.automatic_files)
+            self.notes.append(f"{self.name} takes along {names} ({size:,} bytes)")
 
     def _add_or_explain(self, name: str, path: Path, matched: Container[Path]) -> None:
         """Add the file that the source calls *name*, or else a note on why it is not sent."""

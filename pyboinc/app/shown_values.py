@@ -195,9 +195,8 @@ def texts_of_job(slave: str, job_input: bytes, output: bytes | None) -> JobTexts
             return _texts_of_calls(slave, calls, results)
         except (RejectedResult, IndexError, TypeError, ValueError):
             pass  # not written by an executor, so show it like any other value
-    if output is None:
-        return JobTexts(_text_of_value(job_input))
-    return JobTexts(_text_of_value(job_input), _text_of_value(output))
+    output_text = "" if output is None else _text_of_value(output)
+    return JobTexts(_text_of_value(job_input), output_text)
 
 
 def tracebacks_in(slave: str, output: bytes) -> dict[int, str]:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
 
-_FUNCTIONS = ast.FunctionDef | ast.AsyncFunctionDef
-_SCOPES = _FUNCTIONS | ast.ClassDef | ast.Lambda
+FUNCTION_NODES = ast.FunctionDef | ast.AsyncFunctionDef
+_SCOPES = FUNCTION_NODES | ast.ClassDef | ast.Lambda
 
 
 def parse(source: bytes, path: Path) -> ast.Module:
@@ -39,7 +39,7 @@ def walk_in_order(tree: ast.AST) -> Iterator[tuple[ast.AST, bool]]:
     while stack:
         node, deferred = stack.pop()
         yield node, deferred
-        deferred = deferred or isinstance(node, _FUNCTIONS | ast.Lambda)
+        deferred = deferred or isinstance(node, FUNCTION_NODES | ast.Lambda)
         children: Iterable[ast.AST] = ast.iter_child_nodes(node)
         if isinstance(node, ast.If) and last_name(node.test) == "TYPE_CHECKING":
             children = node.orelse
@@ -120,7 +120,7 @@ def _definitions_by_name(modules: Iterable[ast.Module]) -> dict[str, list[ast.st
         if not isinstance(statement, ast.stmt):
             continue
         # A function binds only its own name; its local variables don't count.
-        nodes = [statement] if isinstance(statement, _FUNCTIONS) else ast.walk(statement)
+        nodes = [statement] if isinstance(statement, FUNCTION_NODES) else ast.walk(statement)
         for node in nodes:
             for name in names_bound(node):
                 definitions[name].append(statement)

@@ -30,12 +30,10 @@ _INTERNAL_PREFIXES = (
 
 
 def _unknown_variables(environ: Mapping[str, str]) -> Iterator[str]:
-    """Return the names of all variables that PyBOINC does not know."""
-    return (
-        name
-        for name in environ
-        if name not in BY_VARIABLE and not name.startswith(_INTERNAL_PREFIXES)
-    )
+    """Yield the names of all variables that PyBOINC does not know."""
+    for name in environ:
+        if name not in BY_VARIABLE and not name.startswith(_INTERNAL_PREFIXES):
+            yield name
 
 
 def settings_from_environment(environ: Mapping[str, str]) -> dict[str, GivenValue]:

@@ -43,7 +43,10 @@ def compiled(files: Mapping[str, bytes]) -> dict[str, bytes]:
     result = {}
     for path, data in files.items():
         code = _compiled(path, data) if path.endswith(".py") else None
-        result[path if code is None else f"{path}c"] = data if code is None else code
+        if code is None:
+            result[path] = data
+        else:
+            result[f"{path}c"] = code
     return result
 
 

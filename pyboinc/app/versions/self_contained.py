@@ -43,6 +43,7 @@ class Builder:
             files = {name: program, "version.xml": version_xml(version, name, (), modules)}
         else:
             files = unix.build(version, python, modules)
-        versions = [f"{name} {number}" for name, number in packages.versions.items()]
+        contents = [f"Python {archive.version}"]
+        contents += [f"{package} {number}" for package, number in packages.versions.items()]
         needs = f"; needs {packages.oldest_system} or newer" if packages.oldest_system else ""
-        return files, f"with {', '.join([f'Python {archive.version}', *versions])}{needs}"
+        return files, f"with {', '.join(contents)}{needs}"

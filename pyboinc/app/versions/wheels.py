@@ -198,12 +198,9 @@ def _requirement(name: str) -> str:
 def _installed_versions() -> dict[str, str]:
     """Return the locally installed versions, which the user's code was tested with."""
     # An interrupted pip leaves behind distributions that have no version.
-    versions = {
-        package.name: (package.version or "").partition("+")[0] for package in distributions()
-    }
-    return {
-        name: version for name, version in versions.items() if _VERSION_PATTERN.fullmatch(version)
-    }
+    versions = {package.name: package.version or "" for package in distributions()}
+    public = {name: version.partition("+")[0] for name, version in versions.items()}  # no "+cpu"
+    return {name: number for name, number in public.items() if _VERSION_PATTERN.fullmatch(number)}
 
 
 def _marker_environment(platform: str, python: Archive) -> dict[str, str]:

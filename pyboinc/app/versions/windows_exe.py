@@ -30,9 +30,9 @@ from pyboinc.errors import ConfigurationError
 
 LAUNCHER = Path(__file__).with_name("launcher.exe")
 
-_PYTHON_DLL = re.compile(r"python3[0-9]+\.dll")
-_BESIDE_PYTHON = re.compile(r"python\.exe|.+\.dll|LICENSE\.txt", re.I)
-_NOT_FOR_SLAVES = re.compile(r"_test|_ctypes_test|_tkinter|tcl|tk|winsound|zlib1", re.I)
+_PYTHON_DLL_PATTERN = re.compile(r"python3[0-9]+\.dll")
+_TOP_FILE_PATTERN = re.compile(r"python\.exe|.+\.dll|LICENSE\.txt", re.I)
+_UNUSED_DLL_PATTERN = re.compile(r"_test|_ctypes_test|_tkinter|tcl|tk|winsound|zlib1", re.I)
 """Name prefixes of the files in ``DLLs`` that only tests and user interfaces need."""
 
 _UNUSED_MODULES = {*UNUSED_MODULES, "tests"}
@@ -53,7 +53,7 @@ def executable(
     *public_key* is the text that ``signing.read_public_key`` returns.  Raises
     ``ConfigurationError`` if *runtime* is not a Windows CPython.
     """
-    python_dlls = [name for name in runtime if _PYTHON_DLL.fullmatch(name)]
+    python_dlls = [name for name in runtime if _PYTHON_DLL_PATTERN.fullmatch(name)]
     if len(python_dlls) != 1 or "python.exe" not in runtime or "Lib/os.py" not in runtime:
         raise ConfigurationError(
             "this is no CPython for Windows, which has python.exe, python311.dll or another, and "
@@ -92,5 +92,5 @@ def _is_kept_as_file(path: str) -> bool:
     """Return whether the runtime file *path* must be unpacked as a real file, not into a zip."""
     folder, _, name = path.rpartition("/")
     if folder == "DLLs":
-        return name.endswith((".dll", ".pyd")) and not _NOT_FOR_SLAVES.match(name)
-    return not folder and _BESIDE_PYTHON.fullmatch(name) is not None
+        return name.endswith((".dll", ".pyd")) and not _UNUSED_DLL_PATTERN.match(name)
+    return not folder and _TOP_FILE_PATTERN.fullmatch(name) is not None
