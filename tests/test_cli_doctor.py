@@ -182,16 +182,16 @@ def test_the_kind_of_a_file_system(path: str, kind: str, tmp_path: Path) -> None
 
 def test_the_state_of_a_batch(tmp_path: Path) -> None:
     """doctor: how far it is, or that it is damaged."""
-    (one,) = doctor_checks.check_state(tmp_path)
+    (one,) = doctor_checks.check_stored_batch(tmp_path)
     assert (one.status, one.text) == (Status.OK, "no batch has been begun here")
     app = tmp_path / "app"
     app.mkdir()
     for name in ("app_types.py", "app_master.py", "app_slave.py"):
         (app / name).write_text(read_template(name))
     assert python("app_master.py", "--seed", "1", cwd=app).returncode == 0
-    (one,) = doctor_checks.check_state(app)
+    (one,) = doctor_checks.check_stored_batch(app)
     assert (one.status, one.text) == (Status.OK, "batch 1: 100 of 100 handled")
 
     (app / ".pyboinc" / "run.json").write_text(json.dumps({"format": 1}))
-    (damaged,) = bad(doctor_checks.check_state(app))
+    (damaged,) = bad(doctor_checks.check_stored_batch(app))
     assert damaged.text == "the batch here can not be read"

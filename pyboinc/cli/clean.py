@@ -32,9 +32,8 @@ def command(directory: Path, yes: bool) -> None:
         return
     with closing(job_directory):
         job_directory.lock(make_folders=False)
-        refuse_if_running(
-            state / "local", f"run pyboinc clean{directory_suffix(job_directory.path)} again"
-        )
+        suffix = directory_suffix(job_directory.path)
+        refuse_if_running(state / "local", f"run pyboinc clean{suffix} again")
         batch = _load_batch(directory, job_directory)
         echo(f"In {job_directory.path} this will be removed:")
         if batch is not None:
@@ -44,8 +43,7 @@ def command(directory: Path, yes: bool) -> None:
             confirm(
                 "Remove it?",
                 message_after_no="Nothing was removed.",
-                advice_for_scripts="to remove it: pyboinc clean --yes"
-                f"{directory_suffix(job_directory.path)}",
+                advice_for_scripts=f"to remove it: pyboinc clean --yes{suffix}",
             )
         if batch is not None:
             _cancel_jobs(batch)

@@ -99,9 +99,10 @@ def check_limits() -> Iterator[Finding]:
     ):
         allowed, _ = resource.getrlimit(limit)
         is_unlimited = allowed == resource.RLIM_INFINITY
+        amount = "no limit on" if is_unlimited else allowed
         yield Finding.fault_unless(
             is_unlimited or allowed >= needed,
-            f"{'no limit on' if is_unlimited else allowed} {description}, {count_cores()} cores",
+            f"{amount} {description}, {count_cores()} cores",
             f"allow at least {needed}: ulimit -{flag} {needed}, or /etc/security/limits.conf",
         )
 
@@ -200,14 +201,16 @@ def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
     except OSError:
         return "unknown"
     kinds_by_depth = [(-1, "unknown")]
-    for _, escaped_mount, kind, *_ in (line.split(" ") for line in lines):
-        mount = Path(escaped_mount.replace("\\040", " "))
+    for line in lines:
+        _device, escaped_mount, kind, *_ = line.split(" ")
+        mount = Path(escaped_mount.replace("\\040", " "))  # the kernel's escape for a space
         if path.resolve().is_relative_to(mount):
             kinds_by_depth.append((len(mount.parts), kind))
-    return max(kinds_by_depth)[1]
+    _, innermost_kind = max(kinds_by_depth)
+    return innermost_kind
 
 
-def check_state(path: Path) -> Iterator[Finding]:
+def check_stored_batch(path: Path) -> Iterator[Finding]:
     """Check that the batch in the job directory can be read."""
     if not (path / ".pyboinc").is_dir():
         yield Finding.ok("no batch has been begun here")
@@ -222,8 +225,9 @@ def check_state(path: Path) -> Iterator[Finding]:
         f"batch {record.batch or '-'}: {len(journal.handled)} of {journal.calls} handled"
     )
     if project := record.project.get("project_dir"):
-        app = [f"--app={name}"] if (name := record.project.get("app")) else []
-        command = shell_quote("pyboinc", "doctor", batch.path, "--project", project, *app)
+        command = shell_quote("pyboinc", "doctor", batch.path, "--project", project)
+        if app := record.project.get("app"):
+            command += " " + shell_quote(f"--app={app}")
         yield Finding.note(f"its jobs are at the project {project}", f"to check that: {command}")
 
 
@@ -233,4 +237,4 @@ def check_computer(job_directory: Path) -> Iterator[Finding]:
     yield from check_limits()
     yield from check_settings(job_directory)
     yield from check_storage(job_directory)
-    yield from check_state(job_directory)
+    yield from check_stored_batch(job_directory)

@@ -22,37 +22,38 @@ from pyboinc.cli.doctor_checks import MIN_FREE_BYTES, Finding
 from pyboinc.cli.doctor_project import ProjectFacts
 from pyboinc.printed import shell_quote
 
-_WEB_SERVERS = ("www-data", "apache", "httpd", "nginx", "http", "wwwrun", "_www")
+_WEB_SERVER_USERS = ("www-data", "apache", "httpd", "nginx", "http", "wwwrun", "_www")
 
 
 def check_this_user(facts: ProjectFacts) -> Finding:
     """Check that the current user owns the project or is in its group, as later checks require."""
-    status, user = facts.root.stat(), current_user()
-    group, owner = group_name(status.st_gid), find_user(status.st_uid).name
-    is_member = user.uid in (0, status.st_uid) or status.st_gid in user.groups
-    return Finding.fault_unless(
-        is_member,
-        f"{user.name} {'may' if is_member else 'can not'} use this project of {owner} and the group"
-        f" {group}",
+    root_stat, user = facts.root.stat(), current_user()
+    group, owner = group_name(root_stat.st_gid), find_user(root_stat.st_uid).name
+    project = f"this project of {owner} and the group {group}"
+    if user.uid in (0, root_stat.st_uid) or root_stat.st_gid in user.groups:
+        return Finding.ok(f"{user.name} may use {project}")
+    return Finding.fault(
+        f"{user.name} can not use {project}",
         f"as root: usermod -a -G {group} {user.name}, then log in anew, and type this again",
     )
 
 
 def check_web_server(facts: ProjectFacts) -> Iterator[Finding]:
     """Check whether the web server's user belongs to the project's group."""
-    status = facts.root.stat()
-    group = group_name(status.st_gid)
-    servers = [entry for entry in pwd.getpwall() if entry.pw_name in _WEB_SERVERS]
-    if not servers:
+    root_stat = facts.root.stat()
+    group = group_name(root_stat.st_gid)
+    accounts = [account for account in pwd.getpwall() if account.pw_name in _WEB_SERVER_USERS]
+    if not accounts:
         yield Finding.note("no user that looks like a web server's", "see BOINC's manual")
-    for entry in servers:
-        is_member = entry.pw_uid == status.st_uid or status.st_gid in find_user(entry.pw_uid).groups
-        yield Finding.fault_unless(
-            is_member,
-            f"the web server's user {entry.pw_name} is"
-            f"{'' if is_member else ' not'} in the group {group}",
-            f"as root: usermod -a -G {group} {entry.pw_name}, then restart the web server",
-        )
+    for account in accounts:
+        name, uid = account.pw_name, account.pw_uid
+        if uid == root_stat.st_uid or root_stat.st_gid in find_user(uid).groups:
+            yield Finding.ok(f"the web server's user {name} is in the group {group}")
+        else:
+            yield Finding.fault(
+                f"the web server's user {name} is not in the group {group}",
+                f"as root: usermod -a -G {group} {name}, then restart the web server",
+            )
 
 
 def check_password(facts: ProjectFacts) -> Iterator[Finding]:
@@ -86,15 +87,14 @@ def check_cron(facts: ProjectFacts) -> Iterator[Finding]:
         lines = run.stdout.splitlines()
     except (OSError, subprocess.TimeoutExpired):
         lines = []
-    is_in_crontab = any(
-        "start --cron" in line and not line.lstrip().startswith("#") for line in lines
-    )
-    yield Finding.note_unless(
-        is_in_crontab,
-        f"bin/start --cron is {'' if is_in_crontab else 'not '}in your crontab",
-        "daemons that end, with the database for example, stay down without it:\n"
-        + cron_line(facts.root),
-    )
+    if any("start --cron" in line and not line.lstrip().startswith("#") for line in lines):
+        yield Finding.ok("bin/start --cron is in your crontab")
+    else:
+        yield Finding.note(
+            "bin/start --cron is not in your crontab",
+            "daemons that end, with the database for example, stay down without it:\n"
+            + cron_line(facts.root),
+        )
 
 
 def check_kept_outputs(facts: ProjectFacts) -> Iterator[Finding]:
@@ -115,22 +115,21 @@ def check_job_directory(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
         text = f"the daemons' user {owner.name} can not pass {barrier.directory}"
         yield Finding.fault(text, barrier.command)
         return
-    parent = new if new.is_dir() else path
-    writable = not owner.command_to_grant(parent, "wx")
-    quoted = shell_quote(new)
-    yield Finding.fault_unless(
-        writable,
-        f"{parent} can {'' if writable else 'not '}be written to by the daemons' user {owner.name}",
-        f"mkdir -p {quoted} && chgrp {group} {quoted} && chmod 2775 {quoted}",
-    )
+    folder = new if new.is_dir() else path
+    if owner.command_to_grant(folder, "wx") is None:
+        yield Finding.ok(f"{folder} can be written to by the daemons' user {owner.name}")
+    else:
+        quoted = shell_quote(new)
+        yield Finding.fault(
+            f"{folder} can not be written to by the daemons' user {owner.name}",
+            f"mkdir -p {quoted} && chgrp {group} {quoted} && chmod 2775 {quoted}",
+        )
     for name in FILES_READ_BY_VALIDATOR:
-        if (path / name).is_file():
-            command = command_to_grant_read(owner, path / name)
-            yield Finding.fault_unless(
-                not command,
-                f"{name} can {'not ' if command else ''}be read by {owner.name}",
-                f"a script validator asks it: {command}",
-            )
+        if command := command_to_grant_read(owner, path / name):
+            remedy = f"a script validator asks it: {command}"
+            yield Finding.fault(f"{name} can not be read by {owner.name}", remedy)
+        elif (path / name).is_file():
+            yield Finding.ok(f"{name} can be read by {owner.name}")
     if facts.validator_name == "script":
         yield from _check_output_rules(facts, path)
 

@@ -43,6 +43,7 @@ _MIN_PURGE_AGE_DAYS = 60
 """The age at which a batch's rows may be purged, assuming that its master won't run again."""
 
 _MAX_NAMES_SHOWN = 5
+_LOG_TAIL_BYTES = 4096
 
 
 class ProjectFacts(Project):
@@ -61,9 +62,8 @@ class ProjectFacts(Project):
 
 def check_location(facts: ProjectFacts) -> Iterator[Finding]:
     """Check that the project is located where config.xml says."""
-    fault = facts.find_misplacement()
-    if fault is not None:
-        yield Finding.fault(*fault)
+    if misplacement := facts.find_misplacement():
+        yield Finding.fault(misplacement.problem, misplacement.remedy)
 
 
 def check_database(facts: ProjectFacts) -> Iterator[Finding]:
@@ -93,19 +93,21 @@ def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
     """Check that this user has an account for submitting batches, and report orphaned batches."""
     if facts.registered is None:
         return
+    user = user_name(os.geteuid())
     try:
         with closing(Database(facts.login, timeout=0)) as database:
-            account = BatchTable(database).account_id(user_name(os.geteuid()))
+            account_id = BatchTable(database).account_id(user)
     except BackendError as error:
         yield Finding.fault("the accounts can not be read", str(error))
         return
-    yield Finding.note_unless(
-        account != 0,
-        f"{user_name(os.geteuid())} has {'an' if account else 'no'} account at the project that "
-        "may submit jobs",
-        "batches that you begin are nobody's on its web pages: register there, and name your "
-        "account with --batch-user",
-    )
+    if account_id:
+        yield Finding.ok(f"{user} has an account at the project that may submit jobs")
+    else:
+        yield Finding.note(
+            f"{user} has no account at the project that may submit jobs",
+            "batches that you begin are nobody's on its web pages: register there, and name your "
+            "account with --batch-user",
+        )
     folder = facts.pyboinc_folder / "batches"
     orphaned = [path.name for path in sorted(folder.glob("*")) if _has_no_master(path)]
     if orphaned:
@@ -142,15 +144,16 @@ def check_setup(facts: ProjectFacts) -> Iterator[Finding]:
     except PyboincError as error:
         yield Finding.fault("pyboinc setup can not prepare this project", str(error))
         return
-    names = dict.fromkeys(getattr(step, "name", step.describe()) for step in plan.steps)
-    missing = [name for name in names if not name.endswith(RECORD_FILE)]
-    yield Finding.fault_unless(
-        not missing,
-        f"not as PyBOINC needs it: {shorten_list(missing, _MAX_NAMES_SHOWN)}"
-        if missing
-        else "all is there that pyboinc setup gives to a project",
-        f"to see what is wrong and mend it: {facts.setup_command}",
-    )
+    # A step that changes a file is listed by the file's name, any other by its description.
+    labels = dict.fromkeys(getattr(step, "name", step.describe()) for step in plan.steps)
+    missing = [label for label in labels if not label.endswith(RECORD_FILE)]
+    if missing:
+        yield Finding.fault(
+            f"not as PyBOINC needs it: {shorten_list(missing, _MAX_NAMES_SHOWN)}",
+            f"to see what is wrong and mend it: {facts.setup_command}",
+        )
+    else:
+        yield Finding.ok("all is there that pyboinc setup gives to a project")
     yield from map(Finding.note, plan.notes)
 
 
@@ -164,16 +167,23 @@ def check_daemons(facts: ProjectFacts) -> Iterator[Finding]:
     commands = [task.value("cmd") for task in tasks if task.value("disabled") in ("", "0")]
     commands += [daemon.command for daemon in facts.daemons if not daemon.disabled]
     for command in commands:
-        program, *words = command.split() or [""]
-        ages = re.findall(r"-min_age_days ([0-9]+)", command)
-        has_batch_flag = "--batch" in words or "-batch" in words
-        waits_long_enough = any(int(age) >= _MIN_PURGE_AGE_DAYS for age in ages)
-        if program.endswith("db_purge") and not (has_batch_flag or waits_long_enough):
+        if _purges_too_early(command):
             yield Finding.fault(
                 f"{command} removes what is known of jobs before their master has asked",
                 "add --batch to its <cmd> (BOINC since March 2026), or else "
                 f"--min_age_days {_MIN_PURGE_AGE_DAYS}",
             )
+
+
+def _purges_too_early(command: str) -> bool:
+    """Return whether *command* runs db_purge on rows that a master may still need."""
+    words = command.split()
+    if not words or not words[0].endswith("db_purge"):
+        return False
+    if "--batch" in words or "-batch" in words:
+        return False
+    ages = re.findall(r"-min_age_days ([0-9]+)", command)
+    return all(int(age) < _MIN_PURGE_AGE_DAYS for age in ages)
 
 
 def check_running(facts: ProjectFacts) -> Iterator[Finding]:
@@ -195,18 +205,17 @@ def check_running(facts: ProjectFacts) -> Iterator[Finding]:
         not down, f"daemons running: {running} of {len(expected)}", "in the project: bin/start"
     )
     for daemon in down:
+        name = f"{daemon.program} --app {daemon.app}" if daemon.app else daemon.program
         message = _read_last_line(facts.root / f"log_{host_name()}" / daemon.output)
-        yield Finding.fault(
-            f"not running: {daemon.program}" + (f" --app {daemon.app}" if daemon.app else ""),
-            f"its log {daemon.output} ends with: {message}" if message else "it has no log yet",
-        )
+        hint = f"its log {daemon.output} ends with: {message}" if message else "it has no log yet"
+        yield Finding.fault(f"not running: {name}", hint)
 
 
 def _read_last_line(log: Path) -> str:
     """Return the last line of a daemon's log."""
     try:
         with open(log, "rb") as file:
-            file.seek(max(0, log.stat().st_size - 4096))
+            file.seek(max(0, log.stat().st_size - _LOG_TAIL_BYTES))
             return last_line(file.read().decode("utf-8", "replace"))
     except OSError:
         return ""
@@ -251,18 +260,20 @@ def check_interpreters(facts: ProjectFacts) -> Iterator[Finding]:
     for name in ("start", "xadd"):
         try:
             with open(facts.root / "bin" / name, "rb") as file:
-                words = file.readline(200).decode("utf-8", "replace").removeprefix("#!").split()
+                shebang = file.readline(200).decode("utf-8", "replace")
         except OSError as error:
             yield Finding.fault(f"bin/{name}: {error.strerror}", "upgrade the project")
             continue
-        if len(words) == 2 and words[0].endswith("/env"):
-            remedy = "apt-get install python-is-python3" if words[1] == "python" else "install it"
-            is_on_path = shutil.which(words[1]) is not None
-            yield Finding.fault_unless(
-                is_on_path,
-                f"{words[1]} is {'' if is_on_path else 'not '}on PATH: for bin/{name}",
-                remedy,
-            )
+        words = shebang.removeprefix("#!").split()
+        if len(words) != 2 or not words[0].endswith("/env"):
+            continue
+        interpreter = words[1]
+        if shutil.which(interpreter):
+            yield Finding.ok(f"{interpreter} is on PATH: for bin/{name}")
+        else:
+            is_python = interpreter == "python"
+            remedy = "apt-get install python-is-python3" if is_python else "install it"
+            yield Finding.fault(f"{interpreter} is not on PATH: for bin/{name}", remedy)
 
 
 CHECKS = (

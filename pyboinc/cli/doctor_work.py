@@ -41,7 +41,9 @@ def _diagnose_batches(facts: ProjectFacts, database: Database) -> Iterator[Findi
         "and b.app_id=(select id from app where name=%s) and not exists (select * from workunit w "
         "join result r on r.workunitid=w.id where w.batch=b.id and r.server_state=%s) "
         "order by b.id",
-        *((queries.INIT, queries.IN_PROGRESS), facts.app, int(ServerState.IN_PROGRESS)),
+        (queries.INIT, queries.IN_PROGRESS),
+        facts.app,
+        int(ServerState.IN_PROGRESS),
     )
     for (batch,) in rows:
         created = oldest_unsent_time(database, int(batch))
@@ -89,19 +91,20 @@ def _check_keys(
     mismatched = []
     for version in current:
         on_disk = installed.get((version.number, version.platform))
-        if on_disk is not None and (
-            version.key not in (None, project_key)
-            or registered.has_other_files(on_disk, apps / str(on_disk), code_sign_public)
-        ):
+        if on_disk is None:
+            continue
+        folder = apps / str(on_disk)
+        trusts_other_key = version.key not in (None, project_key)
+        if trusts_other_key or registered.files_differ(on_disk, folder, code_sign_public):
             mismatched.append(str(version))
+    if not mismatched:
+        yield Finding.ok(f"volunteers run what the key {project_key} has signed")
+        return
     number = app_versions.next_version(number for number, _ in registered.versions)
-    build = shell_quote("pyboinc", "build", "--version", number, "--public-key")
-    yield Finding.fault_unless(
-        not mismatched,
-        f"{', '.join(mismatched)}: volunteers have files of another key, and refuse all slaves"
-        if mismatched
-        else f"volunteers run what the key {project_key} has signed",
-        f"{build} {shell_quote(key_file)}; then: {facts.setup_command} --apps DIR",
+    build = shell_quote("pyboinc", "build", "--version", number, "--public-key", key_file)
+    yield Finding.fault(
+        f"{', '.join(mismatched)}: volunteers have files of another key, and refuse all slaves",
+        f"{build}; then: {facts.setup_command} --apps DIR",
     )
 
 

@@ -52,11 +52,11 @@ def command(directory: Path, as_json: bool, include_retried: bool) -> None:
     """
     with open_to_read(directory) as batch:
         failures = batch.failures()
-        ended = {outcome.sequence for outcome in batch.directory.outcomes()}
+        ended_jobs = {outcome.sequence for outcome in batch.directory.outcomes()}
         errors = BatchErrors(failures, failed_calls=list(_calls_that_raised(batch)))
-        if include_retried or len(ended) < batch.journal.jobs:
+        if include_retried or len(ended_jobs) < batch.journal.jobs:
             for job, failure in _retried_errors(batch, failures):
-                if job in ended:
+                if job in ended_jobs:
                     errors.errors_of_done_jobs.append(failure)
                 else:
                     errors.errors_of_running_jobs.append(failure)
@@ -83,12 +83,15 @@ class BatchErrors:
 
 def _retried_errors(batch: StoredBatch, failures: list[Failure]) -> Iterator[tuple[int, Failure]]:
     """Yield (job number, error) for the failed instances of jobs that are not in *failures*."""
-    failed = {failure.name for failure in failures}
-    for name, attempts in batch.ask_project(lambda backend: backend.retried()) or ():
+    failed_names = {failure.name for failure in failures}
+    retried_jobs = batch.ask_project(lambda backend: backend.retried()) or ()
+    for name, attempts in retried_jobs:
         job = int(name.rpartition("_")[2])
         call = batch.journal.program.call_of(job)
-        if name not in failed and call is not None:
-            yield from ((job, failure) for failure in failures_before_success(call, name, attempts))
+        if name in failed_names or call is None:
+            continue
+        for failure in failures_before_success(call, name, attempts):
+            yield job, failure
 
 
 def _calls_that_raised(batch: StoredBatch) -> Iterator[Failure]:
@@ -98,14 +101,16 @@ def _calls_that_raised(batch: StoredBatch) -> Iterator[Failure]:
         return
     folder = os.path.dirname(os.path.abspath(batch.path / batch.program))
     for outcome in sorted(batch.directory.outcomes(), key=lambda outcome: outcome.sequence):
-        call = batch.journal.program.call_of(outcome.sequence) if outcome.kind == OUTPUT else None
-        if call is None:
+        call = batch.journal.program.call_of(outcome.sequence)
+        if outcome.kind != OUTPUT or call is None:
             continue
         name = outcome.file.rpartition(".")[0]
         output = output_of(batch.path, name, batch.settings.max_output)
-        for text in tracebacks_in(spool.call(outcome.sequence).slave, output or b"").values():
-            attempt = Attempt(0, "", "success", stderr=_with_relative_paths(text, folder))
-            yield Failure(call, name, "", attempts=(attempt,))
+        tracebacks = tracebacks_in(spool.call(outcome.sequence).slave, output or b"")
+        for traceback in tracebacks.values():
+            stderr = _with_relative_paths(traceback, folder)
+            attempt = Attempt(instance=0, host="", outcome="success", stderr=stderr)
+            yield Failure(index=call, name=name, reason="", attempts=(attempt,))
 
 
 def _with_relative_paths(text: str, folder: str) -> str:
@@ -144,10 +149,11 @@ def _print_json(batch: StoredBatch, errors: BatchErrors, include_retried: bool) 
 def _print_text(batch: StoredBatch, errors: BatchErrors, include_retried: bool) -> None:
     def describe(headline: str, failures: list[Failure]) -> list[str]:
         """Return the headline and one paragraph per cause, or nothing if there are no failures."""
-        causes = [
-            describe_cause(cause, batch.directory_suffix) for cause in group_by_cause(failures)
-        ]
-        return [f"{headline}.", *causes] if failures else []
+        if not failures:
+            return []
+        suffix = batch.directory_suffix
+        causes = [describe_cause(cause, suffix) for cause in group_by_cause(failures)]
+        return [f"{headline}.", *causes]
 
     failures = errors.failed_jobs
     share = f"{len(failures)} of {batch.journal.calls}"
@@ -168,9 +174,9 @@ def _print_text(batch: StoredBatch, errors: BatchErrors, include_retried: bool) 
     paragraphs += describe(
         f"{count} so far of jobs that are tried again", errors.errors_of_running_jobs
     )
-    if include_retried:
+    if include_retried and errors.errors_of_done_jobs:
         count = pluralize(len(errors.errors_of_done_jobs), "error was", "errors were")
-        paragraphs += describe(f"{count} made good by a retry", errors.errors_of_done_jobs) or [
-            "No job that is done had to be retried after an error."
-        ]
+        paragraphs += describe(f"{count} made good by a retry", errors.errors_of_done_jobs)
+    elif include_retried:
+        paragraphs.append("No job that is done had to be retried after an error.")
     echo("\n\n".join(paragraphs))

@@ -99,16 +99,14 @@ def _example_value(setting: Setting) -> str:
 
 
 def _next_steps(directory: Path) -> str:
-    cd_line = [] if directory.absolute() == Path.cwd() else [f"    {shell_quote('cd', directory)}"]
     python = "python" if sys.prefix != sys.base_prefix else Path(sys.executable).name
-    ending = f"It ends with: {EXPECTED_ANSWER}."
-    return "\n".join(
-        [
-            f"Made {', '.join(APP_FILES)} and {FILE_NAME}.  Now type:",
-            "",
-            *cd_line,
-            f"    {python} app_master.py",
-            "",
-            f"{ending}  With --failure-rate 0.2 it does so on bad computers too.",
-        ]
+    lines = [f"Made {', '.join(APP_FILES)} and {FILE_NAME}.  Now type:", ""]
+    if directory.absolute() != Path.cwd():
+        lines.append(f"    {shell_quote('cd', directory)}")
+    lines.append(f"    {python} app_master.py")
+    lines.append("")
+    lines.append(
+        f"It ends with: {EXPECTED_ANSWER}.  With --failure-rate 0.2 it does so on bad computers "
+        "too."
     )
+    return "\n".join(lines)

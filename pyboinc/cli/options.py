@@ -20,7 +20,7 @@ from pyboinc.typed.characters import plain_characters
 from pyboinc.typed.quantities import COUNT, Units
 from pyboinc.typed.spelling import nearest
 
-_JOB_NAME = re.compile(r"([A-Za-z0-9-]+_)?[0-9]+(\.out|\.error)?")
+_JOB_NAME_PATTERN = re.compile(r"([A-Za-z0-9-]+_)?[0-9]+(\.out|\.error)?")
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 
@@ -92,7 +92,7 @@ def jobs_and_directory_argument(command: _Command) -> _Command:
 
 def _is_job_name(word: Path) -> bool:
     """Return whether *word* looks like 17, 1_17 or old/1_17.out, and is not a job directory."""
-    return bool(_JOB_NAME.fullmatch(word.name)) and not (word / ".pyboinc").is_dir()
+    return bool(_JOB_NAME_PATTERN.fullmatch(word.name)) and not (word / ".pyboinc").is_dir()
 
 
 def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
@@ -104,7 +104,9 @@ def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
     takes_value = {"--help": False}
     for option in command.params:
         if isinstance(option, click.Option):
-            takes_value.update(dict.fromkeys(option.opts, not (option.is_flag or option.count)))
+            for flag in option.opts:
+                takes_value[flag] = not option.is_flag and not option.count
+    # A command that runs a program takes its own flags only before the first argument.
     runs_program = not command.context_settings.get(
         "allow_interspersed_args", command.allow_interspersed_args
     )
@@ -128,9 +130,8 @@ def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
 
 def json_flag(command: _Command) -> _Command:
     """Give *command* the flag ``--json``."""
-    return click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")(
-        command
-    )
+    add_flag = click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
+    return add_flag(command)
 
 
 def settings_options(*names: str) -> list[click.Option]:
@@ -139,7 +140,8 @@ def settings_options(*names: str) -> list[click.Option]:
 
 
 def _option(setting: Setting) -> click.Option:
-    names, text = [setting.flag, setting.name], f"{setting.help[0].upper()}{setting.help[1:]}."
+    names = [setting.flag, setting.name]
+    text = f"{setting.help[0].upper()}{setting.help[1:]}."
     if setting.is_flag:
         return click.Option(names, is_flag=True, help=text)
     return click.Option(names, metavar=setting.metavar, multiple=setting.multiple, help=text)

@@ -20,13 +20,15 @@ from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobdir import OUTPUT, output_of
 from pyboinc.master.failures_text import describe_ending
-from pyboinc.printed import excerpt
+from pyboinc.printed import excerpt, pluralize
 
 _NOTHING_PRINTED = {
     "in progress": "nothing so far; BOINC's clients send it when the job has ended",
     WITHDRAWN: "nothing; the slave was changed, or its host could not report any more",
 }
 """Maps an attempt's outcome to the reason why it has no printed text."""
+
+_EXIT_CODES = {"done": 0, "failed": 1, "running": 3, "queued": 3}
 
 
 class JobReport(NamedTuple):
@@ -57,7 +59,7 @@ def command(job: str, directory: Path, as_json: bool) -> None:
         echo_json(_as_data(report))
     else:
         echo(_describe(report))
-    sys.exit({"done": 0, "failed": 1}.get(report.state, 3))
+    sys.exit(_EXIT_CODES[report.state])
 
 
 def _read_job(batch: StoredBatch, sequence: int) -> JobReport:
@@ -114,8 +116,10 @@ def _hosts_text(attempts: Sequence[Attempt]) -> str:
     first = attempts[0]
     others = len(attempts) - 1
     if others:
-        return f"{first.host} and {others} other{'s' if others > 1 else ''}"
-    return first.host + (f" in {span_text(first.elapsed)}" if first.elapsed else "")
+        return f"{first.host} and {pluralize(others, 'other')}"
+    if first.elapsed:
+        return f"{first.host} in {span_text(first.elapsed)}"
+    return first.host
 
 
 def _as_data(job: JobReport) -> dict[str, object]:

@@ -30,6 +30,8 @@ from pyboinc.printed import excerpt, pluralize
 from pyboinc.worker import processes
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 
+_SUCCESS_MESSAGE = "pyboinc: it worked here; its output:"
+
 
 @click.command(short_help="Run one job here, with its exact input.")
 @click.argument("job", metavar="JOB")
@@ -48,31 +50,30 @@ def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
     ):
         slot = Path(folder)
         call = batch.directory.spool.call(batch.find_job(job))
-        program = program_name(call.slave, batch.path)
-        max_output = batch.settings.max_output
         if call.slave.endswith(PROGRAM_SLAVE_ENDING):  # it ran in a fork of the user's program
             max_output = sys.maxsize
             job_input = replay_in_program.prepare_slot(batch, call, slot, pdb)
             status = replay_in_program.run_program(batch, call, slot, job_input)
         else:
+            max_output = batch.settings.max_output
             archive, note = _archive_to_run(batch, call, current, slot)
-            echo(
-                f"pyboinc: job {batch.display_name(call.sequence)}, {program}{note}, in {slot}",
-                err=True,
-            )
+            number = batch.display_name(call.sequence)
+            program = program_name(call.slave, batch.path)
+            echo(f"pyboinc: job {number}, {program}{note}, in {slot}", err=True)
             job_input = batch.directory.spool.data(call)
             disk.publish(slot / slave.INPUT, job_input)
             status = _run_slave(slot, archive, call.slave, max_output, pdb)
-        has_output = status == 0 and (slot / slave.OUTPUT).exists()
-        if has_output and call.slave.endswith(bundle.FUNCTION_SUFFIX):
+        if status != 0 or not (slot / slave.OUTPUT).exists():
+            echo(f"pyboinc: {_failure_text(status)}", err=True)
+            sys.exit(1)
+        if call.slave.endswith(bundle.FUNCTION_SUFFIX):
             output = disk.read_bounded(slot / slave.OUTPUT, max_output)
-            has_output = _print_calls(call.slave, job_input, output)
-        else:
-            echo(f"pyboinc: {_ending_text(status, has_output)}", err=True)
-            if has_output:
-                output = disk.read_bounded(slot / slave.OUTPUT, max_output)
-                echo(excerpt(texts_of_job(call.slave, job_input, output).output))
-    sys.exit(0 if has_output else 1)
+            all_returned = _print_calls(call.slave, job_input, output)
+            sys.exit(0 if all_returned else 1)
+        echo(_SUCCESS_MESSAGE, err=True)
+        output = disk.read_bounded(slot / slave.OUTPUT, max_output)
+        echo(excerpt(texts_of_job(call.slave, job_input, output).output))
+    sys.exit(0)
 
 
 def _archive_to_run(
@@ -90,11 +91,16 @@ def _archive_to_run(
         if current:
             raise
     if current_bundle is not None:
-        notes = {batch.record.replaced.get(call.bundle): " as it was changed and accepted"}
-        notes[call.bundle] = ""
-        if current or current_bundle.digest in notes:
-            disk.publish(slot / "current.zip", current_bundle.data)
-            return slot / "current.zip", notes.get(current_bundle.digest, " as it is now")
+        is_unchanged = current_bundle.digest == call.bundle
+        is_accepted = current_bundle.digest == batch.record.replaced.get(call.bundle)
+        if is_unchanged or is_accepted or current:
+            archive = slot / "current.zip"
+            disk.publish(archive, current_bundle.data)
+            if is_unchanged:
+                return archive, ""
+            if is_accepted:
+                return archive, " as it was changed and accepted"
+            return archive, " as it is now"
     kept_archive = batch.directory.bundle_path(call.bundle)
     if not kept_archive.exists():
         job = f"{batch.display_name(call.sequence)}{batch.directory_suffix}"
@@ -110,15 +116,8 @@ def _archive_to_run(
 def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bool) -> int:
     """Run the slave in *slot*; return its exit status, which is -N if signal N killed it."""
     runner = "pyboinc.cli.replay_debugger" if pdb else "pyboinc.slave.runner"
-    command = [
-        sys.executable,
-        "-P",
-        "-m",
-        runner,
-        str(archive.absolute()),
-        program,
-        str(max_output),
-    ]
+    arguments = [str(archive.absolute()), program, str(max_output)]
+    command = [sys.executable, "-P", "-m", runner, *arguments]
     if pdb:  # the debugger may need the terminal's environment variables
         environment = dict(os.environ)
     else:
@@ -132,9 +131,7 @@ def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bo
             raise
 
 
-def _ending_text(status: int, has_output: bool) -> str:
-    if has_output:
-        return "it worked here; its output:"
+def _failure_text(status: int) -> str:
     if status < 0:
         return f"the slave was killed by {signal_name(-status)}"
     return f"the slave failed with exit status {status}"
@@ -146,9 +143,9 @@ def _print_calls(program: str, job_input: bytes, output: bytes) -> bool:
     traceback_counts = Counter(excerpt(text.rstrip()) for text in tracebacks.values())
     for text, count in traceback_counts.items():
         echo(f"{text}\n({count} calls)" if count > 1 else text, err=True)
-    ending = _ending_text(0, has_output=True)
     if tracebacks:
-        ending = f"{pluralize(len(tracebacks), 'call')} raised an exception here"
-    echo(f"pyboinc: {ending}", err=True)
+        echo(f"pyboinc: {pluralize(len(tracebacks), 'call')} raised an exception here", err=True)
+    else:
+        echo(_SUCCESS_MESSAGE, err=True)
     echo(texts_of_job(program, job_input, output).calls)
     return not tracebacks

@@ -22,14 +22,14 @@ from pyboinc.printed import pluralize
 @click.command(short_help="Have jobs done again.")
 @jobs_and_directory_argument
 @click.option("--failed", is_flag=True, help="Every job that can not be done.")
-@click.option("--job", "flagged", metavar="JOB", multiple=True, help="The same as JOB.")
-def command(directory: JobsAndDirectory, failed: bool, flagged: tuple[str, ...]) -> None:
+@click.option("--job", "job_flags", metavar="JOB", multiple=True, help="The same as JOB.")
+def command(directory: JobsAndDirectory, failed: bool, job_flags: tuple[str, ...]) -> None:
     """Have each JOB of the batch in DIR done again when its master is run again.
 
     Their earlier outcomes are set aside, not removed.
     """
     jobs, job_directory = directory
-    names = [*jobs, *flagged]
+    names = [*jobs, *job_flags]
     if not failed and not names:
         raise click.UsageError("say which jobs: their numbers, as in 17, or --failed")
     with open_to_change(job_directory) as batch:
@@ -47,11 +47,13 @@ def command(directory: JobsAndDirectory, failed: bool, flagged: tuple[str, ...])
             echo(f"Job {batch.display_name(job)} has no outcome yet: it is still to be done.")
         if not chosen:
             echo("No job has failed: there is nothing to do again.")
-        if ended:
-            _mark_for_rerun(batch, ended, outcomes)
-            command = batch.command_to_continue([failures[job] for job in failures.keys() & ended])
-            verb = "" if command.startswith(RUN_CELL_AGAIN) else "type: "
-            echo(f"{pluralize(len(ended), 'job')} will be done again.  Now {verb}{command}")
+        if not ended:
+            return
+        _mark_for_rerun(batch, ended, outcomes)
+        next_step = batch.command_to_continue([failures[job] for job in failures.keys() & ended])
+        if not next_step.startswith(RUN_CELL_AGAIN):
+            next_step = f"type: {next_step}"
+        echo(f"{pluralize(len(ended), 'job')} will be done again.  Now {next_step}")
 
 
 def _mark_for_rerun(

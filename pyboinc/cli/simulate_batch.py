@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +42,7 @@ DEFAULT_NUMBER_OF_SEEDS = 10
 """The number of runs per plan if ``--seeds`` is not given."""
 
 _MIN_SHARE_SHOWN = 5e-4
+"""Causes of waste with a smaller share are not listed."""
 
 # Setting name -> (field of Plan, the field's unit expressed in the setting's unit).
 _PLAN_FIELDS = {
@@ -64,8 +64,9 @@ def plan_batch(flags: dict[str, Any]) -> bool:
     first_seed = 1 if flags["seed"] is None else flags["seed"]
     number_of_seeds = flags["seeds"] or DEFAULT_NUMBER_OF_SEEDS
     first_values, _ = points[0]
-    swept = [name for name, _ in first_values] if len(points) > 1 else []
-    title = describe_plan(plans[0], _check_plans_and_count_hosts(points, first_seed), swept)
+    swept_names = [name for name, _ in first_values] if len(points) > 1 else []
+    host_counts = _check_plans_and_count_hosts(points, first_seed)
+    title = describe_plan(plans[0], host_counts, swept_names)
     seeds = range(first_seed, first_seed + number_of_seeds)
     summaries = _simulate_all(points, seeds, flags, record_hosts=report_path is not None)
     failures = find_failures(conditions, summaries)
@@ -74,8 +75,8 @@ def plan_batch(flags: dict[str, Any]) -> bool:
     if flags["as_json"]:
         echo_json(_as_data(summaries, failures))
     else:
-        range_text = f"s {first_seed} to {seeds[-1]}" if number_of_seeds > 1 else f" {first_seed}"
-        echo(f"{title}; seed{range_text}\n")
+        seeds_text = f"seeds {seeds[0]} to {seeds[-1]}" if len(seeds) > 1 else f"seed {seeds[0]}"
+        echo(f"{title}; {seeds_text}\n")
         if len(plans) > 1:
             _print_comparison(summaries, plans)
         else:
@@ -88,9 +89,10 @@ def plan_batch(flags: dict[str, Any]) -> bool:
 def _read_plan(flags: dict[str, Any]) -> Plan:
     """Return the plan that the *flags* describe."""
     plan = Plan(tuple(flags["hosts"] or ("200",)))
-    for flag, (name, unit) in _PLAN_FIELDS.items():
-        if flags.get(flag) is not None:
-            plan = plan.with_value(name, read_limits({flag: flags[flag]})[flag] / unit)
+    for setting, (field, unit) in _PLAN_FIELDS.items():
+        if flags.get(setting) is not None:
+            limits = read_limits({setting: flags[setting]})
+            plan = plan.with_value(field, limits[setting] / unit)
     sizes = [name for name in ("job_minutes", "job_gflop", "fpops") if flags[name] is not None]
     if len(sizes) > 1:
         size_flags = " and ".join(f"--{name.replace('_', '-')}" for name in sizes[:2])
@@ -117,7 +119,7 @@ def _minutes_to_gflop(text: str) -> float:
     if minutes is None or not 0 < minutes < math.inf:
         raise ConfigurationError(f"--job-minutes {text}: give a number above 0, as in 90 or 1.5h")
     speed = measure_gflops()
-    size = float(f"{60 * minutes * speed:.3g}")
+    size = float(f"{60 * minutes * speed:.3g}")  # rounded to three significant digits
     echo(
         f"pyboinc: note: a core of this computer does about {speed:g} GFLOPS, so that a job has"
         f" {size:g} GFLOP; --job-gflop {size:g} plans the same on any computer",
@@ -161,12 +163,14 @@ def _simulate_all(
         for _, plan in points
         for seed in seeds
     ]
-    with _progress_of_runs(len(tasks)) as watch:
-        runs_by_task = dict(
-            run_in_forks(tasks, flags["processes"] or count_cores(), on_progress=watch)
-        )
-    runs = (runs_by_task[number] for number in range(len(tasks)))
-    return [Summary(tuple(islice(runs, len(seeds))), values) for values, _ in points]
+    processes = flags["processes"] or count_cores()
+    with _progress_of_runs(len(tasks)) as on_progress:
+        runs_by_task = dict(run_in_forks(tasks, processes, on_progress=on_progress))
+    summaries = []
+    for index, (values, _) in enumerate(points):
+        task_numbers = range(index * len(seeds), (index + 1) * len(seeds))
+        summaries.append(Summary(tuple(runs_by_task[number] for number in task_numbers), values))
+    return summaries
 
 
 @contextmanager
@@ -177,21 +181,20 @@ def _progress_of_runs(runs: int) -> Iterator[Callable[[int, Progress], None]]:
 
     with progress_bar(runs) as show:
 
-        def watch(number: int, progress: Progress) -> None:
+        def on_progress(number: int, progress: Progress) -> None:
             progress_by_run[number] = progress
             progresses = progress_by_run.values()
             finished = sum(run.share >= 1 for run in progresses)
             days = math.fsum(run.time for run in progresses) / DAY
-            events_per_second = sum(run.events for run in progresses) / (
-                time.monotonic() - start_time
-            )
+            elapsed = time.monotonic() - start_time
+            events_per_second = sum(run.events for run in progresses) / elapsed
             show(
                 math.fsum(run.share for run in progresses),
                 f"{finished} of {runs} runs",
                 f"{days:,.0f} days, {events_per_second:,.0f} events/s",
             )
 
-        yield watch
+        yield on_progress
 
 
 # Printing the results.
@@ -214,7 +217,8 @@ def _print_summary(summary: Summary, plan: Plan) -> None:
         echo(f"{name:12}{text}")
     median, hosts = summary.percentile("days", 50), summary.runs[0].hosts
     days = days_text(median) if math.isfinite(median) else f"more than {days_text(plan.days)}"
-    echo(f"\n{days} on {hosts:,} volunteer{'s' * (hosts != 1)}; {_time_alone_text(plan)}")
+    volunteers = "volunteer" if hosts == 1 else "volunteers"
+    echo(f"\n{days} on {hosts:,} {volunteers}; {_time_alone_text(plan)}")
 
 
 def _time_alone_text(*plans: Plan) -> str:
@@ -300,27 +304,22 @@ def _print_comparison(summaries: Sequence[Summary], plans: Sequence[Plan]) -> No
 
 def _as_data(summaries: Sequence[Summary], failures: Sequence[str]) -> dict[str, Any]:
     """Return what ``--json`` prints; a number that is infinite or unknown is null."""
+    points = [_summary_as_data(summary) for summary in summaries]
+    return {"failures": list(failures), "points": points}
+
+
+def _summary_as_data(summary: Summary) -> dict[str, Any]:
+    days = {f"p{rank}": _number_or_null(summary.percentile("days", rank)) for rank in (50, 90, 99)}
+    runs = []
+    for run in summary.runs:
+        figures = {name: _number_or_null(value) for name, value in run.figures.items()}
+        runs.append({"seed": run.seed, "events": run.events, **figures})
     return {
-        "failures": list(failures),
-        "points": [
-            {
-                "values": dict(summary.sweep_values),
-                "hosts": summary.runs[0].hosts,
-                "days": {
-                    f"p{p}": _number_or_null(summary.percentile("days", p)) for p in (50, 90, 99)
-                },
-                "waste": summary.waste(),
-                "runs": [
-                    {
-                        "seed": run.seed,
-                        "events": run.events,
-                        **{name: _number_or_null(value) for name, value in run.figures.items()},
-                    }
-                    for run in summary.runs
-                ],
-            }
-            for summary in summaries
-        ],
+        "values": dict(summary.sweep_values),
+        "hosts": summary.runs[0].hosts,
+        "days": days,
+        "waste": summary.waste(),
+        "runs": runs,
     }
 
 

@@ -77,11 +77,11 @@ def _exit_on_termination() -> Iterator[None]:
         if signal.getsignal(number) is signal.SIG_DFL
     ]
 
-    def end(number: int, _: object) -> NoReturn:
-        sys.exit(128 + number)
+    def exit_on_signal(number: int, _frame: object) -> NoReturn:
+        sys.exit(128 + number)  # the shell's convention
 
     for number in signals:
-        signal.signal(number, end)
+        signal.signal(number, exit_on_signal)
     try:
         yield
     finally:
@@ -101,11 +101,9 @@ def _read_options(program: Path, arguments: Sequence[str], flags: dict[str, Any]
     seed = flags["seed"]
     if seed is None:
         seed = new_seed() if settings.seed is None else settings.seed
-    runs = {
-        "processes": count_cores(),
-        **{name: flags[name] for name in _FLAGS_FOR_RUNS if flags[name]},
-    }
-    return Options(program, settings, hosts, setting_flags, tuple(arguments), seed, **runs)
+    run_options = {name: flags[name] for name in _FLAGS_FOR_RUNS if flags[name]}
+    run_options.setdefault("processes", count_cores())
+    return Options(program, settings, hosts, setting_flags, tuple(arguments), seed, **run_options)
 
 
 def _run_and_print(check: Check, as_json: bool, trace: Path | None) -> bool:
@@ -115,8 +113,8 @@ def _run_and_print(check: Check, as_json: bool, trace: Path | None) -> bool:
         exit_code = fault_free.last_exit.exit_code
         echo(f"without faults: exit code {exit_code}, {summarise_run(fault_free)}")
     cases = check.cases()
-    with _progress_of_starts(sum(case.master_starts for case in cases)) as watch:
-        verdicts = list(check.verdicts(cases, watch))
+    with _progress_of_starts(sum(case.master_starts for case in cases)) as on_progress:
+        verdicts = list(check.verdicts(cases, on_progress))
     verdicts.sort(key=lambda verdict: (verdict.case.seed, verdict.case.kill_steps))
     if trace is not None:
         _write_trace(trace, verdicts)
@@ -145,12 +143,17 @@ def _print_verdicts(verdicts: Sequence[Verdict], different: Sequence[Verdict]) -
         echo()
     comparisons = [verdict.comparison for verdict in verdicts]
     _print_not_compared(comparisons)
+    _print_conclusion(verdicts, len(different), _compared_in_all(comparisons))
+
+
+def _print_conclusion(verdicts: Sequence[Verdict], different: int, compared: list[str]) -> None:
+    """Print how many runs were *different*, and the names of what was *compared*."""
     runs = pluralize(len(verdicts), "run")
-    compared = _compared_text(comparisons)
+    prefix = f"compared: {shorten_list(compared, _MAX_FILES_NAMED)}; " if compared else ""
     if different:
-        echo(f"{compared}{len(different)} of {runs} did not do as without faults")
+        echo(f"{prefix}{different} of {runs} did not do as without faults")
     elif compared:
-        echo(f"{compared}{runs} with faults: the same answer as without")
+        echo(f"{prefix}{runs} with faults: the same answer as without")
         wrong = sum(verdict.run.wrong for verdict in verdicts)
         if wrong:
             outputs = pluralize(wrong, "wrong output was", "wrong outputs were")
@@ -166,35 +169,33 @@ def _print_verdicts(verdicts: Sequence[Verdict], different: Sequence[Verdict]) -
 
 def _print_time_alone(check: Check, verdicts: Sequence[Verdict]) -> None:
     """Print how long this computer alone would take, if the program declares its job sizes."""
-    sizes = [flop / 1e9 for flop in check.job_sizes()]
-    if all(size == Limits().fpops / 1e9 for size in sizes):
+    job_gflops = [flop / 1e9 for flop in check.job_sizes()]
+    default_gflop = Limits().fpops / 1e9
+    if all(gflop == default_gflop for gflop in job_gflops):
         return
     days = median(verdict.run.time for verdict in verdicts) / DAY
-    alone = describe_time_alone((sum(sizes), max(sizes)))
+    alone = describe_time_alone((sum(job_gflops), max(job_gflops)))
     echo(f"{days_text(days)} on {pluralize(check.volunteers, 'volunteer')}; {alone}")
 
 
 def _print_not_compared(comparisons: Sequence[Comparison]) -> None:
     """Print which files were not compared in a run, and why."""
-    not_compared = {
-        name: reason
-        for comparison in comparisons
-        for name, reason in comparison.not_compared.items()
-    }
+    not_compared: dict[str, str] = {}
+    for comparison in comparisons:
+        not_compared.update(comparison.not_compared)
     for name, reason in islice(not_compared.items(), _MAX_FILES_NAMED):
         echo(f"NOT compared: {name}: {reason}")
     if len(not_compared) > _MAX_FILES_NAMED:
         echo(f"NOT compared: {len(not_compared) - _MAX_FILES_NAMED} more; --json names them")
 
 
-def _compared_text(comparisons: Sequence[Comparison]) -> str:
-    """Return the summary line's prefix, listing what every run compared; "" if nothing."""
-    names = [
+def _compared_in_all(comparisons: Sequence[Comparison]) -> list[str]:
+    """Return the names of the files and streams that every run compared."""
+    return [
         name
         for name in comparisons[0].compared
         if all(name in comparison.compared for comparison in comparisons)
     ]
-    return f"compared: {shorten_list(names, _MAX_FILES_NAMED)}; " if names else ""
 
 
 def _write_trace(path: Path, verdicts: Sequence[Verdict]) -> None:
@@ -213,9 +214,9 @@ def _progress_of_starts(starts: int) -> Iterator[Callable[[int, int], None]]:
     starts_by_case: dict[int, int] = {}
     with progress_bar(starts) as show:
 
-        def watch(case: int, started: int) -> None:
+        def on_progress(case: int, started: int) -> None:
             starts_by_case[case] = started
             number = sum(starts_by_case.values())
             show(number, f"{number} of {starts} starts of the master", "")
 
-        yield watch
+        yield on_progress

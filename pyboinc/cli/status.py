@@ -33,6 +33,8 @@ LONG_JOB_SECONDS = 60.0
 MIN_PERIOD_SECONDS = 1.0
 """The shortest pause between updates with ``--watch``."""
 
+_MIN_OUTCOMES_FOR_RATE = 3
+
 
 @dataclass(frozen=True, slots=True)
 class Status:
@@ -88,22 +90,23 @@ class Status:
     def as_data(self) -> dict[str, Any]:
         """Return what ``--json`` prints."""
         data = asdict(self)
-        jobs = data.pop("jobs")
-        del data["called"], data["idle"]
+        for name in ("jobs", "handled", "called", "idle"):
+            del data[name]
         if self.trickle is not None:
-            data["trickle"] = dict(zip(("name", "time", "text"), self.trickle, strict=True))
+            job_name, when, text = self.trickle
+            data["trickle"] = {"name": job_name, "time": when, "text": text}
         if self.longest_running is not None:
-            data["longest_running"] = dict(zip(("job", "time"), self.longest_running, strict=True))
-        retries, handled = jobs.pop("retries"), data.pop("handled")
-        del jobs["partial"], jobs["pace"], jobs["arriving"]
-        fraction = min(1.0, self.work / max(1, self.jobs.total))
+            job_name, sent_time = self.longest_running
+            data["longest_running"] = {"job": job_name, "time": sent_time}
+        states = ("total", "queued", "running", "done", "failed")
+        jobs = {state: getattr(self.jobs, state) for state in states}
         return {
             **data,
             "running": self.running,
             "finished": self.finished,
-            "fraction_done": fraction,
-            "jobs": {**jobs, "handled": handled},
-            "retries": retries,
+            "fraction_done": min(1.0, self.work / max(1, self.jobs.total)),
+            "jobs": {**jobs, "handled": self.handled},
+            "retries": self.jobs.retries,
         }
 
 
@@ -113,10 +116,16 @@ def status_of(batch: StoredBatch, now: float) -> Status:
     handled, total = len(journal.handled), journal.calls
     counts = batch.counts()
     master_pid = batch.master_process
-    started = None if master_pid is None else os.stat(batch.directory.state / "lock").st_mtime
-    rate = None
-    if started is not None and handled < total:
-        rate = _jobs_per_second(batch, started, now) or counts.pace or None
+    rate = elapsed = longest_running = None
+    if master_pid is None:
+        process = locks.lock_holder(batch.directory.state / "idle")
+    else:
+        process = master_pid
+        start_time = os.stat(batch.directory.state / "lock").st_mtime
+        elapsed = max(0.0, now - start_time)
+        longest_running = _longest_running(batch)
+        if handled < total:
+            rate = _jobs_per_second(batch, start_time, now) or counts.pace or None
     jobs_left = total - counts.done - counts.failed - counts.partial
     return Status(
         directory=str(batch.path),
@@ -125,9 +134,7 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         batch=batch.record.batch,
         seed=batch.record.seed,
         starts=batch.record.starts + 1,
-        process=locks.lock_holder(batch.directory.state / "idle")
-        if master_pid is None
-        else master_pid,
+        process=process,
         jobs=counts,
         handled=handled,
         rate=rate,
@@ -136,8 +143,8 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         trickle=batch.ask_project(lambda backend: backend.last_trickle()),
         called=bool(journal.phases),
         idle=master_pid is None,
-        elapsed=None if started is None else max(0.0, now - started),
-        longest_running=None if master_pid is None else _longest_running(batch),
+        elapsed=elapsed,
+        longest_running=longest_running,
     )
 
 
@@ -150,13 +157,18 @@ def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | 
     window = min(RATE_WINDOW_SECONDS, now - started)
     outcomes = batch.directory.outcomes().items()
     times = [_time_written(folder / outcome.file) for outcome, folder in outcomes]
-    recent = sum(now - window <= written <= now for written in times)
-    return recent / window if window >= 1.0 and recent >= 3 else None
+    recent_count = sum(now - window <= written <= now for written in times)
+    if window < 1.0 or recent_count < _MIN_OUTCOMES_FOR_RATE:
+        return None
+    return recent_count / window
 
 
 def _longest_running(batch: StoredBatch) -> tuple[str, float] | None:
-    job_and_time = batch.ask_project(lambda backend: backend.longest_running())
-    return None if job_and_time is None else (batch.display_name(job_and_time[0]), job_and_time[1])
+    longest = batch.ask_project(lambda backend: backend.longest_running())
+    if longest is None:
+        return None
+    sequence, sent_time = longest
+    return batch.display_name(sequence), sent_time
 
 
 def _time_written(path: Path) -> float:
@@ -175,7 +187,8 @@ def describe(status: Status, batch: StoredBatch, now: float) -> str:
     """Format *status* as of the time *now*, ending with advice on what to do next."""
     master = "not running"
     if status.process is not None:
-        master = f"{'running' if status.running else 'idle'}, process {status.process or '?'}"
+        activity = "running" if status.running else "idle"
+        master = f"{activity}, process {status.process or '?'}"
     starts = "once" if status.starts == 1 else f"{status.starts} times"
     begun_with = f"backend {status.backend}, seed {status.seed}"
     lines = [
@@ -184,23 +197,29 @@ def describe(status: Status, batch: StoredBatch, now: float) -> str:
         f"  {counts_text(status.jobs, status.handled)}",
     ]
     if status.running and not status.finished:
-        times = f"{span_text(status.elapsed)} so far, {span_text(status.time_left)} left"
-        percent = percent_text(status.work, status.jobs.total)
-        lines.append(f"  {percent} done, {rate_text(status.rate)}, {times}")
-        if status.trickle is not None:
-            name, when, text = status.trickle
-            message = excerpt_line(" ".join(text.split()))
-            lines.append(f"  {name} said {span_text(max(0.0, now - when))} ago: {message}")
-        if status.longest_running is not None:
-            job, sent = status.longest_running
-            if now - sent >= LONG_JOB_SECONDS:
-                command = f"pyboinc output {job}{batch.directory_suffix}"
-                ago = span_text(now - sent)
-                lines.append(f"  job {job} was sent {ago} ago and is not back: {command}")
+        lines += _progress_lines(status, batch, now)
     if status.quarantined:
         files = pluralize(status.quarantined, "file was", "files were")
         lines.append(f"  {files} refused: see .pyboinc/quarantine")
     return "\n".join(lines + [f"  {advice}" for advice in _advice(status, batch)])
+
+
+def _progress_lines(status: Status, batch: StoredBatch, now: float) -> list[str]:
+    """Return the lines about the speed and the running jobs of a batch that is under way."""
+    times = f"{span_text(status.elapsed)} so far, {span_text(status.time_left)} left"
+    percent = percent_text(status.work, status.jobs.total)
+    lines = [f"  {percent} done, {rate_text(status.rate)}, {times}"]
+    if status.trickle is not None:
+        name, when, text = status.trickle
+        message = excerpt_line(" ".join(text.split()))
+        lines.append(f"  {name} said {span_text(max(0.0, now - when))} ago: {message}")
+    if status.longest_running is not None:
+        job, sent_time = status.longest_running
+        age = now - sent_time
+        if age >= LONG_JOB_SECONDS:
+            command = f"pyboinc output {job}{batch.directory_suffix}"
+            lines.append(f"  job {job} was sent {span_text(age)} ago and is not back: {command}")
+    return lines
 
 
 def _advice(status: Status, batch: StoredBatch) -> list[str]:
@@ -214,11 +233,11 @@ def _advice(status: Status, batch: StoredBatch) -> list[str]:
     elif status.jobs.retries and not status.finished:
         advice.append(f"errors so far: pyboinc errors --all{batch.directory_suffix}")
     if not status.running and not status.finished:
-        if not batch.record.serving and (
-            unreported := batch.ask_project(lambda backend: backend.left_at_clients())
-        ):
-            reason = f"BOINC clients have {pluralize(unreported, 'job')}, done again without this"
-            advice.append(f"first:        pyboinc serve{batch.directory_suffix}\n  ({reason})")
+        if not batch.record.serving:
+            stranded = batch.ask_project(lambda backend: backend.left_at_clients())
+            if stranded:
+                reason = f"BOINC clients have {pluralize(stranded, 'job')}, done again without this"
+                advice.append(f"first:        pyboinc serve{batch.directory_suffix}\n  ({reason})")
         advice.append(f"to go on:     {batch.command_to_continue()}")
     return advice
 
@@ -237,7 +256,7 @@ def command(directory: Path, as_json: bool, watch: bool) -> None:
     with open_to_read(directory) as batch:
         status = status or status_of(batch, time.time())
         if as_json:
-            echo_json(status.as_data(), None if watch else 1)
+            echo_json(status.as_data(), indent=None if watch else 1)
         else:
             echo(describe(status, batch, time.time()))
     sys.exit(status.exit_code)
@@ -255,7 +274,7 @@ def _watch_until_finished(directory: Path, as_json: bool) -> Status:
             if status.finished:
                 return status
             if as_json:
-                echo_json(status.as_data(), None)
+                echo_json(status.as_data(), indent=None)
             else:
                 display.show(status.jobs, status.handled)
             # Reading a large batch is slow, so sleep ten times as long, to leave the CPU to jobs.

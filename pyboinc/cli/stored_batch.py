@@ -81,11 +81,13 @@ class StoredBatch:
         It is empty for a notebook.  It can differ from ``record.program`` if another program was
         later started in this directory and refused.
         """
-        caller = self._origin.get("program", "")
+        caller: str = self._origin.get("program", "")
         if os.path.isabs(caller):
             # The directory may have been moved, together with the program.
             caller = os.path.relpath(caller, self.record.directory)
-        return caller if caller and (self.path / caller).is_file() else self.record.program
+        if caller and (self.path / caller).is_file():
+            return caller
+        return self.record.program
 
     @property
     def command_words(self) -> list[str]:
@@ -119,15 +121,16 @@ class StoredBatch:
         settings = suggested_settings(failures, self.directory)
         if self.command == RUN_CELL_AGAIN:  # notebooks never prompt about a changed slave
             return with_settings(RUN_CELL_AGAIN, settings)
-        reason = ""
         try:
             changes = find_relevant_slave_changes(self.directory)
+            explanation = "; ".join(changes)
         except PyboincError as error:
-            reason, changes = f"\n  (but first: {error})", []
+            changes = []
+            explanation = f"but first: {error}"
         if changes or "include" in settings:
             settings["accept_changes"] = True
-            reason = f"\n  ({'; '.join(changes)})" if changes else reason
-        return f"{with_settings(self.command, settings)}{reason}"
+        command = with_settings(self.command, settings)
+        return f"{command}\n  ({explanation})" if explanation else command
 
     @property
     def directory_suffix(self) -> str:
@@ -163,9 +166,8 @@ class StoredBatch:
         """
         if self.record.batch is None:
             return None
-        _ = (
-            self.settings
-        )  # load outside the try, so that bad settings are not blamed on the project
+        # Load the settings outside the try, so that bad ones are not blamed on the project.
+        _ = self.settings
         try:
             return question(self.backend)
         except (BackendError, ConfigurationError) as error:
@@ -210,8 +212,9 @@ class StoredBatch:
             if outcome.kind != ERROR or call is None:
                 continue
             report = self._read_failure(outcome)
-            if report and not (report.cancelled and outcome.sequence in self._jobs_to_retry):
-                reports[outcome.sequence] = replace(report, index=call)
+            if report is None or (report.cancelled and outcome.sequence in self._jobs_to_retry):
+                continue
+            reports[outcome.sequence] = replace(report, index=call)
         return reports
 
     def count_jobs_to_retry(self) -> int:
@@ -219,8 +222,9 @@ class StoredBatch:
 
         That is all failed jobs if the first jobs all failed in the same way, and otherwise none.
         """
-        to_retry = self._jobs_to_retry
-        return len(self.failures_by_job().keys() & to_retry) if to_retry else 0
+        if not self._jobs_to_retry:
+            return 0
+        return len(self.failures_by_job().keys() & self._jobs_to_retry)
 
     @cached_property
     def _jobs_to_retry(self) -> set[int]:
@@ -245,25 +249,22 @@ class StoredBatch:
         *text* is a call number (``17``), a job name (``1_17``), or the path of an outcome file.
         """
         name = Path(text).name.removesuffix(".out").removesuffix(".error")
-        batch, _, number = name.rpartition("_")
-        journal = self.journal
-        total = journal.jobs if batch else journal.calls
-        if not number.isascii() or not number.isdigit() or (batch and batch != self.record.batch):
+        batch_id, _, digits = name.rpartition("_")
+        is_number = digits.isascii() and digits.isdigit()
+        if not is_number or batch_id not in ("", self.record.batch):
             raise ConfigurationError(
                 f"{text!r} names no job of batch {self.record.batch}; give its number, as in 17, "
                 f"or its name, as in {self.record.batch or 1}_17"
             )
-        if int(number) >= total:
-            message = (
-                f"there is no job {number}; the batch in {self.path} has {total}, counted from 0"
-            )
-            if int(number) < journal.jobs:
-                message += (
-                    "; one that is no longer called for goes by its name: "
-                    f"{self.record.batch}_{number}"
-                )
-            raise ConfigurationError(message)
-        return int(number) if batch else journal.program.job_of(int(number))
+        number = int(digits)
+        total = self.journal.jobs if batch_id else self.journal.calls
+        if number < total:
+            return number if batch_id else self.journal.program.job_of(number)
+        message = f"there is no job {digits}; the batch in {self.path} has {total}, counted from 0"
+        if number < self.journal.jobs:
+            job_name = f"{self.record.batch}_{digits}"
+            message += f"; one that is no longer called for goes by its name: {job_name}"
+        raise ConfigurationError(message)
 
     def close(self) -> None:
         """Close the job directory, and the backend if it was used."""

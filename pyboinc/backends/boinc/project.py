@@ -12,6 +12,7 @@ import stat
 from dataclasses import dataclass, field
 from hashlib import md5
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc.backends.boinc.daemon_config import (
     VALIDATOR,
@@ -60,6 +61,13 @@ class DatabaseLogin:
     password: str = field(repr=False)
 
 
+class Misplacement(NamedTuple):
+    """How config.xml disagrees with the project's location, and what to do about it."""
+
+    problem: str
+    remedy: str
+
+
 class Project:
     """The BOINC project in the directory *root*, used with its application *app*."""
 
@@ -101,7 +109,8 @@ class Project:
 
     def read_config(self) -> Element:
         """Read config.xml, and return its element ``<config>``."""
-        elements = self.read_xml(CONFIG_XML)[1].find_all("config")
+        _, xml_root = self.read_xml(CONFIG_XML)
+        elements = xml_root.find_all("config")
         if not elements:
             raise ConfigurationError(
                 f"{self.root / CONFIG_XML} has no <config>: it is not that of a BOINC project"
@@ -110,7 +119,8 @@ class Project:
 
     def read_daemons(self) -> list[Daemon]:
         """Read config.xml, and return its daemons."""
-        return parse_daemons(self.read_xml(CONFIG_XML)[1])
+        _, xml_root = self.read_xml(CONFIG_XML)
+        return parse_daemons(xml_root)
 
     def read_code_sign_key(self) -> str:
         """Return BOINC's public key for verifying app version files, or "" if there is none."""
@@ -142,8 +152,10 @@ class Project:
     @property
     def validator_name(self) -> str | None:
         """The app's validator: a key of ``VALIDATOR_COMMANDS``, or None for any other."""
-        validators = find_daemons(self.read_daemons(), self.app, VALIDATOR)
-        return next(filter(None, (daemon.validator_name for daemon in validators)), None)
+        for daemon in find_daemons(self.read_daemons(), self.app, VALIDATOR):
+            if daemon.validator_name is not None:
+                return daemon.validator_name
+        return None
 
     @property
     def output_template(self) -> str:
@@ -167,8 +179,8 @@ class Project:
         digits = md5(name.encode(), usedforsecurity=False).hexdigest()[1:8]
         return f"{int(digits, 16) % self.fanout:x}"
 
-    def find_misplacement(self) -> tuple[str, str] | None:
-        """Return (problem, remedy) if config.xml still points to where the project used to be.
+    def find_misplacement(self) -> Misplacement | None:
+        """Return what is wrong if config.xml still points to where the project used to be.
 
         That happens when a project is copied or moved.  Daemons in the old location do not deliver
         the outputs of batches registered in the new one.
@@ -179,28 +191,32 @@ class Project:
             try:
                 is_copy = not old_root.samefile(self.root) and (old_root / CONFIG_XML).is_file()
             except FileNotFoundError:
-                return (
-                    f"{config_path} names {old_root}, which is gone",
-                    f"if it was moved here: {remedy}",
-                )
+                problem = f"{config_path} names {old_root}, which is gone"
+                return Misplacement(problem, f"if it was moved here: {remedy}")
             except PermissionError:
                 continue
             if is_copy:
-                return f"{config_path} is that of the project {old_root}", (
+                return Misplacement(
+                    f"{config_path} is that of the project {old_root}",
                     f"work there; or if this is to be a project of its own: {remedy}, and give it "
-                    "a database of its own"
+                    "a database of its own",
                 )
         return None
 
     def check_location(self) -> None:
         """Raise if the project was copied or moved, and config.xml names the old directory."""
-        fault = self.find_misplacement()
-        if fault is not None:
-            raise ConfigurationError("; ".join(fault))
+        if misplacement := self.find_misplacement():
+            raise ConfigurationError(f"{misplacement.problem}; {misplacement.remedy}")
 
     def check_ready(self) -> None:
         """Raise unless the project is set up for PyBOINC and the current user can submit jobs."""
         self.check_location()
+        self._check_folders()
+        self._check_create_work()
+        self._check_validator()
+
+    def _check_folders(self) -> None:
+        """Raise unless the paths that a master needs exist, and its folders are writable."""
         folders = (
             self.pyboinc_folder / "batches",
             self.pyboinc_folder / "archives",
@@ -220,12 +236,17 @@ class Project:
                 raise ConfigurationError(
                     f"{path} can not be written to: {why_no_access(path, self.root)}"
                 )
+
+    def _check_create_work(self) -> None:
         program = Path(self.program_path("create_work"))
         if not os.access(program, os.X_OK):
             reason = "BOINC's tools/upgrade installs it"
             if program.exists():
                 reason = why_no_access(program, self.root, "rx")
             raise ConfigurationError(f"{program} can not be run: {reason}")
+
+    def _check_validator(self) -> None:
+        """Raise if outputs are optional, but the validator would not notice a missing one."""
         template = (self.root / self.output_template).read_text("utf-8", "replace")
         if "<optional/>" in template and not detects_missing_outputs(self.read_daemons(), self.app):
             raise ConfigurationError(
@@ -262,7 +283,9 @@ def distinct_result_column(config: Element) -> str | None:
     """Return the database column in which the results of a job must differ, or None."""
     if is_enabled(config.find_text(ONE_RESULT_PER_USER)):
         return "userid"
-    return "hostid" if is_enabled(config.find_text(ONE_RESULT_PER_HOST)) else None
+    if is_enabled(config.find_text(ONE_RESULT_PER_HOST)):
+        return "hostid"
+    return None
 
 
 def is_enabled(text: str | None) -> bool:
@@ -272,12 +295,15 @@ def is_enabled(text: str | None) -> bool:
     """
     if text is None:
         return False
-    return not text.strip() or re.match(r"[+-]?0*[1-9]", text.strip()) is not None
+    is_nonzero_number = re.match(r"[+-]?0*[1-9]", text.strip()) is not None
+    return is_nonzero_number or not text.strip()
 
 
 def setup_command(root: Path, app: str) -> str:
     """Return the command that prepares the project in *root* for PyBOINC."""
-    return shell_quote("pyboinc", "setup", root, *(["--app", app] if app != "pyboinc" else []))
+    if app == "pyboinc":
+        return shell_quote("pyboinc", "setup", root)
+    return shell_quote("pyboinc", "setup", root, "--app", app)
 
 
 def cron_line(root: Path) -> str:

@@ -66,9 +66,8 @@ class NewVersions:
         version_id = (version.number, version.platform)
         if registered is None or version_id not in registered.versions:
             return
-        if registered.has_other_files(
-            version, self._built_folders[version], self._project.read_code_sign_key()
-        ):
+        code_sign_key = self._project.read_code_sign_key()
+        if registered.files_differ(version, self._built_folders[version], code_sign_key):
             number = app_versions.next_version(number for number, _ in registered.versions)
             raise ConfigurationError(
                 f"the project had {version} before, with other files, and volunteers who have them "
@@ -99,10 +98,10 @@ class NewVersions:
     def _current_versions(self) -> list[CurrentVersion]:
         """Return each platform's current version, from the database or else from the files."""
         folder = self._project.path(f"apps/{self._project.app}")
-        registered = {(version.number, version.platform) for version in versions_in(folder)}
         if self._registration is not None:
-            registered = {*self._registration.active}
-        return app_versions.current_versions(registered, folder)
+            return app_versions.current_versions(self._registration.active, folder)
+        installed = {(version.number, version.platform) for version in versions_in(folder)}
+        return app_versions.current_versions(installed, folder)
 
     def plan_retirements(self) -> Iterator[RetireVersions]:
         """Yield a step to retire each version that lacks packages found in newer versions."""
@@ -113,7 +112,7 @@ class NewVersions:
             current = newest.get(version.platform)
             if current is None or version.number >= current.number:
                 newest[version.platform] = app_versions.read_version(version, folder)
-        for outdated, missing in app_versions.find_outdated_versions([*newest.values()]):
+        for outdated, missing in app_versions.find_outdated_versions(newest.values()):
             reason = (
                 f"newer versions have {', '.join(missing)}: jobs that import it would fail there"
             )

@@ -44,7 +44,7 @@ class AppRegistration(NamedTuple):
             if (version.number, version.platform) not in self.versions
         ]
 
-    def has_other_files(self, version: Version, folder: Path, key: str) -> bool:
+    def files_differ(self, version: Version, folder: Path, key: str) -> bool:
         """Return whether the files registered for *version* differ from those in *folder*.
 
         Hosts cache files by name, so they would never download the new ones.  The files are checked
@@ -52,12 +52,14 @@ class AppRegistration(NamedTuple):
         """
         text = self.xml_documents.get((version.number, version.platform), "")
         for file_info in re.findall("<file_info>(.*?)</file_info>", text, re.DOTALL):
-            name = re.search("<name>(.*?)</name>", file_info)
             signature = re.search("<file_signature>(.*?)</file_signature>", file_info, re.DOTALL)
-            path = folder / (name[1].strip() if name else "")
-            if signature and not (
-                path.is_file() and has_signed(key, path.read_bytes(), signature[1])
-            ):
+            if signature is None:
+                continue
+            name = re.search("<name>(.*?)</name>", file_info)
+            if name is None:
+                return True
+            path = folder / name[1].strip()
+            if not path.is_file() or not has_signed(key, path.read_bytes(), signature[1]):
                 return True
         return False
 
