@@ -1126,12 +1126,12 @@ def test_an_output_that_was_deleted_unseen_is_no_fault_of_its_host(
     monkeypatch.setenv("BOINC_PROJECT_DIR", str(side.project.root))
     (side.project.root / "upload/1").mkdir()
     path = str(side.project.root / "upload/1/pyb_1_0_0_r77_0")
-    assert validate.main([path]) == validate.NO
+    assert validate.main([path]) == validate.REJECT
     side.backend.cancel()
-    assert validate.main([path]) == validate.YES
-    assert validate.main([path.replace("pyb_1", "pyb_9")]) == validate.YES  # a batch that is over
+    assert validate.main([path]) == validate.ACCEPT
+    assert validate.main([path.replace("pyb_1", "pyb_9")]) == validate.ACCEPT  # an ended batch
     side.project.say_where_the_database_is("127.0.0.1:1")
-    assert validate.main([path]) == validate.YES
+    assert validate.main([path]) == validate.ACCEPT
 
 
 def test_scattered_jobs_are_cancelled(make: Make) -> None:

@@ -81,7 +81,7 @@ def project(example: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_w
     monkeypatch.setattr(doctor_web, "CHECKS", ())
     # What this computer's users and cron are is not for a test to say.
     me = pwd.getpwuid(os.geteuid())
-    monkeypatch.setattr(doctor_permissions, "_WEB_SERVERS", (me.pw_name,))
+    monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", (me.pw_name,))
     run = subprocess.run
     monkeypatch.setattr(
         subprocess,
@@ -405,11 +405,11 @@ def test_a_web_server_that_does_not_belong(project: Path, monkeypatch: pytest.Mo
     """doctor --project: its user needs the project's group, too."""
     other = next(entry for entry in pwd.getpwall() if entry.pw_uid != os.geteuid())
     monkeypatch.setattr(doctor_permissions, "find_user", lambda number: User(number, frozenset()))
-    monkeypatch.setattr(doctor_permissions, "_WEB_SERVERS", (other.pw_name,))
+    monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", (other.pw_name,))
     (found,) = doctor_permissions.check_web_server(ProjectFacts(project, "pyboinc"))
     assert found.status is Status.FAULT
     assert "usermod -a -G" in found.remedy
-    monkeypatch.setattr(doctor_permissions, "_WEB_SERVERS", ())
+    monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", ())
     (found,) = doctor_permissions.check_web_server(ProjectFacts(project, "pyboinc"))
     assert found.status is Status.NOTE
 

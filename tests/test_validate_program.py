@@ -24,7 +24,13 @@ from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.backends.boinc.setup import validate
-from pyboinc.backends.boinc.setup.validate import BROKEN, LATER, NO, YES, RulesUnavailable
+from pyboinc.backends.boinc.setup.validate import (
+    ACCEPT,
+    PROJECT_BROKEN,
+    REJECT,
+    RETRY_LATER,
+    RulesUnavailable,
+)
 from pyboinc.codec import encode
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.jobdir.run_record import RunRecord
@@ -108,20 +114,20 @@ def test_a_job_directory_whose_name_is_latin_1(server: Server) -> None:
     """Validator: the rules are found in a directory whose name is no UTF-8."""
     job = server.job.rename(server.job.with_name(os.fsdecode(b"caf\xe9")))
     (server.batches / "7").write_bytes(os.fsencode(f"{job}/new\n"))
-    assert validate.main([server.upload(1.0)]) == YES
-    assert validate.main([server.upload(-1.0)]) == NO
+    assert validate.main([server.upload(1.0)]) == ACCEPT
+    assert validate.main([server.upload(-1.0)]) == REJECT
 
 
 def test_an_output_is_judged(server: Server, said: Said) -> None:
     """Validator: valid, not valid by the author's word, not valid for the loader."""
-    assert validate.main([server.upload(1.0)]) == YES
+    assert validate.main([server.upload(1.0)]) == ACCEPT
     assert said() == ""
-    assert validate.main([server.upload(-1.0)]) == NO
+    assert validate.main([server.upload(-1.0)]) == REJECT
     why = "is not valid: validate in app_types.py says that it is not valid"
     assert said() == f"pyboinc: pyb_7_3_0_r1804289383_0 {why}\n"
-    assert validate.main([server.upload(b"cos\nsystem\n(S'touch here'\ntR.")]) == NO
+    assert validate.main([server.upload(b"cos\nsystem\n(S'touch here'\ntR.")]) == REJECT
     assert "not a pickle of protocol" in said()
-    assert validate.main([server.upload("text")]) == NO
+    assert validate.main([server.upload("text")]) == REJECT
     assert "raised TypeError: '>=' not supported" in said()
 
 
@@ -129,15 +135,15 @@ def test_two_outputs_are_compared(server: Server, said: Said) -> None:
     """Validator: the author's tolerance, whichever issue of a job the files are of."""
     one, near, far = (server.upload(value, i) for i, value in enumerate((1.0, 1.0 + 1e-9, 2.0)))
     again = server.upload(1.0, 0, "pyb_7_3_2")
-    assert validate.main(["--compare", one, near]) == YES
-    assert validate.main(["--compare", again, one]) == YES
-    assert validate.main(["--compare", one, far]) == NO
+    assert validate.main(["--compare", one, near]) == ACCEPT
+    assert validate.main(["--compare", again, one]) == ACCEPT
+    assert validate.main(["--compare", one, far]) == REJECT
     assert "does not agree with pyb_7_3_2_r1804289383_0" in said()
     server.say(TYPES)
-    assert validate.main(["--compare", one, near]) == NO
-    assert validate.main(["--compare", one, again]) == YES
-    assert validate.main(["--compare", one, one, one, far]) == NO
-    assert validate.main(["--compare", one, near, one, near]) == YES
+    assert validate.main(["--compare", one, near]) == REJECT
+    assert validate.main(["--compare", one, again]) == ACCEPT
+    assert validate.main(["--compare", one, one, one, far]) == REJECT
+    assert validate.main(["--compare", one, near, one, near]) == ACCEPT
 
 
 def test_an_output_that_is_not_there(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,25 +151,25 @@ def test_an_output_that_is_not_there(server: Server, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(validate, "_is_given_up", lambda name: False)
     path = Path(server.upload(1.0))
     path.unlink()
-    assert validate.main([str(path)]) == NO
+    assert validate.main([str(path)]) == REJECT
     path.symlink_to(server.job / "app_types.py")
-    assert validate.main([str(path)]) == NO
+    assert validate.main([str(path)]) == REJECT
     path.unlink()
     path.mkdir()
-    assert validate.main([str(path)]) == NO
-    assert validate.main([str(server.project / "upload/fff" / path.name)]) == NO
-    assert validate.main([str(server.project / "elsewhere/fff" / path.name)]) == BROKEN
+    assert validate.main([str(path)]) == REJECT
+    assert validate.main([str(server.project / "upload/fff" / path.name)]) == REJECT
+    assert validate.main([str(server.project / "elsewhere/fff" / path.name)]) == PROJECT_BROKEN
 
 
 def test_a_batch_that_nobody_knows_any_more(server: Server, said: Said) -> None:
     """Validator: an output that comes too late is valid; whoever computed it loses nothing."""
     late = server.upload(-1.0, workunit="pyb_6_3")
-    assert validate.main([late]) == YES
-    assert validate.main(["--compare", late, server.upload(3.0, 1, "pyb_6_3")]) == YES
+    assert validate.main([late]) == ACCEPT
+    assert validate.main(["--compare", late, server.upload(3.0, 1, "pyb_6_3")]) == ACCEPT
     other = server.upload(-1.0, workunit="by_hand")
-    assert validate.main([other]) == YES
+    assert validate.main([other]) == ACCEPT
     server.record(batch="8")  # the directory has begun anew
-    assert validate.main([server.upload(-1.0)]) == YES
+    assert validate.main([server.upload(-1.0)]) == ACCEPT
     assert said() == ""
 
 
@@ -183,10 +189,10 @@ def test_the_rules_of_one_batch_can_not_be_had(server: Server, said: Said, what:
     one, other = server.upload(-1.0), server.upload(-2.0, 1)
     breaks, why = UNKNOWN[what]
     breaks(server)
-    assert validate.main([one]) == YES, "its master looks at it once more"
+    assert validate.main([one]) == ACCEPT, "its master looks at it once more"
     assert re.search(f"is not looked at: .*{why}", said())
-    assert validate.main(["--compare", one, one]) == YES, "equal to the byte"
-    assert validate.main(["--compare", one, other]) == LATER
+    assert validate.main(["--compare", one, one]) == ACCEPT, "equal to the byte"
+    assert validate.main(["--compare", one, other]) == RETRY_LATER
     assert re.search(f"is compared later: .*{why}", said())
 
 
@@ -205,14 +211,14 @@ def test_a_project_that_is_broken(server: Server, said: Said, what: str) -> None
     one = server.upload(-1.0)
     breaks, why = OURS[what]
     breaks(server)
-    assert validate.main([one]) == BROKEN
+    assert validate.main([one]) == PROJECT_BROKEN
     assert re.search(f"can not be judged: .*{why}", said())
 
 
 @pytest.mark.parametrize("words", [(), ("--compare",), ("--compare", "one")])
 def test_called_in_another_way(words: tuple[str, ...], said: Said) -> None:
     """Validator: paths that are missing are no verdict."""
-    assert validate.main(words) == BROKEN
+    assert validate.main(words) == PROJECT_BROKEN
     assert said().startswith("usage: ")
 
 
@@ -226,15 +232,15 @@ def test_an_output_that_may_not_be_read(
         raise PermissionError(13, "Permission denied", str(path))
 
     monkeypatch.setattr(os, "open", refuse)
-    assert validate.main([one]) == BROKEN
+    assert validate.main([one]) == PROJECT_BROKEN
     assert "cannot be opened: Permission denied" in said()
 
 
 def test_outputs_that_go_elsewhere(server: Server) -> None:
     """Registration: a second line names the job directory if outputs do not go into its new/."""
     server.register(f"{server.project}/pyboinc/kept/7", str(server.job))
-    assert validate.main([server.upload(1.0)]) == YES
-    assert validate.main([server.upload(-1.0)]) == NO
+    assert validate.main([server.upload(1.0)]) == ACCEPT
+    assert validate.main([server.upload(-1.0)]) == REJECT
 
 
 def test_a_quorum_that_would_compare_nothing(tmp_path: Path) -> None:
@@ -306,11 +312,11 @@ def test_a_package_that_the_server_lacks(
     assert call(scripts.COMPARE, output, other).returncode == 3
     check = [sys.executable, "-P", "-m", "pyboinc.backends.boinc.setup.validate", "--check"]
     checked = subprocess.run([*check, server.job], capture_output=True, text=True, check=False)
-    assert checked.returncode == NO
+    assert checked.returncode == REJECT
     assert checked.stdout.startswith("app_types can not be imported: ModuleNotFoundError: No mod")
     assert sys.executable in checked.stdout
     server.say(TYPES)
-    assert subprocess.run([*check, server.job], check=False).returncode == YES
+    assert subprocess.run([*check, server.job], check=False).returncode == ACCEPT
 
 
 @pytest.mark.parametrize("library", ["numpy", "scipy", "pandas"])
@@ -348,7 +354,7 @@ def test_what_an_author_s_function_does_is_its_verdict(
         program = program.replace("1.0", "60.0")
     command = [sys.executable, "-P", "-c", program, server.upload(value)]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert run.returncode == NO, run.stderr
+    assert run.returncode == REJECT, run.stderr
     assert why in run.stderr
 
 
@@ -363,7 +369,7 @@ def test_an_app_types_that_ends_who_imports_it(server: Server) -> None:
         server.upload(1.0),
     ]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert run.returncode == YES
+    assert run.returncode == ACCEPT
     assert "is not looked at: app_types.py ends the process that imports it" in run.stderr
 
 
@@ -376,5 +382,5 @@ def test_programs_that_an_author_s_function_starts(server: Server) -> None:
     command = [sys.executable, "-P", "-m", validate.__name__, server.upload(1.0)]
     # It returns when nobody has the standard error any more.
     run = subprocess.run(command, capture_output=True, text=True, check=False, timeout=15)
-    assert run.returncode == NO
+    assert run.returncode == REJECT
     assert "is not valid: app_types.py ended its process" in run.stderr

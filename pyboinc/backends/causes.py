@@ -22,9 +22,10 @@ TRACEBACK_START = "Traceback (most recent call last)"
 PROGRAM_EXIT_STATUSES = range(1, 190)
 """Exit statuses chosen by a program, as opposed to a BOINC client that aborts it."""
 
-_VARYING_PARTS = re.compile(
+_VARYING_PARTS_PATTERN = re.compile(
     r"0x[0-9a-fA-F]+|'[^']*'|\"[^\"]*\"|[0-9]+(?:\.[0-9]+)?(?:e[+-]?[0-9]+)?"
 )
+"""Matches an address, a quoted text or a number."""
 
 _MAX_KINDS_PER_LINE = 50
 """The most kinds of message tracked per source line; further ones join the last kind."""
@@ -38,7 +39,8 @@ _MAX_SHOWN_LENGTH = 1000
 
 def last_line(text: str) -> str:
     """Return the last line of *text* that is not blank; "" if there is none."""
-    return next((line.strip() for line in reversed(text.splitlines()) if line.strip()), "")
+    lines = text.rstrip().splitlines()
+    return lines[-1].strip() if lines else ""
 
 
 def cause_of_end(stderr: str, exit_status: int, by_signal: bool) -> str:
@@ -50,14 +52,15 @@ def cause_of_end(stderr: str, exit_status: int, by_signal: bool) -> str:
     """
     line = last_line(stderr)
     is_explained = by_signal or TRACEBACK_START in stderr or LIMIT_REACHED.search(stderr)
-    if not line or is_explained or exit_status == 1 or exit_status not in PROGRAM_EXIT_STATUSES:
-        return line
-    return f"{line} (exit status {exit_status})"
+    is_informative = exit_status in PROGRAM_EXIT_STATUSES and exit_status != 1
+    if line and is_informative and not is_explained:
+        return f"{line} (exit status {exit_status})"
+    return line
 
 
 def without_numbers(text: str) -> str:
     """Replace the parts of *text* that vary between jobs (numbers, quoted names) with ``#``."""
-    return _VARYING_PARTS.sub("#", text)
+    return _VARYING_PARTS_PATTERN.sub("#", text)
 
 
 class ErrorKinds:

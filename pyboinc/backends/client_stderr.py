@@ -10,10 +10,14 @@ from typing import NamedTuple
 
 from pyboinc.slave.boinc_api import EXIT_STATUS_PREFIX, SIGNAL_PREFIX
 
-_SIGNAL = re.compile("process got signal ([0-9]{1,3})")
-_FAILED = re.compile(rf"\n{EXIT_STATUS_PREFIX} ([0-9]{{1,3}})\s*\Z")
-_CRASHED = re.compile(rf"\n{SIGNAL_PREFIX} ([0-9]{{1,3}})\s*\Z")
-_ENCODED_BYTES = re.compile(r"(?:&#(?:12[89]|1[3-9][0-9]|2[0-4][0-9]|25[0-5]);)+")
+_CLIENT_SIGNAL_PATTERN = re.compile("process got signal ([0-9]{1,3})")
+
+# A slave that fails or crashes says so in the last line of its stderr.
+_EXIT_LINE_PATTERN = re.compile(rf"\n{EXIT_STATUS_PREFIX} ([0-9]{{1,3}})\s*\Z")
+_SIGNAL_LINE_PATTERN = re.compile(rf"\n{SIGNAL_PREFIX} ([0-9]{{1,3}})\s*\Z")
+
+_ESCAPED_BYTES_PATTERN = re.compile(r"(?:&#(?:12[89]|1[3-9][0-9]|2[0-4][0-9]|25[0-5]);)+")
+"""Matches a run of escaped non-ASCII bytes, ``&#128;`` to ``&#255;``."""
 
 _OUTPUT_TOO_BIG = "-131 (file size too big)"
 _ADVICE_ON_OUTPUT_SIZE = (
@@ -50,19 +54,18 @@ def read_task_report(text: str) -> TaskReport:
     before, _, rest = text.partition("<stderr_txt>")
     stderr, _, after = rest.rpartition("</stderr_txt>")
     message = before + after
-    signal = _SIGNAL.search(message)  # not in the stderr, where the slave may write anything
-    if crashed := _CRASHED.search(stderr):
-        signal = crashed
-        stderr = f"{stderr[: crashed.start()].rstrip()}\nended by signal {crashed[1]}\n"
+    signal = status = 0
+    if match := _CLIENT_SIGNAL_PATTERN.search(message):  # the stderr may contain anything
+        signal = int(match[1])
+    if match := _SIGNAL_LINE_PATTERN.search(stderr):
+        signal = int(match[1])
+        stderr = f"{stderr[: match.start()].rstrip()}\nended by signal {match[1]}\n"
     if _OUTPUT_TOO_BIG in message:
         stderr = f"{stderr.rstrip()}\n{_ADVICE_ON_OUTPUT_SIZE}\n"
-    failed = _FAILED.search(stderr)
-    return TaskReport(
-        stderr=_ENCODED_BYTES.sub(_decode_bytes, stderr[: failed.start()] if failed else stderr),
-        message=message,
-        signal=int(signal[1]) if signal else 0,
-        status=int(failed[1]) if failed else 0,
-    )
+    if match := _EXIT_LINE_PATTERN.search(stderr):
+        status = int(match[1])
+        stderr = stderr[: match.start()]
+    return TaskReport(_ESCAPED_BYTES_PATTERN.sub(_decode_bytes, stderr), message, signal, status)
 
 
 def _decode_bytes(numbers: re.Match[str]) -> str:

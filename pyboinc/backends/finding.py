@@ -72,16 +72,20 @@ def find_backend(name: str) -> Opener:
 
 def _open_with_defaults(opener: Opener, directory: JobDirectory, settings: Settings) -> Backend:
     """Open a backend, and fill in the attributes it lacks if it targets an older PyBOINC."""
-    backend: Any = opener(directory, settings)
+    backend = opener(directory, settings)
     if Backend not in type(backend).__mro__:
-        if hasattr(backend, "use_program") and not hasattr(backend, "use_archives"):
-            backend.use_archives = partial(_use_programs, backend, directory)
-        for name, default in vars(Backend).items():
-            if name[0] != "_" and not hasattr(backend, name):
-                is_method = callable(default)
-                setattr(backend, name, MethodType(default, backend) if is_method else default)
-    complete_backend: Backend = backend
-    return complete_backend
+        _add_missing_attributes(backend, directory)
+    return backend
+
+
+def _add_missing_attributes(backend: Any, directory: JobDirectory) -> None:
+    """Give *backend* the defaults that it would inherit from :class:`Backend`."""
+    if hasattr(backend, "use_program") and not hasattr(backend, "use_archives"):
+        backend.use_archives = partial(_use_programs, backend, directory)
+    for name, default in vars(Backend).items():
+        if name.startswith("_") or hasattr(backend, name):
+            continue
+        setattr(backend, name, MethodType(default, backend) if callable(default) else default)
 
 
 def _use_programs(backend: Any, directory: JobDirectory, archives: Mapping[str, str]) -> None:

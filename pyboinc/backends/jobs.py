@@ -29,7 +29,7 @@ from pyboinc.errors import RejectedResult
 _RETURNED_NOTHING = "without an output: it must call pyboinc_return_output"
 """Part of the error from :mod:`pyboinc.slave.runner` when a slave ends without an output."""
 
-_VALIDATE_FAILED = re.compile(
+_VALIDATE_FAILED_PATTERN = re.compile(
     r"^its output is not valid: validate in \S+ (?:raised|returned) ", re.M
 )
 """Matches the emulator's message when the user's ``validate`` failed to give a verdict."""
@@ -60,6 +60,9 @@ OUTPUTS_DIFFER = (
 
 _MIN_INCONCLUSIVE = 3
 """How many inconclusive outputs it takes to blame the program: of two, one host may be wrong."""
+
+_CANCELLED_BIT = 16
+"""``WU_ERROR_CANCELLED`` in BOINC's error mask (db/boinc_db_types.h)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +99,7 @@ def find_best_explanation(instances: Sequence[Attempt]) -> Attempt | None:
         instance for instance in reversed(instances) if _evidence_of(instance) is best
     ]
     errors = [without_numbers(last_line(instance.stderr)) for instance in best_instances]
-    ((most_frequent, _),) = Counter(errors).most_common(1)
+    most_frequent, _ = Counter(errors).most_common(1)[0]
     return best_instances[errors.index(most_frequent)]
 
 
@@ -135,13 +138,12 @@ def _evidence_of(instance: Attempt) -> _Evidence:
         return _Evidence.NONE
     if LIMIT_REACHED.search(stderr):
         return _Evidence.OWN_ERROR
-    if instance.outcome == "validate error" and _VALIDATE_FAILED.search(stderr):
+    if instance.outcome == "validate error" and _VALIDATE_FAILED_PATTERN.search(stderr):
         return _Evidence.OWN_ERROR
     if INJECTED_ERROR_START in stderr or instance.outcome not in ("client error", "validate error"):
         return _Evidence.FAULT_OF_HOST
-    if instance.outcome == "client error" and (
-        TRACEBACK_START in stderr or _RETURNED_NOTHING in stderr
-    ):
+    has_python_error = TRACEBACK_START in stderr or _RETURNED_NOTHING in stderr
+    if instance.outcome == "client error" and has_python_error:
         return _Evidence.OWN_ERROR
     if instance.exit_status in PROGRAM_EXIT_STATUSES and not instance.signal:
         return _Evidence.EXIT_STATUS
@@ -166,20 +168,24 @@ class Failure:
     @property
     def stderr(self) -> str:
         """The stderr of the instance that explains the failure best."""
-        best = None if outputs_differ(self.attempts) else find_best_explanation(self.attempts)
+        if outputs_differ(self.attempts):
+            return ""
+        best = find_best_explanation(self.attempts)
         return "" if best is None else best.stderr
 
     @property
     def cancelled(self) -> bool:
         """Whether the job was cancelled, in which case the slave is not at fault."""
-        return bool(self.error_mask & 16)  # WU_ERROR_CANCELLED, db/boinc_db_types.h
+        return bool(self.error_mask & _CANCELLED_BIT)
 
     @property
     def cause(self) -> str:
         """A one-line explanation: the last line of the slave's stderr, or else the reason."""
-        if outputs_differ(self.attempts) and not self.cancelled:
+        if self.cancelled:
+            return self.reason
+        if outputs_differ(self.attempts):
             return OUTPUTS_DIFFER
-        best = None if self.cancelled else find_best_explanation(self.attempts)
+        best = find_best_explanation(self.attempts)
         if best is None:
             return self.reason
         return cause_of_end(best.stderr, best.exit_status, best.signal) or self.reason

@@ -52,8 +52,11 @@ class Rate:
         """Jobs per second; None until one second has passed and three jobs are handled."""
         if self._first is None:
             return None
-        seconds, jobs = self._last.time - self._first.time, self._last.handled - self._first.handled
-        return self._weighted_jobs / self._weighted_seconds if seconds >= 1 and jobs >= 3 else None
+        seconds = self._last.time - self._first.time
+        jobs = self._last.handled - self._first.handled
+        if seconds < 1 or jobs < 3:
+            return None
+        return self._weighted_jobs / self._weighted_seconds
 
 
 class State(NamedTuple):
@@ -83,7 +86,8 @@ def time_left(jobs: float, rate: float | None) -> float | None:
 
 def percent_text(work: float, total: int) -> str:
     """Format *work* out of *total* jobs as a percentage, rounded down so 100 % means done."""
-    return f"{int(100 * min(work, total) / total) if total else 0} %"
+    percent = int(100 * min(work, total) / total) if total else 0
+    return f"{percent} %"
 
 
 def counts_text(counts: Counts, handled: int) -> str:
@@ -91,8 +95,8 @@ def counts_text(counts: Counts, handled: int) -> str:
     parts = [f"{counts.done:,} done", f"{counts.failed:,} failed"]
     if counts.running or counts.queued:
         parts += [f"{counts.running:,} running", f"{counts.queued:,} queued"]
-    retries = pluralize(counts.retries, "retry", "retries")
-    return f"{handled:,} of {counts.total:,} handled: {', '.join([*parts, retries])}"
+    parts.append(pluralize(counts.retries, "retry", "retries"))
+    return f"{handled:,} of {counts.total:,} handled: {', '.join(parts)}"
 
 
 def rate_text(rate: float | None) -> str:
@@ -109,17 +113,19 @@ def rate_text(rate: float | None) -> str:
     return f"{count:.{decimals}f} jobs/{unit}"
 
 
-_UNIT_PAIRS = ((86400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s"))
-
-
 def span_text(seconds: float | None) -> str:
     """Format a duration: 0.4 s, 42 s, 3 min 20 s, 2 d 5 h; ``-`` if unknown."""
     if seconds is None:
         return "-"
     if seconds < 10:
         return f"{seconds:.1f} s"
-    whole = round(seconds)
-    for major, major_name, minor, minor_name in _UNIT_PAIRS:
-        if whole >= major:
-            return f"{whole // major} {major_name} {whole % major // minor} {minor_name}"
-    return f"{whole} s"
+    minutes, seconds = divmod(round(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days} d {hours} h"
+    if hours:
+        return f"{hours} h {minutes} min"
+    if minutes:
+        return f"{minutes} min {seconds} s"
+    return f"{seconds} s"

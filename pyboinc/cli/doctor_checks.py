@@ -81,11 +81,6 @@ class Finding(NamedTuple):
         return cls(Status.FAULT, text, remedy)
 
     @classmethod
-    def note_unless(cls, is_good: bool, text: str, remedy: str) -> Finding:
-        """Return an OK finding if *is_good*, otherwise a note."""
-        return cls.ok(text) if is_good else cls.note(text, remedy)
-
-    @classmethod
     def fault_unless(cls, is_good: bool, text: str, remedy: str) -> Finding:
         """Return an OK finding if *is_good*, otherwise a fault."""
         return cls.ok(text) if is_good else cls.fault(text, remedy)
@@ -187,11 +182,11 @@ def _check_scratch_file(descriptor: int, path: Path) -> Iterator[Finding]:
         os.fsync(descriptor)
         times.append(time.perf_counter() - before)
     median = statistics.median(times)
-    yield Finding.note_unless(
-        median < SLOW_FSYNC_SECONDS,
-        f"fsync takes {median * 1e3:.1f} ms",
-        "short jobs wait for this disk",
-    )
+    text = f"fsync takes {median * 1e3:.1f} ms"
+    if median < SLOW_FSYNC_SECONDS:
+        yield Finding.ok(text)
+    else:
+        yield Finding.note(text, "short jobs wait for this disk")
 
 
 def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:

@@ -103,8 +103,7 @@ def _next_steps(directory: Path) -> str:
     lines = [f"Made {', '.join(APP_FILES)} and {FILE_NAME}.  Now type:", ""]
     if directory.absolute() != Path.cwd():
         lines.append(f"    {shell_quote('cd', directory)}")
-    lines.append(f"    {python} app_master.py")
-    lines.append("")
+    lines += [f"    {python} app_master.py", ""]
     lines.append(
         f"It ends with: {EXPECTED_ANSWER}.  With --failure-rate 0.2 it does so on bad computers "
         "too."

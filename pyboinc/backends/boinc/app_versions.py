@@ -8,7 +8,6 @@ contents of each.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -43,7 +42,7 @@ def version_text(number: int) -> str:
 
 def next_version(numbers: Iterable[int]) -> str:
     """Return the formatted version that follows the highest of *numbers*."""
-    return version_text(max(numbers, default=99) + 1)
+    return version_text(max(numbers, default=99) + 1)  # the first version is 1.0
 
 
 def read_version(version: Version, folder: Path) -> CurrentVersion:
@@ -86,7 +85,9 @@ def read_current_versions(database: Database, root: Path, app: str) -> list[Curr
 
 def platform_name(platform: object, plan_class: object) -> str:
     """Return the name of a version's folder, given these two database columns."""
-    return as_text(platform) + (f"__{as_text(plan_class)}" if plan_class else "")
+    if plan_class:
+        return f"{as_text(platform)}__{as_text(plan_class)}"
+    return as_text(platform)
 
 
 def modules_in_no_version(
@@ -99,7 +100,7 @@ def modules_in_no_version(
     known_modules = [version.modules for version in versions if version.modules is not None]
     if not known_modules or len(known_modules) < len(versions):
         return []
-    return sorted({*imports}.difference(*known_modules))
+    return sorted(set(imports).difference(*known_modules))
 
 
 def find_outdated_versions(
@@ -114,10 +115,21 @@ def find_outdated_versions(
     for version in versions:
         if version.modules is None:
             continue
-        newer = [other.modules or () for other in versions if other.number > version.number]
-        if missing := set(chain(*newer)) - version.modules:
+        newer_modules: set[str] = set()
+        for other in versions:
+            if other.number > version.number and other.modules:
+                newer_modules |= other.modules
+        if missing := newer_modules - version.modules:
             outdated.append((version, sorted(missing)))
     return outdated
+
+
+def build_command(modules: Iterable[str], version: str) -> str:
+    """Return the command that builds an app version with these third-party *modules*."""
+    words = ["pyboinc", "build"]
+    for module in modules:
+        words += ["--with", module]
+    return shell_quote(*words, "--version", version)
 
 
 def commands_to_add_packages(
@@ -125,6 +137,5 @@ def commands_to_add_packages(
 ) -> str:
     """Return instructions for building and installing an app version that includes *modules*."""
     number = next_version(version.number for version in versions)
-    options = [word for name in modules for word in ("--with", name)]
-    build = shell_quote("pyboinc", "build", *options, "--version", number)
+    build = build_command(modules, number)
     return f"{build}, and then the project's owner types: {setup_command} --apps DIR"

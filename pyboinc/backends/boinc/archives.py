@@ -66,8 +66,10 @@ class Archives:
         """Remove the archives of *batch*, which has ended, unless another batch needs them."""
         with self._lock():
             batches = {name for name in disk.listing(self._usage_folder) if name.isdecimal()}
-            needed = {name for other in batches - {str(batch)} for name in self._read_usage(other)}
-            for name in sorted(self._read_usage(str(batch)) - needed):
+            unused = self._read_usage(str(batch))
+            for other_batch in batches - {str(batch)}:
+                unused -= self._read_usage(other_batch)
+            for name in sorted(unused):
                 unstage_file(self._project, name)
             disk.remove(self._usage_folder / str(batch))
         self._staged_names.clear()
@@ -86,7 +88,7 @@ class Archives:
         """Return the names of the archives that *batch* needs."""
         path = self._usage_folder / batch
         try:
-            return {*disk.read_bounded(path, _MAX_USAGE_FILE_BYTES).decode().split()}
+            return set(disk.read_bounded(path, _MAX_USAGE_FILE_BYTES).decode().split())
         except (FileNotFoundError, RejectedResult, UnicodeDecodeError):
             return set()
 

@@ -60,7 +60,7 @@ class BoincBackend(Backend):
         self._batches = BatchTable(self._database)
         self._standstill = StandstillReporter(self._database, self._project)
         self._archives = Archives(directory, self._project, settings.signing_key)
-        self._batch_number = 0
+        self._batch_number = 0  # until the batch is begun
         self._is_master = False
         self._must_end_batch = False  # set if an earlier master failed to clean up
         self._jobs_made = 0
@@ -118,12 +118,14 @@ class BoincBackend(Backend):
         *imports* lists the third-party modules that the slaves import; `pyboinc doctor` reads it.
         """
         path = self._project.pyboinc_folder / "batches" / str(self._batch_number)
-        lines = [self._directory.new, self._directory.path, " ".join(imports)]
-        text = os.fsencode("".join(f"{line}\n" for line in lines if str(line)))
+        text = f"{self._directory.new}\n{self._directory.path}\n"
+        if imports:
+            text += " ".join(imports) + "\n"
+        data = os.fsencode(text)
         with disk.wrap_os_errors("write", path):
-            if not path.is_file() or path.read_bytes() != text:
+            if not path.is_file() or path.read_bytes() != data:
                 disk.crash_point("register", self._batch_number)
-                write_shared_file(path, text)
+                write_shared_file(path, data)
                 disk.sync_directory(path.parent)
 
     def submit(self, first: int, last: int) -> None:
@@ -136,7 +138,8 @@ class BoincBackend(Backend):
             limit_updates.update_limits(
                 self._directory, self._database, batch.number, maker.quorum_check
             )
-        if missing or outdated:
+        has_new_jobs = bool(missing or outdated)
+        if has_new_jobs:
             batch.update(state=queries.INIT)
             maker.make_jobs(missing)
             maker.make_jobs_again(outdated)
@@ -145,7 +148,7 @@ class BoincBackend(Backend):
         self._report_missing_packages()
         if state == queries.RETIRED:  # by an earlier master, or by somebody on the web pages
             batch.wake_daemons()
-        if missing or outdated or state in (queries.INIT, queries.COMPLETE, queries.RETIRED):
+        if has_new_jobs or state in (queries.INIT, queries.COMPLETE, queries.RETIRED):
             disk.crash_point("batch row", self._batch_number)
             batch.update(state=queries.IN_PROGRESS, njobs=self._jobs_made)
         watcher.count_and_deliver()
@@ -262,6 +265,10 @@ class BoincBackend(Backend):
                 raise
             say(f"pyboinc: {error}; shown is what has come into the job directory")
             return Counts.of_outcomes(self._directory)
+        return self._combine_counts(watcher)
+
+    def _combine_counts(self, watcher: BatchWatcher) -> Counts:
+        """Reconcile the *watcher*'s last count with the outcomes that the master has handled."""
         outcomes, handled = watcher.outcome_counts, self._directory.journal.handled
         total = max(self._jobs_made, self._directory.jobs_made, outcomes.total)
         # The project purges rows some days after their outcomes were delivered.
@@ -278,8 +285,8 @@ class BoincBackend(Backend):
         return Counts(total, queued, running, done, failed, watcher.retries, arriving=arriving)
 
     def describe(self, name: str) -> tuple[Attempt, ...]:
-        batch, _, sequence = name.partition("_")
-        if batch != str(self._open_batch().batch.number) or not sequence.isdecimal():
+        batch_id, _, sequence = name.partition("_")
+        if batch_id != str(self._open_batch().batch.number) or not sequence.isdecimal():
             return ()
         return self._read_attempts(int(sequence))
 
@@ -299,8 +306,8 @@ class BoincBackend(Backend):
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
         batch = self._open_batch().batch
         # Query eagerly, so that a database error is raised here rather than during iteration.
-        jobs = batch.jobs_with_failed_instances()
-        return ((f"{batch.number}_{job}", self._read_attempts(job)) for job in jobs)
+        sequences = batch.jobs_with_failed_instances()
+        return ((f"{batch.number}_{number}", self._read_attempts(number)) for number in sequences)
 
     def _open_batch(self) -> _OpenBatch:
         if self._cached_batch is None:
@@ -350,13 +357,11 @@ class BoincBackend(Backend):
         """Write the final *state* into the batch's row, and remove its files from the project."""
         batch, _, maker = self._open_batch()
         disk.crash_point("retire batch", batch.number)
-        columns = {"completion_time": int(time.time())} if state == queries.RETIRED else {}
-        batch.update(
-            state=state,
-            fraction_done=1.0 if state == queries.RETIRED else counts.done / max(1, counts.total),
-            nerror_jobs=counts.failed,
-            **columns,
-        )
+        if state == queries.RETIRED:
+            progress = {"fraction_done": 1.0, "completion_time": int(time.time())}
+        else:
+            progress = {"fraction_done": counts.done / max(1, counts.total)}
+        batch.update(state=state, nerror_jobs=counts.failed, **progress)
         for folder in ("batches", "failed"):
             disk.remove(self._project.pyboinc_folder / folder / str(batch.number))
         disk.remove(maker.refusals_file)

@@ -71,7 +71,9 @@ class CreateWork:
                 f"{command[0]} can not be started: {error.strerror}; mend that and run the same "
                 "command"
             ) from error
-        return f"status {status}: {_shorten_error(stderr)}" if status or stderr.strip() else None
+        if status == 0 and not stderr.strip():
+            return None
+        return f"status {status}: {_shorten_error(stderr)}"
 
     def _execute(self, command: list[str], lines: str) -> tuple[int, str]:
         """Run *command* with *lines* as its input; return its exit status and its stderr."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Iterable
 from itertools import pairwise
@@ -86,7 +87,7 @@ class Daemon(NamedTuple):
     @property
     def program(self) -> str:
         """The name of the program, without its directory."""
-        return self.words[0].rpartition("/")[2] if self.words else ""
+        return os.path.basename(self.words[0]) if self.words else ""
 
     @property
     def app(self) -> str | None:
@@ -168,12 +169,12 @@ def detects_missing_outputs(daemons: Iterable[Daemon], app: str) -> bool:
 
 
 def _scripts_in(words: Iterable[str]) -> set[str]:
-    return {*words}.intersection(scripts.NAMES)
+    return set(words).intersection(scripts.NAMES)
 
 
 def _parse_daemon(element: Element) -> Daemon:
     command = element.value("cmd")
-    program = (command.split() or [""])[0].rpartition("/")[2]
+    program = os.path.basename(command.split()[0]) if command.split() else ""
     return Daemon(
         element=element,
         command=command,

@@ -30,6 +30,7 @@ _RETRY_SECONDS = 0.25
 
 _CONNECT_TIMEOUT_SECONDS = 10
 _READ_TIMEOUT_SECONDS = 600
+_MAX_ERROR_CHARACTERS = 300
 
 _TEMPORARY_ERRORS = frozenset(
     {0, 1040, 1053, 1205, 1213, 1927, 2002, 2003, 2006, 2013, 2014, 2055, 4031}
@@ -130,20 +131,20 @@ class Database:
         message = str(error.args[-1]) if error.args else type(error).__name__
         if isinstance(error, OSError) or number in _TEMPORARY_ERRORS:
             return _ServerUnavailable(message)
-        name = self._login.database
+        name, excerpt = self._login.database, message[:_MAX_ERROR_CHARACTERS]
         if number in _ACCESS_ERRORS:
             return BackendError(
                 f"the project's database {name} does not let {self._login.user} in: "
-                f"{message[:300]}; mend db_host, db_name, db_user or db_passwd in the project's "
+                f"{excerpt}; mend db_host, db_name, db_user or db_passwd in the project's "
                 "config.xml"
             )
         if number in _DISK_FULL_ERRORS or "error 28 " in message:  # ENOSPC
             return BackendError(
-                f"the project's database {name} has no room: {message[:300]}; free some space on "
+                f"the project's database {name} has no room: {excerpt}; free some space on "
                 "its disk, and run the same command: nothing is lost"
             )
         return BackendError(
-            f"the project's database {name} refuses what it is asked: {message[:300]}; is it one "
+            f"the project's database {name} refuses what it is asked: {excerpt}; is it one "
             f"of BOINC's, of 2014 or later, and may {self._login.user} change it?"
         )
 

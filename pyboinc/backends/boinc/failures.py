@@ -25,7 +25,7 @@ from pyboinc.project.states import (
     describe_outcome,
 )
 
-_CLIENT_MESSAGE = re.compile(r"<message>\n?(.*?)</message>", re.DOTALL)
+_CLIENT_MESSAGE_PATTERN = re.compile(r"<message>\n?(.*?)</message>", re.DOTALL)
 
 
 def make_attempt(row: InstanceRow) -> Attempt:
@@ -57,9 +57,10 @@ def slave_stderr(text: str) -> str:
     report = read_task_report(text)
     if report.stderr.strip():
         return report.stderr.removeprefix("\n")
-    if message := _CLIENT_MESSAGE.search(report.message):
+    if message := _CLIENT_MESSAGE_PATTERN.search(report.message):
         return message[1].strip()
-    return "" if "<core_client_version>" in text else text
+    is_from_client = "<core_client_version>" in text
+    return "" if is_from_client else text
 
 
 def add_limit_message(attempt: Attempt, limits: Limits, own_limits: Collection[str]) -> Attempt:
@@ -93,11 +94,9 @@ def make_failure(
     cancel_bits = error_mask & (ErrorMask.COULDNT_SEND_RESULT | ErrorMask.CANCELLED)
     reason_bits = cancel_bits or error_mask
     reasons = [text for bit, text in REASONS_OF_ERRORS.items() if reason_bits & bit]
-    if (
-        attempts
-        and not error_mask & ErrorMask.CANCELLED
-        and all(attempt.outcome == OUTCOME_TEXTS[Outcome.NO_REPLY] for attempt in attempts)
-    ):
+    outcomes = {attempt.outcome for attempt in attempts}
+    all_missed_deadline = outcomes == {OUTCOME_TEXTS[Outcome.NO_REPLY]}
+    if all_missed_deadline and not error_mask & ErrorMask.CANCELLED:
         hosts = len({attempt.host for attempt in attempts})
         reasons = [deadline_message(limits.delay_bound, hosts, "delay_bound" in own_limits)]
     if is_purged:

@@ -31,6 +31,9 @@ _MAX_ROUNDS = 5
 
 _MAX_OUTPUT_BYTES = 1 << 32
 
+_PURGED_ID = 0
+"""The ID of a placeholder for a workunit whose row the project has deleted."""
+
 
 class JobMaker:
     """Creates the workunits of one batch."""
@@ -50,19 +53,19 @@ class JobMaker:
     # Jobs that were made before.
 
     def check_existing_jobs(
-        self, first: int, last: int, jobs_made: int
+        self, start: int, stop: int, jobs_made: int
     ) -> tuple[Sequence[int], list[Workunit]]:
-        """Return the missing jobs in ``range(first, last)``, and the workunits with an old slave.
+        """Return the missing jobs in ``range(start, stop)``, and the workunits with an old slave.
 
         Jobs below *jobs_made* never count as missing: if they have no rows, the project purged
         them. Inputs lost in a power cut are staged again.  Raises :class:`CheckpointMismatch` if a
         workunit was created for a different input.
         """
         refused = self._read_refused_names()
-        exists = bytearray(last - first)
+        exists = bytearray(stop - start)  # a flag for each job; a set would be far larger
         outdated: list[Workunit] = []
-        for workunit in self._read_workunits(first, last):
-            exists[workunit.sequence - first] = 1
+        for workunit in self._read_workunits(start, stop):
+            exists[workunit.sequence - start] = 1
             call = self._directory.spool.call(workunit.sequence)
             self._check_input(workunit, call)
             if workunit.finished:
@@ -74,9 +77,9 @@ class JobMaker:
                 is_outdated = not self._has_current_archive(workunit, call)
             if is_outdated and self._batch.is_latest(workunit):
                 outdated.append(workunit)
-        missing: Sequence[int] = range(max(first, jobs_made), last)
+        missing: Sequence[int] = range(max(start, jobs_made), stop)
         if any(exists):
-            missing = [sequence for sequence in missing if not exists[sequence - first]]
+            missing = [sequence for sequence in missing if not exists[sequence - start]]
         return missing, outdated
 
     def refuse_outputs(self, outdated: Sequence[Workunit]) -> None:
@@ -97,18 +100,18 @@ class JobMaker:
     def _read_refused_names(self) -> set[str]:
         with disk.wrap_os_errors("read", self.refusals_file):
             text = self.refusals_file.read_text() if self.refusals_file.exists() else ""
-        return {*text.split()}
+        return set(text.split())
 
     def _workunit_name(self, workunit: Workunit) -> str:
         return workunit_name(self._batch.number, workunit.sequence, workunit.reissue_number)
 
-    def _read_workunits(self, first: int, last: int) -> Iterator[Workunit]:
-        """Yield the workunits of the jobs in ``range(first, last)``."""
-        if first == 0:
+    def _read_workunits(self, start: int, stop: int) -> Iterator[Workunit]:
+        """Yield the workunits of the jobs in ``range(start, stop)``."""
+        if start == 0:
             for workunits in self._batch.read_pages():
-                yield from (workunit for workunit in workunits if workunit.sequence < last)
+                yield from (workunit for workunit in workunits if workunit.sequence < stop)
             return
-        for page in split_into_pages(range(first, last)):
+        for page in split_into_pages(range(start, stop)):
             names = [workunit_name(self._batch.number, sequence) for sequence in page]
             yield from self._batch.find_by_name(names)
 
@@ -213,15 +216,17 @@ class JobMaker:
     def find_finished(self, sequences: Sequence[int]) -> list[Workunit]:
         """Return the latest workunit of each job in *sequences* that has finished.
 
-        A workunit that the project has purged is represented by a placeholder with ID 0.
+        A workunit that the project has purged is represented by a placeholder.
         """
         workunits = self._batch.find_by_name(self._batch.latest_names(sequences))
         existing = {workunit.sequence: workunit for workunit in workunits}
-        return [
-            existing.get(sequence) or Workunit(0, sequence, 0, succeeded=True, error_mask=0)
-            for sequence in sequences
-            if sequence not in existing or existing[sequence].finished
-        ]
+        finished = []
+        for sequence in sequences:
+            if sequence not in existing:
+                finished.append(Workunit(_PURGED_ID, sequence, 0, succeeded=True, error_mask=0))
+            elif existing[sequence].finished:
+                finished.append(existing[sequence])
+        return finished
 
     def deliver_output_again(self, workunit: Workunit) -> bool:
         """Copy a workunit's uploaded output into the job directory's new/ again.
@@ -229,7 +234,7 @@ class JobMaker:
         Return False if the project has deleted the output, or if it was already rejected and
         quarantined.
         """
-        if not workunit.id or not workunit.succeeded:
+        if workunit.id == _PURGED_ID or not workunit.succeeded:
             return False
         name = self._batch.output_file_name(workunit)
         if name is None or "/" in name:

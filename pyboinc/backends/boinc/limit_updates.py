@@ -10,7 +10,7 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 
-from pyboinc.backends.boinc.database import Database
+from pyboinc.backends.boinc.database import Database, Row
 from pyboinc.backends.boinc.queries import PAGE_SIZE, UNDECIDED
 from pyboinc.backends.boinc.quorum_check import QuorumCheck
 from pyboinc.backends.boinc.templates import workunit_columns
@@ -33,7 +33,7 @@ def update_limits(
     A job inherits the batch's limits unless it overrides them.  Raises if a job needs a quorum but
     the project would not compare its outputs.
     """
-    spool, batch_limits = directory.spool, Limits(**directory.run_record.limits)
+    batch_limits = Limits(**directory.run_record.limits)
     has_batch_limits = " and ".join(f"{name}=%s" for name in _LIMIT_COLUMNS)
     query = (
         f"select id, name, {', '.join(_LIMIT_COLUMNS)} from workunit where batch=%s and id>%s "
@@ -42,18 +42,26 @@ def update_limits(
     last_id, batch_values = 0, _column_values(batch_limits)
     while rows := database.select(query, batch, last_id, *batch_values):
         last_id = int(rows[-1][0])
-        outdated: dict[Limits, list[int]] = defaultdict(list)
-        for workunit_id, name, *values in rows:
-            job = parse_workunit(str(name))
-            if job is None or job.sequence >= len(spool):
-                continue
-            job_limits = batch_limits.replace(**spool.call(job.sequence).limits)
-            if tuple(map(float, values)) != _column_values(job_limits):
-                outdated[job_limits].append(int(workunit_id))
+        outdated = _group_outdated(rows, directory, batch_limits)
         for job_limits in outdated:
             quorum_check.check(job_limits.quorum)
         for job_limits, workunit_ids in outdated.items():
             _write_limits(database, workunit_ids, job_limits)
+
+
+def _group_outdated(
+    rows: Sequence[Row], directory: JobDirectory, batch_limits: Limits
+) -> dict[Limits, list[int]]:
+    """Return the IDs of the *rows* with outdated limits, grouped by the limits that they need."""
+    outdated = defaultdict(list)
+    for workunit_id, name, *values in rows:
+        job = parse_workunit(str(name))
+        if job is None or job.sequence >= len(directory.spool):
+            continue
+        job_limits = batch_limits.replace(**directory.spool.call(job.sequence).limits)
+        if tuple(map(float, values)) != _column_values(job_limits):
+            outdated[job_limits].append(int(workunit_id))
+    return outdated
 
 
 def _column_values(limits: Limits) -> tuple[float, ...]:
@@ -71,14 +79,20 @@ def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limit
     database.change(
         "update workunit set target_nresults=if(min_quorum=%s, target_nresults, %s), "
         f"{assignments}, transition_time=%s where {UNDECIDED} and id in %s",
-        *(quorum, quorum, *columns.values(), int(time.time()), list(workunit_ids)),
+        quorum,
+        quorum,
+        *columns.values(),
+        int(time.time()),
+        list(workunit_ids),
     )
     database.change(
         "update result set priority=%s, report_deadline="
         f"if(server_state={ServerState.IN_PROGRESS:d}, "
         "greatest(report_deadline, sent_time+%s), report_deadline) "
         f"where server_state<={ServerState.IN_PROGRESS:d} and workunitid in %s",
-        *(columns["priority"], columns["delay_bound"], list(workunit_ids)),
+        columns["priority"],
+        columns["delay_bound"],
+        list(workunit_ids),
     )
     # If the quorum is lower now, there may be enough successes already.
     database.change(

@@ -235,7 +235,8 @@ class BatchTable:
         rows = self._database.select(
             "select u.id from user u join user_submit s on s.user_id=u.id "
             "where u.name=%s or substring_index(u.email_addr, '@', 1)=%s limit 2",
-            *(login, login),
+            login,
+            login,
         )
         return int(rows[0][0]) if len(rows) == 1 else 0
 
@@ -293,7 +294,10 @@ class Batch:
 
     def superseded_names(self) -> list[str]:
         """Return the names of the workunits that were replaced by reissuing their jobs."""
-        return [name for job in self.reissue_counts for name in self.workunit_names(job)[:-1]]
+        names = []
+        for sequence in self.reissue_counts:
+            names += self.workunit_names(sequence)[:-1]
+        return names
 
     # Workunits.
 
@@ -328,18 +332,18 @@ class Batch:
         workunits = []
         for workunit_id, name, canonical_result, error_mask, archive, input_md5 in rows:
             job = parse_workunit(str(name))
-            if job is not None and job.batch == self.number:
-                workunits.append(
-                    Workunit(
-                        id=int(workunit_id),
-                        sequence=job.sequence,
-                        reissue_number=job.reissue_number,
-                        succeeded=bool(canonical_result),
-                        error_mask=int(error_mask),
-                        archive=as_text(archive),
-                        input_md5=as_text(input_md5),
-                    )
-                )
+            if job is None or job.batch != self.number:
+                continue
+            workunit = Workunit(
+                id=int(workunit_id),
+                sequence=job.sequence,
+                reissue_number=job.reissue_number,
+                succeeded=bool(canonical_result),
+                error_mask=int(error_mask),
+                archive=as_text(archive),
+                input_md5=as_text(input_md5),
+            )
+            workunits.append(workunit)
         return workunits
 
     def count_workunits(self) -> int:
@@ -366,6 +370,7 @@ class Batch:
         )
         rows = self._database.select(f"select {sums} from workunit where batch=%s", self.number)
         counts = [int(number) for number in rows[0]]
+        # Subtract the superseded workunits, which belong to the batch too.
         for page in split_into_pages(self.superseded_names()):
             rows = self._database.select(f"select {sums} from workunit where name in %s", page)
             counts = [count - int(old) for count, old in zip(counts, rows[0], strict=True)]
@@ -388,7 +393,8 @@ class Batch:
             "group by w.id, w.min_quorum) as jobs",
             self.number,
         )
-        return int(rows[0][0]), int(rows[0][1])
+        running, retries = rows[0]
+        return int(running), int(retries)
 
     def unfinished_ids(self) -> list[int]:
         """Return the IDs of all undecided workunits, in ascending order."""
@@ -454,7 +460,10 @@ class Batch:
             f"and not exists ({_RESULTS_OF_WORKUNIT} r.server_state={_RUNNING}) "
             f"and exists ({_RESULTS_OF_WORKUNIT} r.server_state={_UNSENT} and r.create_time<%s) "
             f"and {_tried_by_all_hosts(distinct_column)}",
-            *(self.number, int(time.time() - min_wait), int(active_since), int(active_since)),
+            self.number,
+            int(time.time() - min_wait),
+            int(active_since),
+            int(active_since),
         )
         return [int(number) for (number,) in rows]
 
@@ -472,7 +481,10 @@ class Batch:
             f"where u.server_state={_UNSENT} and u.random<%s "
             "and w.appid=(select id from app where name=%s) "
             f"and {_tried_by_all_hosts(distinct_column)}",
-            *(_MAX_RANDOM, app, int(active_since), int(active_since)),
+            _MAX_RANDOM,
+            app,
+            int(active_since),
+            int(active_since),
         )
         for page in split_into_pages([result_id for (result_id,) in rows]):
             self._database.change(
@@ -524,7 +536,10 @@ class Batch:
             as_text(rows[0][0]),
             re.DOTALL,
         )
-        return (match[1], float(match[2]), unescape(match[3].strip())) if match else None
+        if match is None:
+            return None
+        result_name, sent_time, text = match.groups()
+        return result_name, float(sent_time), unescape(text.strip())
 
     def jobs_with_failed_instances(self) -> list[int]:
         """Return the jobs that were not given up, but have a failed or an inconclusive result."""
@@ -545,6 +560,8 @@ class Batch:
             "where w.id=%s",
             workunit.id,
         )
-        xml = as_text(rows[0][0]) if rows else ""
-        name = xml.partition("<name>")[2].partition("</name>")[0].strip()
-        return name or None
+        if not rows:
+            return None
+        _, _, rest = as_text(rows[0][0]).partition("<name>")
+        name, _, _ = rest.partition("</name>")
+        return name.strip() or None

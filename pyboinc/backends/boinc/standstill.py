@@ -45,7 +45,8 @@ class StandstillReporter:
         now = time.monotonic()
         if is_moving:
             self._waiting_since = self._reported_remedy = None
-        if is_moving or now < self._next_poll:
+            return
+        if now < self._next_poll:
             return
         self._next_poll = now + _POLL_SECONDS
         self._waiting_since = self._waiting_since or now
@@ -101,19 +102,20 @@ def diagnose_unsent_jobs(database: Database, project: Project, created: int) -> 
             "«Your account» of the project's web site)",
         )
     if not hosts_that_asked:
-        ago = f"{time.time() - last_request:.0f} s ago" if last_request else "never"
+        silence = time.time() - last_request
+        ago = f"{silence:.0f} s ago" if last_request else "never"
+        command = shell_quote("boinccmd", "--project", address, "update")
         return Diagnosis(
             f"none of its {pluralize(hosts, 'computer')} has asked for any since they were made "
             f"(the last time was {ago})",
             "each asks every few minutes, or after hours if jobs crashed there; to have one ask "
-            "now, type there: "
-            f"{shell_quote('boinccmd', '--project', address, 'update')}",
-            is_fault=time.time() - last_request > _MAX_HOST_SILENCE_SECONDS,
+            f"now, type there: {command}",
+            is_fault=silence > _MAX_HOST_SILENCE_SECONDS,
         )
     if running := int(running_rows[0][0]):
+        computers_are = pluralize(hosts, "computer is", "computers are")
         return Diagnosis(
-            f"its {pluralize(hosts, 'computer')} {'is' if hosts == 1 else 'are'} at work on "
-            f"{pluralize(running, 'other job')}",
+            f"its {computers_are} at work on {pluralize(running, 'other job')}",
             "they get these next",
             is_fault=False,
         )

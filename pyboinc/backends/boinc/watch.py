@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -149,20 +149,28 @@ class BatchWatcher:
         ``lost_outputs``.
         """
         while lines := self._failure_lines.read_new_lines():
-            reported = list(filter(None, map(self._parse_failure_line, lines)))
-            without_output = {workunit.id for workunit in reported if not workunit.error_mask}
-            # Prefer the database row, which is newer; fall back on the line if the row was purged.
-            rows = self._batch.find_by_id([workunit.id for workunit in reported])
-            latest = {workunit.id: workunit for workunit in [*reported, *rows]}
-            missing = [
-                workunit
-                for workunit in latest.values()
-                if workunit.finished
-                and (not workunit.succeeded or workunit.id in without_output)
-                and self._needs_outcome(workunit)
-            ]
-            self.deliver_failures([workunit for workunit in missing if workunit.error_mask])
-            self.lost_outputs += [workunit for workunit in missing if not workunit.error_mask]
+            failed = []
+            for workunit in self._find_reported_workunits(lines):
+                if not self._needs_outcome(workunit):
+                    continue
+                if workunit.error_mask:
+                    failed.append(workunit)
+                else:
+                    self.lost_outputs.append(workunit)
+            self.deliver_failures(failed)
+
+    def _find_reported_workunits(self, lines: Sequence[bytes]) -> Iterator[Workunit]:
+        """Yield the workunits in *lines* that were given up, or succeeded without an output."""
+        reported = [workunit for workunit in map(self._parse_failure_line, lines) if workunit]
+        without_output = {workunit.id for workunit in reported if not workunit.error_mask}
+        # Prefer the database row, which is newer; fall back on the line if the row was purged.
+        by_id = {workunit.id: workunit for workunit in reported}
+        for row in self._batch.find_by_id(list(by_id)):
+            by_id[row.id] = row
+        for workunit in by_id.values():
+            has_output = workunit.succeeded and workunit.id not in without_output
+            if workunit.finished and not has_output:
+                yield workunit
 
     def _parse_failure_line(self, line: bytes) -> Workunit | None:
         """Return the workunit that a line reports, or None if the line is damaged."""
@@ -173,7 +181,8 @@ class BatchWatcher:
         job = parse_workunit(name)
         if job is None or job.batch != self._batch.number:
             return None
-        return Workunit(workunit_id, job.sequence, job.reissue_number, not error_mask, error_mask)
+        succeeded = error_mask == 0
+        return Workunit(workunit_id, job.sequence, job.reissue_number, succeeded, error_mask)
 
     def deliver_failures(self, workunits: Sequence[Workunit]) -> None:
         """Write a failure report to new/ for each of the *workunits*, which were given up.
@@ -233,10 +242,10 @@ class BatchWatcher:
 
     def _needs_outcome(self, workunit: Workunit) -> bool:
         """Return whether the master still needs an outcome of this workunit."""
-        # The master handles jobs from `pyboinc rerun` itself.  They are (first, count) ranges.
-        reruns = self._directory.run_record.again.values()
-        if any(first <= workunit.sequence < first + n for spans in reruns for first, n in spans):
-            return False
+        # The master handles jobs from `pyboinc rerun` itself.
+        for ranges in self._directory.run_record.again.values():
+            if any(start <= workunit.sequence < start + count for start, count in ranges):
+                return False
         is_latest = self._batch.is_latest(workunit)
         is_in_spool = workunit.sequence < len(self._directory.spool)
         return is_latest and is_in_spool and not has_outcome(self._directory, workunit.sequence)
@@ -246,7 +255,8 @@ class BatchWatcher:
         if self._first_errors.is_full:
             return
         for instance in self._batch.latest_failed_instances(_MAX_ERRORS_CHECKED):
-            job = parse_workunit(instance.name.rpartition("_")[0])
+            workunit_name, _, _ = instance.name.rpartition("_")
+            job = parse_workunit(workunit_name)
             if job is None or job.sequence >= len(self._directory.spool):
                 continue
             if not self._batch.is_latest(job) or has_outcome(self._directory, job.sequence):
@@ -254,9 +264,9 @@ class BatchWatcher:
             (attempt,) = self.make_attempts(job.sequence, [instance])
             self._record_error(instance.name.removeprefix("pyb_"), attempt)
 
-    def _record_error(self, instance: str, attempt: Attempt) -> None:
+    def _record_error(self, result_name: str, attempt: Attempt) -> None:
         if cause := cause_of_end(attempt.stderr, attempt.exit_status, attempt.signal):
-            self._first_errors.note(instance, cause)
+            self._first_errors.note(result_name, cause)
 
     def _give_up_jobs_tried_everywhere(self) -> None:
         """Give up jobs that every host has tried, because their retries would wait forever.
@@ -342,8 +352,8 @@ class FileTail:
                 return []
             with open(self._path, "rb") as file:
                 file.seek(self._position)
-                lines, newline, _ = file.read(_MAX_READ_BYTES).rpartition(b"\n")
+                complete, newline, _ = file.read(_MAX_READ_BYTES).rpartition(b"\n")
         except FileNotFoundError:
             return []
-        self._position += len(lines) + len(newline)
-        return lines.split(b"\n") if newline else []
+        self._position += len(complete) + len(newline)
+        return complete.split(b"\n") if newline else []

@@ -12,7 +12,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-_WORKUNIT_NAME = re.compile(r"pyb_([0-9]{1,12})_(0|[1-9][0-9]{0,11})(?:_([1-9][0-9]{0,8}))?")
+_WORKUNIT_PATTERN = re.compile(r"pyb_([0-9]{1,12})_(0|[1-9][0-9]{0,11})(?:_([1-9][0-9]{0,8}))?")
 
 ARCHIVE_NAME = re.compile(r"pyb_slave_[0-9a-f]{32}\.zip")
 """The file names that :func:`archive_name` returns."""
@@ -29,15 +29,17 @@ class JobName(NamedTuple):
 
 def workunit_name(batch: int, sequence: int, reissue_number: int = 0) -> str:
     """Return the name of a job's workunit; *reissue_number* is as in :class:`JobName`."""
-    return (
-        f"pyb_{batch}_{sequence}_{reissue_number}" if reissue_number else f"pyb_{batch}_{sequence}"
-    )
+    name = f"pyb_{batch}_{sequence}"
+    return f"{name}_{reissue_number}" if reissue_number else name
 
 
 def parse_workunit(name: str) -> JobName | None:
     """Return the parts of a workunit's *name*, or None if PyBOINC did not make it."""
-    match = _WORKUNIT_NAME.fullmatch(name)
-    return match and JobName(int(match[1]), int(match[2]), int(match[3] or 0))
+    match = _WORKUNIT_PATTERN.fullmatch(name)
+    if match is None:
+        return None
+    batch, sequence, reissue_number = match.groups(default="0")
+    return JobName(int(batch), int(sequence), int(reissue_number))
 
 
 def archive_name(signed: bytes) -> str:
@@ -59,5 +61,5 @@ def registered_directory(registration: str) -> Path:
     The first line is the path of new/, which receives the outputs, and the second line is the job
     directory.  If the second line is missing, the job directory is the parent of new/.
     """
-    new, *directory = registration.splitlines() or [""]
-    return Path(directory[0]) if directory else Path(new).parent
+    lines = registration.splitlines() or [""]
+    return Path(lines[1]) if len(lines) > 1 else Path(lines[0]).parent

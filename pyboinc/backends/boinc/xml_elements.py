@@ -9,7 +9,8 @@ from xml.parsers import expat
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.project_xml import BYTE_ENCODING, BYTE_ORDER_MARK, check_bytes, decode_letters
 
-_REST_OF_TAG = re.compile(rb"""[^"'>]*(?:(?:"[^"]*"|'[^']*')[^"'>]*)*>""")
+_TAG_PATTERN = re.compile(rb"""[^"'>]*(?:(?:"[^"]*"|'[^']*')[^"'>]*)*>""")
+"""Matches up to the first ``>`` that is not inside quotes."""
 
 
 @dataclass
@@ -40,7 +41,8 @@ class Element:
 
         If there are several, BOINC's programs also use the last one.
         """
-        return next((child.text for child in reversed(self.find_all(name))), None)
+        children = self.find_all(name)
+        return children[-1].text if children else None
 
     def value(self, name: str) -> str:
         """Return the text of the last child called *name*, or "" if there is none."""
@@ -100,5 +102,5 @@ class _ElementReader:
 
 def _find_end_of_tag(data: bytes, start: int) -> int:
     """Return the offset just after the tag that begins at *start*, ignoring any quoted `>`."""
-    tag = _REST_OF_TAG.match(data, start)
+    tag = _TAG_PATTERN.match(data, start)
     return tag.end() if tag else len(data)

@@ -89,8 +89,10 @@ class ConfigEditor:
         others = [daemon for daemon in existing if daemon not in ours]
         if kind == daemon_config.ASSIMILATOR:
             has_equivalent = any(daemon.delivers_to_pyboinc for daemon in others)
+        elif any_validator:
+            has_equivalent = bool(others)
         else:
-            has_equivalent = any(any_validator or d.validator_name == validator for d in others)
+            has_equivalent = any(daemon.validator_name == validator for daemon in others)
         if has_equivalent or any(daemon.command == command for daemon in ours):
             return
         if ours:  # written by an older PyBOINC, or for a different validator

@@ -94,13 +94,22 @@ def restart_steps(
     """
     if not is_any_running(root, before):
         return []
-    commands = {daemon.command for daemon in after}
-    running = [(daemon, process) for daemon in before if (process := find_process(root, daemon))]
-    changed = [(daemon, process) for daemon, process in running if daemon.command not in commands]
-    end_steps: list[Step] = [EndDaemon(daemon, process) for daemon, process in changed]
-    ended_pid_files = {daemon.pid_file for daemon, _ in changed}
-    running_pid_files = {daemon.pid_file for daemon, _ in running} - ended_pid_files
-    needed = [daemon for daemon in after if daemon.app == app or daemon.pid_file in ended_pid_files]
-    if all(daemon.pid_file in running_pid_files or daemon.disabled for daemon in needed):
-        return end_steps
-    return [*end_steps, RunProgram(["bin/start"], "starts the daemons that do not run")]
+    new_commands = {daemon.command for daemon in after}
+    steps: list[Step] = []
+    running_pid_files, ended_pid_files = set(), set()
+    for daemon in before:
+        process = find_process(root, daemon)
+        if not process:
+            continue
+        if daemon.command in new_commands:
+            running_pid_files.add(daemon.pid_file)
+        else:
+            ended_pid_files.add(daemon.pid_file)
+            steps.append(EndDaemon(daemon, process))
+    for daemon in after:
+        was_ended = daemon.pid_file in ended_pid_files
+        is_missing = daemon.app == app and daemon.pid_file not in running_pid_files
+        if (was_ended or is_missing) and not daemon.disabled:
+            steps.append(RunProgram(["bin/start"], "starts the daemons that do not run"))
+            break
+    return steps

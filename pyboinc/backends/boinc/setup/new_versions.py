@@ -87,11 +87,10 @@ class NewVersions:
             return
         missing = sorted(current.modules - (new.modules or frozenset()))
         if missing and not self._force:
-            options = [word for name in missing for word in ("--with", name)]
+            command = app_versions.build_command(missing, version.version)
             raise ConfigurationError(
                 f"{version} lacks {', '.join(missing)}, which {current} has, and slaves that "
-                "import that would fail on every computer; build it anew with "
-                f"{shell_quote('pyboinc', 'build', *options, '--version', version.version)}, or "
+                f"import that would fail on every computer; build it anew with {command}, or "
                 "add it all the same with --force"
             )
 

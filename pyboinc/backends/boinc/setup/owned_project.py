@@ -15,14 +15,14 @@ from pyboinc.printed import shell_quote
 
 PROJECT_XML = "project.xml"
 
-_APP_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,49}")
+_APP_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,49}")
 
 
 class OwnedProject(Project):
     """A project owned by the current user, with the record of earlier `pyboinc setup` runs."""
 
     def __init__(self, root: Path, app: str) -> None:
-        if not _APP_NAME.fullmatch(app):
+        if not _APP_NAME_PATTERN.fullmatch(app):
             raise ConfigurationError(
                 f"an app can not be called {app!r}: letters, digits and _ only"
             )

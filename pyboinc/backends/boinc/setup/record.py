@@ -59,8 +59,9 @@ def load_record(folder: Path) -> SetupRecord | None:
                 f"{path} was written by a newer PyBOINC: use that one, or a newer one"
             )
         fields.pop("built", None)  # written by an earlier PyBOINC; the same files are in `files`
-        edits = {name: [Edit(*edit) for edit in edits] for name, edits in fields["edits"].items()}
-        return SetupRecord(**{**fields, "edits": edits})
+        for name, pairs in fields["edits"].items():
+            fields["edits"][name] = [Edit(before, after) for before, after in pairs]
+        return SetupRecord(**fields)
     except FileNotFoundError:
         return None
     except ConfigurationError:

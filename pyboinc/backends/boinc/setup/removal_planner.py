@@ -42,15 +42,17 @@ class RemovalPlanner:
             return self.plan
         if not self._force:
             self._refuse_while_in_use()
-        before = self.project.read_daemons()
+        old_daemons = self.project.read_daemons()
         for name in (CONFIG_XML, PROJECT_XML):
             self._undo_xml_edits(name)
-        after = daemon_config.parse_daemons(parse(self._restored_xml[CONFIG_XML], CONFIG_XML))
-        self.plan.steps[:0] = daemon_processes.restart_steps(
-            self.project.root, self.project.app, before, after
+        new_daemons = daemon_config.parse_daemons(parse(self._restored_xml[CONFIG_XML], CONFIG_XML))
+        restart_steps = daemon_processes.restart_steps(
+            self.project.root, self.project.app, old_daemons, new_daemons
         )
+        self.plan.steps = restart_steps + self.plan.steps
         self._delete_backups()
         self._retire_versions()
+        self._delete_downloads()
         for name in sorted(self.record.files):
             self._delete_file(name)
         self._delete_templates_and_archives()
@@ -60,14 +62,15 @@ class RemovalPlanner:
     def _refuse_while_in_use(self) -> None:
         """Raise if any batch, output or job is outstanding, or if that can't be determined."""
         app = self.project.app
-        batches, kept = (self.project.pyboinc_folder / name for name in ("batches", "kept"))
-        waiting = [f"{name} in {_job_directory(batches / name)}" for name in _list_names(batches)]
-        if waiting:
+        batches = self.project.pyboinc_folder / "batches"
+        kept = self.project.pyboinc_folder / "kept"
+        if numbers := _list_nonempty(batches):
+            waiting = [f"{number} in {_job_directory(batches / number)}" for number in numbers]
             raise ConfigurationError(
                 f"there are batches that are not over: {shorten_list(waiting, 5)}; let their "
                 "masters finish, or type pyboinc clean there; --force removes all the same"
             )
-        if _list_names(kept):
+        if _list_nonempty(kept):
             raise ConfigurationError(
                 f"{kept} holds outputs that no master has taken yet; move them away, or leave them "
                 "there with --force"
@@ -132,18 +135,23 @@ class RemovalPlanner:
                 self.plan.notes.append(f"{backup} stays: {name} has changed since")
 
     def _retire_versions(self) -> None:
-        """Retire the app's versions, and delete their files from the download directory."""
+        """Retire the app's versions, so that hosts no longer get them."""
         project = self.project
         registered = registration.read_registration_if_possible(project.login, project.app)
-        if registered is not None and (current := registered.active):
+        if registered is not None and registered.active:
             reason = "no more jobs are sent to hosts with them"
-            self.plan.steps.append(RetireVersions(project.login, project.app, current, reason))
+            step = RetireVersions(project.login, project.app, registered.active, reason)
+            self.plan.steps.append(step)
+
+    def _delete_downloads(self) -> None:
+        """Delete the copies of the app versions' files in the download directory."""
         for name in sorted(self.record.files):
-            if name.startswith(f"apps/{project.app}/") and not name.endswith("/version.xml"):
-                download = project.download_folder / Path(name).name
-                for path in (download, download.with_name(f"{download.name}.gz")):
-                    if path.is_file():
-                        self._delete(project.relative_name(path))
+            if not name.startswith(f"apps/{self.project.app}/") or name.endswith("/version.xml"):
+                continue
+            download = self.project.download_folder / Path(name).name
+            for path in (download, download.with_name(f"{download.name}.gz")):
+                if path.is_file():
+                    self._delete(self.project.relative_name(path))
 
     def _delete_file(self, name: str) -> None:
         """Delete a file that `pyboinc setup` wrote, unless somebody has changed it."""
@@ -161,12 +169,13 @@ class RemovalPlanner:
     def _delete_templates_and_archives(self) -> None:
         """Delete the input templates and code archives that masters left behind."""
         project, usage_folder = self.project, self.project.pyboinc_folder / "archives"
-        template_name = re.compile(rf"{project.app}_[0-9a-f]{{16}}_in")
-        for name in filter(template_name.fullmatch, _list_names(project.root / "templates")):
+        template_pattern = re.compile(rf"{project.app}_[0-9a-f]{{16}}_in")
+        for name in filter(template_pattern.fullmatch, _list_nonempty(project.root / "templates")):
             self._delete(f"templates/{name}")
-        usages = [(usage_folder / batch).read_text() for batch in _list_names(usage_folder)]
-        names = {name for text in usages for name in text.split()}
-        for name in sorted(filter(ARCHIVE_NAME.fullmatch, names)):
+        archive_names: set[str] = set()
+        for batch in _list_nonempty(usage_folder):
+            archive_names.update((usage_folder / batch).read_text().split())
+        for name in sorted(filter(ARCHIVE_NAME.fullmatch, archive_names)):
             path = project.download_path(name)
             self._delete(project.relative_name(path))
             self._delete(f"{project.relative_name(path)}.md5")
@@ -174,11 +183,12 @@ class RemovalPlanner:
     def _delete_directories(self) -> None:
         """Delete run-time files, then the directories that setup created, then the record."""
         for folder in ("batches", "failed", "archives"):
-            for name in _list_names(self.project.pyboinc_folder / folder):
+            for name in _list_nonempty(self.project.pyboinc_folder / folder):
                 self._delete(f"{PYBOINC_FOLDER}/{folder}/{name}")
         kept = self.project.pyboinc_folder / "kept"
-        for empty in sorted({*disk.listing_if_any(kept)}.difference(_list_names(kept))):
-            self._delete(f"{PYBOINC_FOLDER}/kept/{empty}")
+        empty_folders = set(disk.listing_if_any(kept)) - set(_list_nonempty(kept))
+        for name in sorted(empty_folders):
+            self._delete(f"{PYBOINC_FOLDER}/kept/{name}")
         # Inner directories first.
         for name in sorted(self.record.directories, reverse=True):
             if name != PYBOINC_FOLDER:
@@ -196,7 +206,7 @@ def _job_directory(registration: Path) -> str:
     return shell_quote(registered_directory(text))
 
 
-def _list_names(folder: Path) -> list[str]:
+def _list_nonempty(folder: Path) -> list[str]:
     """Return the names of all files and non-empty directories in *folder*."""
     if not folder.is_dir():
         return []

@@ -54,7 +54,7 @@ DEFAULT_MAX_OUTPUT_BYTES = 64_000_000
 """The size limit for a job's output, unless the administrator sets another."""
 
 _SHARED_DIRECTORY_BITS = stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG
-_MAX_NBYTES = re.compile(rb"<max_nbytes>([0-9]+)</max_nbytes>")
+_SIZE_LIMIT_PATTERN = re.compile(rb"<max_nbytes>([0-9]+)</max_nbytes>")
 
 
 @dataclass(frozen=True)
@@ -151,11 +151,11 @@ class SetupPlanner:
     ) -> None:
         """Write *data* to the file *name*, unless the file is already up to date."""
         before = self.project.read_file(name)
-        if before != data:
+        is_changed = before != data
+        needs_chmod = mode == PROGRAM_MODE and not os.access(self.project.path(name), os.X_OK)
+        if is_changed:
             self.record.files.setdefault(name, []).append(sha256(data).hexdigest())
-        if before != data or (
-            mode == PROGRAM_MODE and not os.access(self.project.path(name), os.X_OK)
-        ):
+        if is_changed or needs_chmod:
             self.plan.steps.append(WriteFile(name, data, mode, before, verb))
 
     def _ensure_scripts(self) -> None:
@@ -164,28 +164,18 @@ class SetupPlanner:
         for name in scripts.NAMES:
             self._ensure_file(f"bin/{name}", scripts.read_script(name).encode(), PROGRAM_MODE)
 
-    def _ensure_output_template(self, config: Element) -> None:
-        """Write the app's output template, which depends on the new *config*."""
+    def _ensure_output_template(self, config_root: Element) -> None:
+        """Write the app's output template, which depends on the new config.xml."""
         name = self.project.output_template
         before = self.project.read_file(name)
         is_ours = self.record.has_written(name, before or b"")
-        current_limit = _MAX_NBYTES.search(before or b"") if is_ours else None
-        limit = self.request.output_limit or (
-            int(current_limit[1]) if current_limit else DEFAULT_MAX_OUTPUT_BYTES
-        )
-        daemons = daemon_config.parse_daemons(config)
-        drops_stderr = is_enabled(
-            config.find_all("config")[-1].find_text("dont_store_success_stderr")
-        )
-        # A failed job uploads no output.  It can be reported as a success only if the validator
-        # notices that, and if the project keeps the stderr, which holds the error message.
-        output_is_optional = (
-            daemon_config.detects_missing_outputs(daemons, self.project.app) and not drops_stderr
-        )
-        text = OUTPUT_TEMPLATE.format(
-            limit=limit, optional=OPTIONAL_ELEMENT if output_is_optional else ""
-        )
-        data = text.encode()
+        limit = DEFAULT_MAX_OUTPUT_BYTES
+        if self.request.output_limit:
+            limit = self.request.output_limit
+        elif is_ours and (match := _SIZE_LIMIT_PATTERN.search(before or b"")):
+            limit = int(match[1])
+        optional = OPTIONAL_ELEMENT if _may_omit_output(config_root, self.project.app) else ""
+        data = OUTPUT_TEMPLATE.format(limit=limit, optional=optional).encode()
         if before not in (None, data) and not is_ours and not self.request.force:
             raise ConfigurationError(
                 f"{self.project.path(name)} is there already, and `pyboinc setup` did not write "
@@ -221,28 +211,24 @@ class SetupPlanner:
         *key* is the text of the project's public key.
         """
         folder = f"apps/{self.project.app}"
-        installed = {*versions_in(self.project.path(folder))}
+        installed = set(versions_in(self.project.path(folder)))
         if self.request.apps is None:
             return sorted(installed)
-        built = _find_built_folder(self.request.apps, self.project.app)
-        new = versions_in(built)
-        if not new:
+        built_folder = _find_built_folder(self.request.apps, self.project.app)
+        built_versions = versions_in(built_folder)
+        if not built_versions:
             raise ConfigurationError(
-                f"{built} holds no app version (VERSION/PLATFORM/files); `pyboinc build` makes "
-                "some, and says where"
+                f"{built_folder} holds no app version (VERSION/PLATFORM/files); `pyboinc build` "
+                "makes some, and says where"
             )
-        for version in new:
-            for other in installed - {version}:
-                if (other.number, other.platform) == (version.number, version.platform):
-                    raise ConfigurationError(
-                        f"BOINC takes {version.version} for {other.version}, which is there "
-                        "already: what follows the point is a number; choose another --version"
-                    )
-            self._new_versions.add(version, built / str(version), version in installed, key)
-            for name in (folder, f"{folder}/{version.version}"):
-                self._ensure_directory(name)
-            self._copy_directory(built / str(version), f"{folder}/{version}")
-        return sorted(installed | {*new})
+        for version in built_versions:
+            _check_number_is_free(version, installed)
+            source = built_folder / str(version)
+            self._new_versions.add(version, source, version in installed, key)
+            self._ensure_directory(folder)
+            self._ensure_directory(f"{folder}/{version.version}")
+            self._copy_directory(source, f"{folder}/{version}")
+        return sorted(installed.union(built_versions))
 
     def _copy_directory(self, source: Path, name: str) -> None:
         """Copy the app version in *source* to *name*; raise if an existing file would change."""
@@ -295,18 +281,18 @@ class SetupPlanner:
         login, app = self.project.login, self.project.app
         registered = self._find_registered(versions)
         if registered is None:
-            registered = {*self.record.registered}
+            registered = set(self.record.registered)
         registered -= {str(version) for version in self._new_versions.revived}
-        names = {app, *(f"platform {platform}" for platform in _platform_names(versions))}
-        if not names <= registered:
-            self._run_and_check(["bin/xadd"], "adds the app", names, versions)
+        labels = {app, *(f"platform {platform}" for platform in _platform_names(versions))}
+        if not labels.issubset(registered):
+            self._run_and_check(["bin/xadd"], "adds the app", labels, versions)
         if self._new_versions.revived:
             revived = {(version.number, version.platform) for version in self._new_versions.revived}
             self.plan.steps.append(DeleteRetiredVersions(login, app, revived))
         missing = [str(version) for version in versions if str(version) not in registered]
         if missing:
             command = ["bin/update_versions", "--noconfirm"]
-            self._run_and_check(command, f"adds {', '.join(missing)}", {*missing}, versions)
+            self._run_and_check(command, f"adds {', '.join(missing)}", set(missing), versions)
 
     def _find_registered(self, versions: list[Version]) -> set[str] | None:
         """Return labels for the app, platforms and *versions* that the database already has.
@@ -319,23 +305,23 @@ class SetupPlanner:
         if registered is None:
             return None
         missing = registered.find_missing(versions)
-        return {
-            *([app] if registered.has_app else []),
-            *(f"platform {platform}" for platform in registered.platforms),
-            *(str(version) for version in versions if version not in missing),
-        }
+        labels = {str(version) for version in versions if version not in missing}
+        labels.update(f"platform {platform}" for platform in registered.platforms)
+        if registered.has_app:
+            labels.add(app)
+        return labels
 
     def _run_and_check(
-        self, command: list[str], purpose: str, names: set[str], versions: list[Version]
+        self, command: list[str], purpose: str, labels: set[str], versions: list[Version]
     ) -> None:
-        """Plan to run a program that adds *names* to the database, and to verify that it did."""
+        """Plan to run a program that adds *labels* to the database, and to verify that it did."""
 
         def check(output: str) -> None:
             registered = self._find_registered(versions)
-            if registered is not None and not names <= registered:
+            if registered is not None and not labels.issubset(registered):
                 raise step.make_error(output)
             # A later run falls back on this list if the database is unavailable.
-            self.record.registered = sorted({*self.record.registered, *names})
+            self.record.registered = sorted(labels.union(self.record.registered))
             self._record_step().do(self.project.root)
 
         step = RunProgram(command, purpose, check)
@@ -378,6 +364,28 @@ class SetupPlanner:
 
     def _record_step(self) -> WriteFile:
         return WriteFile(f"{PYBOINC_FOLDER}/{record.RECORD_FILE}", self.record.to_json())
+
+
+def _may_omit_output(config_root: Element, app: str) -> bool:
+    """Return whether a failed job, which uploads no output, may be reported as a success.
+
+    The validator must notice the missing output, and the project must keep the stderr, which holds
+    the error message.
+    """
+    config = config_root.find_all("config")[-1]
+    if is_enabled(config.find_text("dont_store_success_stderr")):
+        return False
+    return daemon_config.detects_missing_outputs(daemon_config.parse_daemons(config_root), app)
+
+
+def _check_number_is_free(version: Version, installed: set[Version]) -> None:
+    """Raise if an *installed* version has the same number, spelled differently (1.5 and 1.05)."""
+    for other in installed - {version}:
+        if (other.number, other.platform) == (version.number, version.platform):
+            raise ConfigurationError(
+                f"BOINC takes {version.version} for {other.version}, which is there "
+                "already: what follows the point is a number; choose another --version"
+            )
 
 
 def _find_built_folder(folder: Path, app: str) -> Path:

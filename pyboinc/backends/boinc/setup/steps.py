@@ -20,7 +20,7 @@ from pyboinc.printed import shell_quote
 DIRECTORY_MODE, FILE_MODE, PROGRAM_MODE = 0o2775, 0o664, 0o775
 """Group-writable modes for PyBOINC's files; the project's group includes the web server's user."""
 
-_SECRET_ELEMENT = re.compile(
+_SECRET_ELEMENT_PATTERN = re.compile(
     r"(<([\w.-]*(?:passw|secret|key)[\w.-]*)(?:\s[^<>]*)?>)(.*?)(</\2\s*>)",
     re.IGNORECASE | re.DOTALL,
 )
@@ -181,11 +181,13 @@ class RunProgram:
 
 def _lines_without_secrets(data: bytes) -> list[str]:
     """Return the lines of the text in *data*, with "..." in place of passwords."""
-    text = data.decode("utf-8", "replace")
-    text = _SECRET_ELEMENT.sub(
-        lambda match: match[1] + re.sub(r"\S.*", "...", match[3]) + match[4], text
-    )
+    text = _SECRET_ELEMENT_PATTERN.sub(_mask_content, data.decode("utf-8", "replace"))
     return [line.rstrip("\r") for line in text.split("\n")]
+
+
+def _mask_content(element: re.Match[str]) -> str:
+    start_tag, _name, content, end_tag = element.groups()
+    return start_tag + re.sub(r"\S.*", "...", content) + end_tag
 
 
 def _write(path: Path, data: bytes, group_source: Path, mode: int) -> None:

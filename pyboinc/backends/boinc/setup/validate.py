@@ -38,8 +38,8 @@ from pyboinc.log import say
 from pyboinc.printed import shell_quote
 from pyboinc.worker.isolated_validator import NoAnswer, call_in_fork
 
-YES, LATER, BROKEN, NO = 0, 3, 4, 20
-"""The exit statuses: accept, retry later, the project is broken, reject."""
+ACCEPT, RETRY_LATER, PROJECT_BROKEN, REJECT = 0, 3, 4, 20
+"""The exit statuses."""
 
 TIMEOUT_SECONDS = 60.0
 """How long the user's functions may run before the output is rejected."""
@@ -53,7 +53,8 @@ _LOADED_LINE = "loaded"
 _UNKNOWN_PREFIX = "unknown: "
 """Marks the child's verdict as unreliable because a module is missing on this computer."""
 
-_OUTPUT_NAME = re.compile(r"pyb_([0-9]{1,18})_[0-9_]+_r[0-9]+_[0-9]+")
+_OUTPUT_NAME_PATTERN = re.compile(r"pyb_([0-9]{1,18})_[0-9_]+_r[0-9]+_[0-9]+")
+"""Matches ``<workunit>_<instance>_r<random>_<file>``, and captures the batch number."""
 
 
 class RulesUnavailable(Exception):
@@ -70,32 +71,42 @@ class BrokenProject(Exception):
 
 def main(arguments: Sequence[str]) -> int:
     """Validate or compare outputs and return the exit status, explaining any problem on stderr."""
+    sys.dont_write_bytecode = True  # the job directory belongs to another user
     if arguments and arguments[0] == "--check":
         return _check_rules(Path(*arguments[1:]))
-    compare = list(arguments[:1]) == ["--compare"]
-    paths = [Path(path) for path in (arguments[1:] if compare else arguments)]
-    first_count = len(paths) // 2 if compare else len(paths)
-    if not paths or (compare and len(paths) % 2):
-        say("usage: python -m pyboinc.backends.boinc.setup.validate [--compare] PATH...")
-        return BROKEN
-    sys.dont_write_bytecode = True  # the job directory belongs to another user
+    if arguments and arguments[0] == "--compare":
+        paths = [Path(argument) for argument in arguments[1:]]
+        half = len(paths) // 2
+        if paths and len(paths) % 2 == 0:
+            return _judge_result(paths[:half], paths[half:])
+    elif arguments:
+        return _judge_result([Path(argument) for argument in arguments], [])
+    say("usage: python -m pyboinc.backends.boinc.setup.validate [--compare] PATH...")
+    return PROJECT_BROKEN
+
+
+def _judge_result(paths: Sequence[Path], compared_paths: Sequence[Path]) -> int:
+    """Return the exit status for a result's outputs, and say why unless they are accepted."""
     name = paths[0].name
     try:
-        refusal = _find_refusal(paths[:first_count], paths[first_count:])
+        refusal = _find_refusal(paths, compared_paths)
     except RulesUnavailable as error:
-        say(f"pyboinc: {name} is {'compared later' if compare else 'not looked at'}: {error}")
-        return LATER if compare else YES
+        if compared_paths:
+            say(f"pyboinc: {name} is compared later: {error}")
+            return RETRY_LATER
+        say(f"pyboinc: {name} is not looked at: {error}")
+        return ACCEPT
     except BrokenProject as error:
         say(f"pyboinc: {name} can not be judged: {error}")
-        return BROKEN
+        return PROJECT_BROKEN
     if refusal:
         say(f"pyboinc: {name} {refusal}")
-    return NO if refusal else YES
+        return REJECT
+    return ACCEPT
 
 
 def _check_rules(directory: Path) -> int:
     """Print an error message if the rules or the classes in a job directory can't be loaded."""
-    sys.dont_write_bytecode = True
     try:
         modules = _read_record(directory).modules
     except (OSError, PyboincError):
@@ -103,12 +114,12 @@ def _check_rules(directory: Path) -> int:
     try:
         _judge_in_child(
             lambda: Rules.load(directory, modules, MAX_OUTPUT_BYTES),
-            lambda rules: rules.missing(True),
+            lambda rules: rules.missing(everything=True),
         )
     except RulesUnavailable as error:
         print(error)
-        return NO
-    return YES
+        return REJECT
+    return ACCEPT
 
 
 def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str | None:
@@ -122,22 +133,26 @@ def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str 
                 return None
             return f"is not valid: {path.name}: {refusal}"
     first, second = outputs[: len(paths)], outputs[len(paths) :]
-    match = _OUTPUT_NAME.fullmatch(paths[0].name)
+    match = _OUTPUT_NAME_PATTERN.fullmatch(paths[0].name)
     if match is None or first == second:  # not PyBOINC's output, or identical bytes
         return None
     batch = match[1]
     directory = _job_directory(batch)
-    modules = None if directory is None else _read_modules(directory, batch)
-    if directory is None or modules is None:
+    if directory is None:
         return None  # the batch is over
+    modules = _read_modules(directory, batch)
+    if modules is None:
+        return None  # another batch has replaced it
 
     def judge(rules: Rules) -> str:
         """Return the reason for rejecting, or "" to accept."""
         if second:
             agree = all(map(rules.same, first, second))
             return "" if agree else f"does not agree with {compared_paths[0].name}"
-        fault = next(filter(None, map(rules.refusal, first)), "")
-        return fault and f"is not valid: {fault}"
+        for output in first:
+            if reason := rules.refusal(output):
+                return f"is not valid: {reason}"
+        return ""
 
     max_bytes = max(MAX_OUTPUT_BYTES, *map(len, outputs))
     return _judge_in_child(lambda: Rules.load(directory, modules, max_bytes), judge) or None
@@ -149,18 +164,21 @@ def _is_given_up(name: str) -> bool:
     from pyboinc.backends.boinc.database import Database
     from pyboinc.backends.boinc.project import Project
 
-    match = _OUTPUT_NAME.fullmatch(name)
+    match = _OUTPUT_NAME_PATTERN.fullmatch(name)
     if match is None:
         return False
     if _job_directory(match[1]) is None:
         return True
-    workunit = name.rpartition("_r")[0].rpartition("_")[0]
+    workunit, _instance, _random, _file = name.rsplit("_", 3)
     try:
         with closing(Database(Project(_project_folder(), "pyboinc").login, timeout=0)) as database:
             rows = database.select("select error_mask from workunit where name=%s", workunit)
     except BackendError as error:
         raise RulesUnavailable(str(error)) from None
-    return not rows or rows[0][0] != 0
+    if not rows:
+        return True  # the project has purged the workunit
+    (error_mask,) = rows[0]
+    return bool(error_mask)
 
 
 def _project_folder() -> Path:
