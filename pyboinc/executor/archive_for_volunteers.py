@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -98,15 +98,14 @@ def _bundle(
     shared_values: Iterable[str],
     notes: tuple[str, ...],
 ) -> Bundle:
-    return Bundle(
+    return replace(
+        function.archive,
         digest=sha256(archive).hexdigest(),
         data=archive,
         slave=_slave_name(function),
-        members=(),
         modules=tuple(sorted(function.program.modules)),
         external=tuple(function.packages()),
         preload=function.program.modules_to_preload(),
-        included=(),
         notes=notes,
         parts=frozenset(shared_values),
     )

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
-from types import FunctionType, MethodType, SimpleNamespace
+from types import MethodType, SimpleNamespace
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -26,8 +26,10 @@ from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
 from pyboinc.codec.registry import Registry
 from pyboinc.codec.shapes import Functions, Shape, shape_of
 from pyboinc.errors import EncodeError
-from pyboinc.executor.program_calls import Arguments
+from pyboinc.executor.pickles import is_unnamed_function
+from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
 from pyboinc.executor.program_state import is_users_path
+from pyboinc.reuse.call_recorder import looks_like_path
 from pyboinc.slave.calls import PLAIN_TYPES, portable_paths
 from pyboinc.slave.calls.call_runner import (
     CALLS_BUDGET,
@@ -38,11 +40,6 @@ from pyboinc.slave.calls.call_runner import (
 
 LARGE_VALUE_BYTES = 1 << 12
 """Values of at least this size are encoded separately from their calls."""
-
-_PLAIN_VALUE_BYTES = 9
-"""The estimated encoded size of one plain value in a collection."""
-
-_MAX_PATH_LENGTH = 300
 
 
 @dataclass(eq=False)
@@ -70,7 +67,7 @@ class _PathEncoder(Registry):
 
     def part_name(self, item: Any) -> str | None:
         """Return the portable name of *item* if it is a path, else None; record it in ``files``."""
-        if isinstance(item, str | Path) and _is_file(str(item)):
+        if isinstance(item, str | Path) and looks_like_path(str(item)) and os.path.isfile(item):
             self.files.add(os.path.abspath(item))
         return portable_paths.encode_path(item, self._job_directory, is_users_path)
 
@@ -179,15 +176,13 @@ class CallEncoder(_PathEncoder, AllClasses):
         """Return the original object that *name* refers to."""
         if name in self._call_values:
             return self._call_values[name].item
-        if name in self.definitions:
-            return self.definitions[name]
-        return super().part(name)
+        return self.definitions[name] if name in self.definitions else super().part(name)
 
     def part_name(self, item: Any) -> str | None:
         """Return the name by which calls refer to *item*, or None to encode it inline."""
         if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
             return None
-        if isinstance(item, re.Pattern | logging.Logger) or _is_unnamed_function(item):
+        if isinstance(item, re.Pattern | logging.Logger) or is_unnamed_function(item):
             return self.add_definition(item)
         self.packages.add(type(item).__module__.partition(".")[0])
         if path := super().part_name(item):
@@ -243,17 +238,6 @@ class _FunctionsByName:
         return function  # type: ignore[no-any-return]  # checked by callable()
 
 
-def _is_file(text: str) -> bool:
-    """Whether *text* is the path of a file."""
-    is_short = 0 < len(text) < _MAX_PATH_LENGTH and "\0" not in text
-    return is_short and ("." in text or "/" in text) and os.path.isfile(text)
-
-
-def _is_unnamed_function(item: Any) -> bool:
-    """Whether *item* is a function that can't be looked up by name, such as a lambda."""
-    return type(item) is FunctionType and loaded(item.__module__, item.__qualname__) is not item
-
-
 def _plain_data_size(item: Any) -> int:
     """Estimate the size of *item* in bytes; 0 for small collections and for non-plain data."""
     cls = type(item)
@@ -261,7 +245,7 @@ def _plain_data_size(item: Any) -> int:
         return len(item)
     if cls in COLLECTIONS or cls in MAPPINGS:
         items = [*item, *item.values()] if cls in MAPPINGS else item
-        size = _PLAIN_VALUE_BYTES * len(items)
+        size = PLAIN_VALUE_BYTES * len(items)
         is_large = size >= LARGE_VALUE_BYTES
         return size if is_large and PLAIN_TYPES.issuperset(map(type, items)) else 0
     if cls.__module__.partition(".")[0] not in ("numpy", "pandas"):

@@ -38,7 +38,7 @@ _BYTES_PER_ARGUMENT = 64
 _MAX_CHECK_CANDIDATES = 1000
 """How many calls are considered when choosing the call for a check."""
 
-_MAX_NAMES_SHOWN = 3
+MAX_NAMES_SHOWN = 3
 
 
 @dataclass
@@ -104,7 +104,7 @@ class CallQueue:
             return None
         root_causes = [part for part in parts if part != self.name]
         unique_names = dict.fromkeys(map(display_name, root_causes or parts))
-        names = shorten_list(list(unique_names), _MAX_NAMES_SHOWN)
+        names = shorten_list(list(unique_names), MAX_NAMES_SHOWN)
         return f"{self.name}() is computed anew: since the last run {names} changed"
 
     def best_check_first(self, calls: list[Call]) -> list[Call]:
@@ -230,9 +230,8 @@ class CallQueue:
 
     def input_size(self, call: Call) -> int:
         """Estimate how many bytes *call* adds to the input of its job."""
-        if type(call.content) is bytes:
-            return len(call.content)
-        return len(call.content) * _BYTES_PER_ARGUMENT
+        length = len(call.content)
+        return length if type(call.content) is bytes else length * _BYTES_PER_ARGUMENT
 
     def encode_input(self, calls: list[Call], _: Bundle) -> bytes:
         """Return the input of a job with these *calls*."""

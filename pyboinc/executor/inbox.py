@@ -67,7 +67,8 @@ class Inbox:
         """
         activity, deadline, times_seen_waiting = None, 0.0, 0
         while times_seen_waiting < _CONFIRMING_POLLS:
-            activity_now = len(self._calls), _cpu_ticks() if in_virtual_time else 0
+            cpu_ticks = _cpu_ticks() if in_virtual_time else 0
+            activity_now = len(self._calls), cpu_ticks
             if activity_now != activity:
                 activity, deadline = activity_now, time.monotonic() + seconds
             elif time.monotonic() >= deadline:

@@ -20,10 +20,9 @@ from pyboinc.errors import PyboincError
 from pyboinc.executor import surroundings
 from pyboinc.executor.exceptions import rebuild_exception
 from pyboinc.executor.pickles import add_next_step, dumps, load_call, load_saved, loads, seal
-from pyboinc.executor.program_calls import Arguments, CallRecord, is_plain
+from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments, CallRecord, is_plain
 from pyboinc.executor.unwrapping import unwrap
 from pyboinc.reuse.call_recorder import CallRecorder
-from pyboinc.slave import Instance
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_streams import Streams, generators_in, seed_for_call
 from pyboinc.worker.own_files import Change, OwnFiles
@@ -35,9 +34,6 @@ MAX_TRIAL_SECONDS = 30
 
 _MAX_PRINTED_BYTES = 1 << 20
 """The most output per call and stream that is passed on to the program."""
-
-_PLAIN_VALUE_BYTES = 9
-"""The estimated encoded size of a number in the job's output."""
 
 _OUT_OF_MEMORY_ADVICE = (
     "there is not enough memory for this call: "
@@ -79,7 +75,7 @@ class LocalRunner:
         job.return_output((self._encode_records(records, file_changes), {}))
 
     def _execute_calls(
-        self, job: Instance, own_files: OwnFiles | None, on_error: ErrorCallback | None
+        self, job: slave.Instance, own_files: OwnFiles | None, on_error: ErrorCallback | None
     ) -> list[CallRecord]:
         """Execute calls until none is left, the output is half full, or one writes a file."""
         keys, job_input = job.get_input()
@@ -101,7 +97,8 @@ class LocalRunner:
             records.append(record)
             if len(calls) > 1:
                 job.fraction_done((number + 1) / len(calls))
-            output_bytes += _estimated_size(record)
+            output_bytes += len(record.value) if type(record.value) is bytes else PLAIN_VALUE_BYTES
+            output_bytes += sum(map(len, logged.values()))
             if output_bytes > job.max_output // 2:
                 break
             if own_files and own_files.has_written():
@@ -173,12 +170,6 @@ class _TrialTimeout(BaseException):
 
 def _end_trial(*_: object) -> None:
     raise _TrialTimeout
-
-
-def _estimated_size(record: CallRecord) -> int:
-    """Estimate how many bytes *record* adds to the job's output."""
-    value_bytes = len(record.value) if type(record.value) is bytes else _PLAIN_VALUE_BYTES
-    return value_bytes + sum(map(len, record.logged.values()))
 
 
 def _take_printed() -> tuple[str, str]:

@@ -21,6 +21,7 @@ from typing import Any
 
 from pyboinc import disk
 from pyboinc.app.shown_values import PICKLE_MARK, SEAL_BYTES
+from pyboinc.codec.class_checks import loaded
 from pyboinc.errors import RejectedResult
 
 _PROTOCOL = 5
@@ -87,7 +88,7 @@ class _Pickler(pickle.Pickler):
     """A pickler that stores lambdas and nested functions by value."""
 
     def reducer_override(self, value: Any) -> Any:
-        if _is_unnamed_function(value):
+        if is_unnamed_function(value):
             cells = value.__closure__ and [cell.cell_contents for cell in value.__closure__]
             defaults = value.__defaults__, value.__kwdefaults__
             code = marshal.dumps(value.__code__)
@@ -95,14 +96,10 @@ class _Pickler(pickle.Pickler):
         return NotImplemented
 
 
-def _is_unnamed_function(value: Any) -> bool:
+def is_unnamed_function(value: Any) -> bool:
     """Whether *value* is a function that can't be looked up by name, such as a lambda."""
-    if type(value) is not types.FunctionType:
-        return False
-    target: Any = sys.modules.get(value.__module__)
-    for name in value.__qualname__.split("."):
-        target = getattr(target, name, None)
-    return target is not value
+    is_function = type(value) is types.FunctionType
+    return is_function and loaded(value.__module__, value.__qualname__) is not value
 
 
 def _rebuild_function(

@@ -23,6 +23,9 @@ from pyboinc.worker.own_files import FOLDER, Change
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 """The positional arguments of a call, and its keyword arguments."""
 
+PLAIN_VALUE_BYTES = 9
+"""The estimated encoded size of a plain value, such as a number."""
+
 _MAX_CALLS_IN_JOB = 1 << 15
 _MAX_PLAIN_INT_BITS = 1 << 13
 
@@ -115,15 +118,12 @@ def unseal_output(state_folder: str, data: bytes) -> JobOutput:
     results: list[Any] = []
     exceptions: dict[int, BaseException] = {}
     for number, record in enumerate(records):
-        if record.kind == "plain":
-            results.append(record.value)
-        elif record.kind == "result":
-            results.append(loads(record.value))
-        else:
-            error, traceback_text = loads(record.value)
+        value = record.value if record.kind == "plain" else loads(record.value)
+        if record.kind == "raised":
+            error, traceback_text = value
             error.__cause__ = SlaveTraceback(traceback_text)
-            exceptions[number] = error
-            results.append(None)
+            exceptions[number], value = error, None
+        results.append(value)
     return JobOutput(results, exceptions, records, file_changes)
 
 

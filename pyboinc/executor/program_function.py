@@ -120,10 +120,7 @@ class ProgramFunction:
             saved = self._save_function(function)
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return [_failed_call(error) for _ in arguments]
-        return [
-            self._encode_call(function, saved, positional, keywords)
-            for positional, keywords in arguments
-        ]
+        return [self._encode_call(function, saved, *call) for call in arguments]
 
     def _save_function(self, function: Any) -> _SavedFunction | None:
         """Pickle *function* to a file for the jobs; return None if the copy already has it.
@@ -180,10 +177,8 @@ class ProgramFunction:
         were_passed_before = not self._generators_passed.keys().isdisjoint(generators)
         self._generators_passed.update(generators)
         seeds = ["" if state.startswith("?") else state for state in states]  # "?" marks unseeded
-        seeds_text = f"{seeds} {were_passed_before}"
-        if were_passed_before:
-            return states, seeds_text
-        return [], seeds_text
+        states_to_send = states if were_passed_before else []
+        return states_to_send, f"{seeds} {were_passed_before}"
 
     def _unique_key(self, identity: bytes) -> bytes:
         """Return a key for the call with this *identity*; repeats of a call get distinct keys."""
@@ -195,9 +190,8 @@ class ProgramFunction:
 
 def _key_of_reached(reached: Reached) -> bytes:
     """Return the key of *reached*; a random key if calls may store results in shared state."""
-    if reached.has_shared_memory:
-        return digest(reached.key(), os.urandom(KEY_BYTES))
-    return reached.key()
+    key = reached.key()
+    return digest(key, os.urandom(KEY_BYTES)) if reached.has_shared_memory else key
 
 
 def _edition_text(key: bytes, number: int, reached: Reached, reads: Reads) -> str:

@@ -23,14 +23,13 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import loaded
-from pyboinc.reuse.object_keys import Reached, is_importable
+from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Reached, closure_of, is_importable
 from pyboinc.slave.calls import by_value
 from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.calls.random_streams import class_names, is_generator, module_of_generator
 from pyboinc.users_files import is_users_file
 
 _MAX_PATH_LENGTH = 1000
-_AUTOMATIC_ATTRIBUTES = frozenset({"__dict__", "__weakref__", "__doc__", "__module__", "_abc_impl"})
 _SENTINELS = {
     id(value): name
     for name, value in vars(dataclasses).items()
@@ -171,27 +170,17 @@ def _reduce_function_by_value(function: FunctionType) -> tuple[Any, ...]:
     if not is_in_module:
         names = function.__globals__.keys() & {*function.__code__.co_names}
         variables = {name: function.__globals__[name] for name in names}
-    cells = dict(zip(function.__code__.co_freevars, function.__closure__ or (), strict=True))
-    closure = {name: cell.cell_contents for name, cell in cells.items() if _has_value(cell)}
     arguments = function.__code__, function.__module__, function.__qualname__, is_in_module
     defaults = function.__defaults__, function.__kwdefaults__
-    state = *defaults, vars(function), variables, closure
+    state = *defaults, vars(function), variables, closure_of(function)
     return by_value.make_function, arguments, state, None, None, by_value.fill_function
-
-
-def _has_value(cell: Any) -> bool:
-    try:
-        cell.cell_contents  # noqa: B018  # raises if the variable is still unbound
-    except ValueError:
-        return False
-    return True
 
 
 def _reduce_class(cls: type) -> tuple[Any, ...]:
     initial_namespace = {"__module__": cls.__module__, "__qualname__": cls.__qualname__}
     if "__slots__" in vars(cls):
         initial_namespace["__slots__"] = vars(cls)["__slots__"]
-    left_out = _AUTOMATIC_ATTRIBUTES | initial_namespace.keys()
+    left_out = AUTOMATIC_ATTRIBUTES | initial_namespace.keys()
     if isinstance(cls, EnumType):
         members: Mapping[str, Any] = cls.__members__
         initial_namespace |= {name: member.value for name, member in members.items()}

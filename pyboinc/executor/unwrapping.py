@@ -8,7 +8,7 @@ from collections.abc import Callable
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-_FUNCTIONS = FunctionType | BuiltinFunctionType | type | functools._lru_cache_wrapper  # type: ignore[type-arg]
+_FUNCTION_TYPES = FunctionType | BuiltinFunctionType | type | functools._lru_cache_wrapper  # type: ignore[type-arg]
 
 
 def unwrap(
@@ -29,10 +29,10 @@ def unwrap(
     owner = getattr(function, "__self__", None)
     if isinstance(function, MethodType):
         return function.__func__, (owner, *arguments), keywords
-    is_of_object = not isinstance(owner, ModuleType | type | None)
-    if isinstance(function, BuiltinFunctionType) and is_of_object:
+    is_bound_to_instance = not isinstance(owner, ModuleType | type | None)
+    if isinstance(function, BuiltinFunctionType) and is_bound_to_instance:
         return getattr(type(owner), function.__name__), (owner, *arguments), keywords
-    if isinstance(function, _FUNCTIONS):
+    if isinstance(function, _FUNCTION_TYPES):
         return function, arguments, keywords
     return None, (_without_wrapper_attributes(function), *arguments), keywords
 

@@ -22,7 +22,7 @@ from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.archive_for_volunteers import Needs, pack_archive, reuse_archive
 from pyboinc.executor.call_encoder import LargeValue
-from pyboinc.executor.call_queue import CallQueue
+from pyboinc.executor.call_queue import MAX_NAMES_SHOWN, CallQueue
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, SentCall
 from pyboinc.executor.program_calls import Call
@@ -41,8 +41,6 @@ _SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
 
 _MAX_CALLS_TRIED = 32
-
-_MAX_NAMES_SHOWN = 3
 
 
 class VolunteerCallQueue(CallQueue):
@@ -199,7 +197,7 @@ class VolunteerCallQueue(CallQueue):
             if STAYS_THERE in line:
                 yield f"{self.name}() {line}"
         if names := sorted(name for _, name in self.function.unsent_variables):
-            variables = shorten_list(names, _MAX_NAMES_SHOWN)
+            variables = shorten_list(names, MAX_NAMES_SHOWN)
             yield (
                 f"{variables} can't travel: each job makes its own, and what {self.name}() changes "
                 "there is lost"

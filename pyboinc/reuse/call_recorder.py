@@ -253,16 +253,16 @@ def _may_be_input(path: str) -> bool:
     return may_be_data(path) or (path.endswith(".py") and is_users_file(path))
 
 
+def looks_like_path(text: str) -> bool:
+    """Whether *text* is worth looking up in the file system."""
+    return len(text) < _MAX_PATH_LENGTH and "\0" not in text and ("." in text or "/" in text)
+
+
 def _may_be_file(value: Any) -> bool:
     """Whether an argument may be a file name, even of a file that does not exist yet."""
-    if not isinstance(value, str | PurePath):
+    if not isinstance(value, str | PurePath) or not looks_like_path(str(value)):
         return False
-    text = str(value)
-    if not 0 < len(text) < _MAX_PATH_LENGTH or "\0" in text:
-        return False
-    if "." not in text and "/" not in text:
-        return False
-    return os.path.isdir(os.path.dirname(text) or ".") and not os.path.isdir(text)
+    return os.path.isdir(os.path.dirname(str(value)) or ".") and not os.path.isdir(str(value))
 
 
 def _stat_signature(path: str) -> object:
@@ -305,12 +305,9 @@ def first_change(reads: Reads, home: str, cache: Reads) -> str | None:
     for name, recorded in reads.items():
         if name not in cache:
             cache[name] = state_of(name, home)
-        if recorded == _SERVER_REPLY:
-            continue
         current, accepted = cache[name], recorded.split("|")
-        if _EXISTS in accepted and current != _MISSING:
-            continue
-        if current not in accepted:
+        is_unchanged = current in accepted or (_EXISTS in accepted and current != _MISSING)
+        if not is_unchanged and recorded != _SERVER_REPLY:
             return name
     return None
 

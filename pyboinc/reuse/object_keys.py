@@ -20,6 +20,7 @@ import time
 import types
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime
 from enum import Enum
 from hashlib import blake2b, sha256
@@ -35,16 +36,12 @@ _KEY_BYTES = 16
 _CO_NEWLOCALS = 0x2  # the code flag that distinguishes functions from modules and classes
 _STAT_START_TIME = 19  # the index of starttime in /proc/self/stat, counted after the command
 
-_IGNORED_CLASS_ATTRIBUTES = {
+AUTOMATIC_ATTRIBUTES = frozenset({"__dict__", "__weakref__", "__doc__", "__module__", "_abc_impl"})
+_IGNORED_CLASS_ATTRIBUTES = AUTOMATIC_ATTRIBUTES | {
     "__annotations__",
     "__annotations_cache__",
-    "__dict__",
-    "__doc__",
     "__firstlineno__",
-    "__module__",
     "__static_attributes__",
-    "__weakref__",
-    "_abc_impl",
     "__slotnames__",  # Python sets it when an instance is first copied
 }
 _GENERATOR_STAND_IN = b"random numbers"
@@ -228,8 +225,7 @@ class Reached:
             name += f" {_code_key(item.__code__).hex()[:8]}"  # lambdas share a name
         self._pending.append(item)
         self._name_counts[name] += 1  # a loop can create many closures with one name
-        count = self._name_counts[name]
-        return name if count == 1 else f"{name} {count}"
+        return _numbered(name, self._name_counts[name])
 
     def _add_package(self, package: str) -> None:
         self.modules.add(package)
@@ -241,17 +237,14 @@ class Reached:
         """Record a random generator under the name of the variable that is being hashed."""
         name = self._current_name
         generators = self._generators_by_name[name]
-        if id(generator) in generators:
-            return
-        generators[id(generator)] = generator
-        if len(generators) > 1:
-            name += f" {len(generators)}"
-        self.generators[name] = generator
+        if id(generator) not in generators:
+            generators[id(generator)] = generator
+            self.generators[_numbered(name, len(generators))] = generator
 
     def _add_function(self, function: types.FunctionType) -> None:
-        name, code = self.name_of(function), function.__code__
-        for variable, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-            self._add_value(f"{name}.{variable}", _cell_value(cell))
+        name, code, closure = self.name_of(function), function.__code__, closure_of(function)
+        for variable in code.co_freevars:
+            self._add_value(f"{name}.{variable}", closure.get(variable, "empty"))
         self._add_value(f"{name}.defaults", (function.__defaults__, function.__kwdefaults__))
         self._add_defaults(function)
         self._add_value(f"{name}.attributes", vars(function))
@@ -340,6 +333,10 @@ class Reached:
         self.keys[name] = digest(" ".join(base_names).encode())
 
 
+def _numbered(name: str, occurrence: int) -> str:
+    return name if occurrence == 1 else f"{name} {occurrence}"
+
+
 class _HashingFile:
     """A file that only hashes what is written to it."""
 
@@ -389,8 +386,7 @@ class _KeyPickler(pickle.Pickler):
         if cls in _VIEW_TYPES:
             return (_VIEW_TYPES[cls](value),)
         if isinstance(value, functools._lru_cache_wrapper):
-            if value.cache_info().currsize > 0:
-                reached.hides_files = True
+            reached.hides_files |= value.cache_info().currsize > 0
             return b"cached", value.__wrapped__
         if isinstance(value, _DESCRIPTOR_TYPES):
             attributes = "fget", "fset", "__func__", "func"  # where each type keeps its functions
@@ -479,9 +475,7 @@ def _key_of_array(array: Any) -> bytes:
 @functools.cache
 def is_users(module: str | None) -> bool:
     """Whether *module* names the script, a notebook, or one of the user's own modules."""
-    if module in ("__main__", "__mp_main__"):
-        return True
-    return bool(users_file(sys.modules.get(module or "")))
+    return module in ("__main__", "__mp_main__") or bool(users_file(sys.modules.get(module or "")))
 
 
 def is_importable(module: str) -> bool:
@@ -520,11 +514,13 @@ def _code_of_script() -> types.CodeType | None:
     return None
 
 
-def _cell_value(cell: Any) -> Any:
-    try:
-        return cell.cell_contents
-    except ValueError:
-        return "empty"
+def closure_of(function: types.FunctionType) -> dict[str, Any]:
+    """Return the values that *function* takes from enclosing functions, by name."""
+    values = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # the variable is still unbound
+            values[name] = cell.cell_contents
+    return values
 
 
 @functools.cache

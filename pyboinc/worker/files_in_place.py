@@ -11,7 +11,6 @@ line is written before the part, so every part in a file is recorded and is neve
 
 from __future__ import annotations
 
-import hashlib
 import io
 import json
 import os
@@ -33,6 +32,7 @@ from pyboinc.worker.own_files import (
     WHOLE,
     Change,
     common_prefix_digest,
+    content_hash,
 )
 
 _UNFINISHED_NAME = ".pyboinc-part"
@@ -101,14 +101,10 @@ class FilesInPlace:
                 start = _apply(path, step.change, step.bytes_done)
             if start != step.start:  # the program itself appended to the file just now
                 self._append_to_record(job, [step._replace(start=start)])
-        for step in reversed(steps):
-            self._restrict_folder(step.change)
+        for change, _, _ in reversed(steps):  # last, because files had to be written there first
+            if change.kind == FOLDER and (change.mode & stat.S_IRWXU) != stat.S_IRWXU:
+                os.chmod(self._path(change), change.mode)
         return True
-
-    def _restrict_folder(self, change: Change) -> None:
-        """Take away the owner's permissions as the job did, once the folder's files are written."""
-        if change.kind == FOLDER and (change.mode & stat.S_IRWXU) != stat.S_IRWXU:
-            os.chmod(self._path(change), change.mode)
 
     def _path(self, change: Change) -> str:
         return f"{self._folders[change.folder]}/{change.name}"
@@ -222,7 +218,7 @@ def _expected_part(change: Change, path: str) -> tuple[int, str]:
         length = WHOLE if change.start == WHOLE else os.path.getsize(change.content)
         return length, _fingerprint(change.content, 0, length)
     length = WHOLE if change.start == WHOLE else len(change.content)
-    return length, _digest(change.content)
+    return length, content_hash(change.content).hexdigest()
 
 
 def _fingerprint(path: str, start: int, length: int) -> str:
@@ -242,11 +238,7 @@ def _fingerprint(path: str, start: int, length: int) -> str:
     bytes_to_hash = MAX_INLINE_BYTES if length == WHOLE else min(length, MAX_INLINE_BYTES)
     with open(path, "rb") as file:
         file.seek(start)
-        return _digest(file.read(bytes_to_hash))
-
-
-def _digest(data: bytes) -> str:
-    return hashlib.blake2b(data, digest_size=16).hexdigest()
+        return content_hash(file.read(bytes_to_hash)).hexdigest()
 
 
 def _apply(path: str, change: Change, bytes_done: int) -> int:

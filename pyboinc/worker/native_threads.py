@@ -6,7 +6,7 @@ import ctypes
 import re
 import sys
 
-_LIBRARIES_WITH_THREADS = re.compile(
+_THREADED_LIBRARY_PATTERN = re.compile(
     r"/\S*(?:openblas|gomp|iomp|libomp|mkl_rt|blis)\S*\.so\S*$", re.MULTILINE
 )
 _THREAD_COUNT_SETTERS = (
@@ -28,7 +28,7 @@ PACKAGES_BROKEN_BY_FORK = frozenset({"polars", "jax", "jaxlib", "tensorflow"})
 def use_one_thread() -> None:
     """Limit each loaded numerical library to one thread; other jobs use the other cores."""
     with open("/proc/self/maps", encoding="utf-8", errors="replace") as maps:
-        paths = set(_LIBRARIES_WITH_THREADS.findall(maps.read()))
+        paths = set(_THREADED_LIBRARY_PATTERN.findall(maps.read()))
     for path in paths:
         library = ctypes.CDLL(path)
         for name in _THREAD_COUNT_SETTERS:

@@ -161,12 +161,9 @@ def _folders_of_others(path: str) -> list[str]:
 def _mount_points() -> list[str]:
     with open("/proc/self/mountinfo", "rb") as file:
         points = [line.split()[4] for line in file]
-    return [os.fsdecode(_decode_octal_escapes(point)) for point in points]
-
-
-def _decode_octal_escapes(text: bytes) -> bytes:
-    r"""Decode escapes such as ``\040``, which stands for a space."""
-    return re.sub(rb"\\(\d{3})", lambda match: bytes([int(match[1], 8)]), text)
+    # Decode octal escapes, such as \040 for a space.
+    points = [re.sub(rb"\\(\d{3})", lambda code: bytes([int(code[1], 8)]), path) for path in points]
+    return [os.fsdecode(path) for path in points]
 
 
 @cache

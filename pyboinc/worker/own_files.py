@@ -45,7 +45,7 @@ MAX_INLINE_BYTES = 1 << 20
 WHOLE = -1
 """The ``start`` of a change that replaces the whole file."""
 
-_blake2b = partial(blake2b, digest_size=16)
+content_hash = partial(blake2b, digest_size=16)
 
 
 class Change(NamedTuple):
@@ -223,7 +223,7 @@ class OwnFiles:
             if end - start <= self._inline_bytes_left:
                 self._inline_bytes_left -= end - start
                 return file.read()
-            name = f"{file_digest(file, _blake2b).hexdigest()}-{secrets.token_hex(8)}"
+            name = f"{file_digest(file, content_hash).hexdigest()}-{secrets.token_hex(8)}"
             if start == 0:
                 os.rename(own, f"{overlays.LAYERS}/{name}")
             else:
@@ -305,9 +305,7 @@ class OwnFiles:
         path = os.fsdecode(arguments[-1])
         if path.startswith("file:"):
             path = unquote(path.removeprefix("file:").partition("?")[0])
-        if path in ("", ":memory:"):
-            return
-        paths = self._resolve(path)
+        paths = None if path in ("", ":memory:") else self._resolve(path)
         if paths and not os.path.lexists(paths.own):
             _share(paths)
 
@@ -360,7 +358,7 @@ def _add_permissions(path: str, mode: int, needed: int) -> None:
 
 def common_prefix_digest(path: str, other: str, size: int) -> str | None:
     """Return a digest of the first *size* bytes of two files; None if those bytes differ."""
-    digest = _blake2b()
+    digest = content_hash()
     with open(path, "rb") as first, open(other, "rb") as second:
         while size > 0:
             part = first.read(min(size, MAX_INLINE_BYTES))

@@ -73,12 +73,13 @@ class Worker:
         self._unpacked: set[str] = set()
         self._started: dict[str, RunRequest] = {}
         self._channel, keeper_end = open_channel()
-        arguments = ["keeper", str(keeper_end.fileno()), isolation, ",".join(preload)]
+        arguments = [str(_BOOT_SCRIPT), str(_PACKAGE_PARENT), "keeper"]
+        arguments += [str(keeper_end.fileno()), isolation, ",".join(preload)]
         try:
             with keeper_end:
                 self._keeper = processes.start_python(
                     "a process that runs slaves",
-                    *(str(_BOOT_SCRIPT), str(_PACKAGE_PARENT), *arguments),
+                    *arguments,
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
                     pass_fds=[keeper_end.fileno()],
@@ -136,7 +137,7 @@ class Worker:
         self.close()
         ended = []
         for index, name in enumerate(self._started):
-            reason = "taken back" if index else "worker died"
+            reason = "worker died" if index == 0 else "taken back"
             ended.append(EndedInstance(name, int(signal.SIGKILL), True, reason, 0.0))
         self._started.clear()
         return ended

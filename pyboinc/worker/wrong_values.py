@@ -7,6 +7,7 @@ through the parts down to a leaf, and the *step* by which that leaf changes.
 
 from __future__ import annotations
 
+import operator
 import sys
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
@@ -158,18 +159,6 @@ def _other_float(value: float, step: int) -> float:
     return scaled if _is_finite(scaled) else value / (2 + step)
 
 
-def _other_bool(value: bool, _step: int) -> bool:
-    return not value
-
-
-def _other_rational(value: Any, step: int) -> Any:
-    return value + step
-
-
-def _other_complex(value: complex, step: int) -> complex:
-    return complex(_other_float(value.real, step), value.imag)
-
-
 def _other_decimal(value: Any, step: int) -> Any:
     return type(value)(step) if value.is_qnan() else value + step
 
@@ -221,24 +210,20 @@ def _other_array(value: Any, step: int) -> Any:
     return flat.reshape(value.shape)
 
 
-def _other_numpy_scalar(value: Any, step: int) -> Any:
-    return _other_array(value.reshape(1), step)[0]
-
-
 _CHANGERS: dict[str, Callable[[Any, int], Any]] = {
     "enum.Enum": _other_member,
-    "builtins.bool": _other_bool,
-    "builtins.int": _other_rational,
+    "builtins.bool": lambda value, step: not value,
+    "builtins.int": operator.add,
     "builtins.float": _other_float,
-    "builtins.complex": _other_complex,
+    "builtins.complex": lambda value, step: complex(_other_float(value.real, step), value.imag),
     "builtins.str": _other_text,
     "builtins.bytes": _other_bytes,
     "builtins.bytearray": _other_bytes,
     "decimal.Decimal": _other_decimal,
-    "fractions.Fraction": _other_rational,
+    "fractions.Fraction": operator.add,
     "datetime.date": _other_time,
     "datetime.timedelta": _other_time,
     "numpy.ndarray": _other_array,
-    "numpy.generic": _other_numpy_scalar,
+    "numpy.generic": lambda value, step: _other_array(value.reshape(1), step)[0],
 }
 """The function that changes a leaf, by class name; the first match in the MRO is used."""
