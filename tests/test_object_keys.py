@@ -7,6 +7,7 @@ import collections
 import copy
 import decimal
 import functools
+import pickle
 import sys
 import threading
 from collections.abc import Callable
@@ -217,3 +218,9 @@ def test_a_class_whose_objects_were_copied() -> None:
     key = key_of(cls)
     copy.copy(cls())
     assert key == key_of(cls)
+
+
+def test_a_large_buffer_has_the_same_key_each_time() -> None:
+    """Some packages pickle their arrays through buffers, which a pickler does not copy."""
+    first, same, other = (key_of(pickle.PickleBuffer(byte * 2**20)) for byte in (b"a", b"a", b"b"))
+    assert first == same != other

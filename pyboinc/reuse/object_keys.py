@@ -345,7 +345,7 @@ class _HashingFile:
 
     def write(self, data: Any) -> int:
         self.hash.update(data)
-        return len(data)
+        return memoryview(data).nbytes
 
 
 class _KeyPickler(pickle.Pickler):
