@@ -34,6 +34,10 @@ from pyboinc.reuse.random_states import random_states
 _OTHER_CALLS = "the program makes other calls now"
 _OTHER_PHASE = "the last calls here were others of this program"
 
+# The reasons why handlers and later phases make their calls anew.
+HANDLERS_CHANGED = "what handles results was changed, and makes its calls anew"
+_JOBS_REDONE = "jobs are done again, and calls that followed from results are made anew"
+
 
 @dataclass(frozen=True)
 class Comparison:
@@ -79,7 +83,7 @@ class Comparison:
             slave_changed=bool(self.slave_changes),
             is_of_first_release=self.previous is None,
             reads_incomparable_data=bool(self.current.others or previous.others),
-            may_begin_elsewhere=self._has_other_first_function() or self._may_skip_phases(),
+            may_start_at_other_phase=self._has_other_first_function() or self._may_skip_phases(),
         )
 
     def call_facts(self, program_facts: ProgramFacts, recorded: ProgramCalls) -> CallFacts:
@@ -100,7 +104,7 @@ class Comparison:
             ),
             some_result_fits=any(calls.call_of(job) is not None for job in done),
             # Later phases, executors and notebook cells can all find their results again.
-            needs_no_question=(
+            nothing_is_at_stake=(
                 not (done and jobs)
                 or self.origin.program is None
                 or self._is_of_later_phase()
@@ -108,7 +112,13 @@ class Comparison:
             ),
         )
 
-    def results_may_differ(self) -> bool:
+    def reason_to_redo_later_calls(self) -> str | None:
+        """Return why handlers and later phases may now make different calls; None if they won't."""
+        if self._results_may_differ():
+            return _JOBS_REDONE
+        return HANDLERS_CHANGED if self._handlers_may_differ() else None
+
+    def _results_may_differ(self) -> bool:
         """Whether jobs are being redone whose results may have led to later calls."""
         if self.directory.run_record.again:
             return True
@@ -116,7 +126,7 @@ class Comparison:
         last_phase = max(self.directory.journal.phases)
         return not self.directory.is_handled(last_phase - 1)
 
-    def handlers_may_differ(self) -> bool:
+    def _handlers_may_differ(self) -> bool:
         """Whether handlers or later phases may make different calls, given the same results."""
         if self.program_changes:
             return True

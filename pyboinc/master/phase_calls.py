@@ -15,7 +15,7 @@ from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.compact import ProgramCalls
 from pyboinc.master.calls import Calls
-from pyboinc.master.earlier_calls import Comparison
+from pyboinc.master.earlier_calls import HANDLERS_CHANGED, Comparison
 from pyboinc.master.origin_of_calls import OriginOfCalls
 from pyboinc.master.program_variables import ProgramVariables
 from pyboinc.master.random_start import record_first_states
@@ -64,33 +64,36 @@ class PhaseCalls:
         """Keep or replace the recorded calls of the first phase, as the decision tables say."""
         comparison = Comparison.make(self.directory, self.origin)
         facts = comparison.program_facts(self.settings)
-        results_may_differ = comparison.results_may_differ()
-        must_call_anew = results_may_differ or comparison.handlers_may_differ()
+        reason = comparison.reason_to_redo_later_calls()
         case = decide(PROGRAM_CASES, facts)
         self.tell(comparison.fill_in(case.message))
-        skips_make_calls = case.decision is Decision.SKIP_MAKE_CALLS
-        if skips_make_calls:
-            self.origin.is_accepted = facts.has_accepted_before
-            self._keep_calls(1, make_calls)
-        else:
-            new_calls = self._make_calls_again(make_calls, comparison, facts)
-            if new_calls is None:  # they have replaced the recorded calls
-                return
-            if not new_calls.makes_same_calls:
-                self._undo_make_calls(facts)
-            elif not self.variables.are_as_recorded(phase=1):
-                must_call_anew = True
-            elif not must_call_anew:
-                self._record_origin(1, self.directory.journal.edition)
-        if must_call_anew:
-            self._let_handlers_call_anew(results_may_differ, skips_make_calls)
+        if case.decision is Decision.CALL_MAKE_CALLS:
+            discarded = self._make_calls_again(make_calls, comparison, facts)
+            if discarded is not None:
+                self._return_to_recorded_calls(discarded, reason)
+            return
+        self.origin.is_accepted = facts.has_accepted_before
+        self._keep_calls(1, make_calls)
+        if reason is not None:
+            self._drop_later_calls(reason, skipped_make_calls=True)
 
-    def _undo_make_calls(self, facts: ProgramFacts) -> None:
-        """Restore the variables that go with the recorded calls; the new calls were discarded."""
-        accepts_now = facts.wants_recorded_calls and facts.program_changed
-        self.origin.is_accepted = accepts_now or facts.has_accepted_before
-        for note in self.variables.undo(phase=1):
-            self.tell(note)
+    def _return_to_recorded_calls(self, discarded: CallFacts, reason: str | None) -> None:
+        """Continue with the recorded calls although ``make_calls`` has run again.
+
+        *reason* says why handlers and later phases must make their calls anew, if they must.
+        """
+        if not discarded.makes_same_calls:
+            facts = discarded.before
+            accepts_now = facts.wants_recorded_calls and facts.program_changed
+            self.origin.is_accepted = accepts_now or facts.has_accepted_before
+            for note in self.variables.undo(phase=1):
+                self.tell(note)
+        elif not self.variables.are_as_recorded(phase=1):
+            reason = reason or HANDLERS_CHANGED
+        if reason is not None:
+            self._drop_later_calls(reason, skipped_make_calls=False)
+        elif discarded.makes_same_calls:
+            self._record_origin(1, self.directory.journal.edition)
 
     def _make_calls(self, phase: int, make_calls: MakeCalls) -> None:
         """Call *make_calls*, and commit all its calls atomically (M3, M4 in tests/steps.md)."""
@@ -121,7 +124,7 @@ class PhaseCalls:
             facts = comparison.call_facts(program_facts, recorded)
             case = decide(CALL_CASES, facts)
             if case.decision is Decision.ASK:
-                assert program is not None, "a notebook loses no result"
+                assert program is not None, "no case asks the user of a notebook"
                 raise CheckpointMismatch(
                     comparison.fill_in(
                         case.message,
@@ -170,7 +173,7 @@ class PhaseCalls:
                 journal.program = recorded
                 self.calls.drop_from(len(recorded))
 
-    def _let_handlers_call_anew(self, results_may_differ: bool, skipped_make_calls: bool) -> None:
+    def _drop_later_calls(self, reason: str, skipped_make_calls: bool) -> None:
         """Keep the calls of ``make_calls``, but allow changed handlers to make different calls.
 
         A new call with the same slave and input as an earlier job reuses that job's result.
@@ -180,9 +183,6 @@ class PhaseCalls:
         if not journal.handled and len(journal.phases) == 1:
             self._record_origin(1, journal.edition)
             return
-        reason = "what handles results was changed, and makes its calls anew"
-        if results_may_differ:
-            reason = "jobs are done again, and calls that followed from results are made anew"
         if len(recorded) > kept_count:
             self.tell(f"{reason}; those with an earlier input keep their result")
         journal.program = recorded.first_calls(kept_count)

@@ -90,14 +90,14 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
             not run.changed_since_outcomes or (run.accepts_changes and not run.has_outputs)
         ),
         decision=Decision.USE_SLAVE,
-        then="goes on with the slave of now",
+        then="goes on with the current slave",
     ),
     Case(
         name="changed slave accepted",
         when="it was changed, and you type `--accept-changes`",
         applies=lambda run: run.accepts_changes,
         decision=Decision.USE_SLAVE,
-        then="keeps the earlier results for good; the slave of now does the other jobs",
+        then="keeps the earlier results for good; the current slave does the other jobs",
         message="keeps {results} of the slave before its change; to do them anew: {fresh_command}",
     ),
     Case(
@@ -142,7 +142,7 @@ class ProgramFacts:
     """The first release recorded the calls, and tracked only the program's files."""
     reads_incomparable_data: bool
     """The program reads from a server, another program or a pipe."""
-    may_begin_elsewhere: bool
+    may_start_at_other_phase: bool
     """The program may skip phases whose answers it saved, or it has a new first phase."""
 
     @property
@@ -153,7 +153,7 @@ class ProgramFacts:
 PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
     Case(
         name="new calls are wanted",
-        when="you want the calls of now (`--keep-results`)",
+        when="you ask for the current calls (`--keep-results`)",
         applies=lambda run: run.wants_new_calls,
         decision=Decision.CALL_MAKE_CALLS,
         then="calls `make_calls` again",
@@ -183,7 +183,7 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
     Case(
         name="may begin elsewhere",
         when="it finds the answer of a phase in a file of its own, or has a new first phase",
-        applies=lambda run: run.may_begin_elsewhere,
+        applies=lambda run: run.may_start_at_other_phase,
         decision=Decision.CALL_MAKE_CALLS,
         then="calls `make_calls` again",
     ),
@@ -228,7 +228,7 @@ class CallFacts:
     """The program looked for a file that it writes between its phases."""
     some_result_fits: bool
     """At least one new call has the same slave and input as a job with an output."""
-    needs_no_question: bool
+    nothing_is_at_stake: bool
     """There are no outputs or no calls, or phases, executors or cells share the directory."""
 
 
@@ -246,7 +246,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="no calls",
         when="it is unchanged and makes none, as it finds the answers in a file",
         applies=lambda run: (
-            run.before.may_begin_elsewhere
+            run.before.may_start_at_other_phase
             and run.makes_no_calls
             and not run.before.anything_changed
         ),
@@ -256,7 +256,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
     Case(
         name="another phase",
         when="it begins with another phase",
-        applies=lambda run: run.before.may_begin_elsewhere and run.begins_with_other_phase,
+        applies=lambda run: run.before.may_start_at_other_phase and run.begins_with_other_phase,
         decision=Decision.TAKE_NEW,
         then="lets each phase find its own results",
         message=_COUNTS,
@@ -265,7 +265,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="other inputs were drawn",
         when="it is unchanged, but draws other inputs, or takes them from the clock",
         applies=lambda run: (
-            run.before.may_begin_elsewhere
+            run.before.may_start_at_other_phase
             and not (
                 run.before.anything_changed
                 or run.looked_for_saved_answers
@@ -313,7 +313,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="some results fit, or none has to",
         when="some calls have an earlier input, there is no result, or you type `--keep-results`",
         applies=lambda run: (
-            run.some_result_fits or run.needs_no_question or run.before.wants_new_calls
+            run.some_result_fits or run.nothing_is_at_stake or run.before.wants_new_calls
         ),
         decision=Decision.TAKE_NEW,
         then="gives these their results, makes jobs of the others, and says how many and why",
@@ -327,7 +327,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         then="goes on with the recorded calls and the variables that they came with, also in later "
         "runs",
         message="{changes}: going on with the calls that were made before, as you want it; to do "
-        "those of now, add --keep-results",
+        "the current ones, add --keep-results",
     ),
     Case(
         name="no result fits",
