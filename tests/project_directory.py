@@ -77,7 +77,7 @@ long_name: A project
 db_user: nobody
 db_name: none
 db_passwd: open sesame
-db_host: /no/such/socket
+db_host: 127.0.0.1:1
 shmem_key: 0x111174a8
 uldl_dir_fanout: 1024
 host: {host}
