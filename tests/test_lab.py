@@ -229,6 +229,10 @@ def test_only_the_own_results_are_seen(lab: LabSite, tmp_path: Path) -> None:
         head = {"what": what[0], "arguments": what[1:]}
         found = theirs.request_or_fail(f"/{token}/look-up", head)[0]["answer"]
         assert (found[0] if what == ["counts"] else found) == answer, "it is a batch of their own"
+    _, page = lab.address.get("", {"Cookie": f"pyboinc_lab={lab.key}"})
+    assert b"1 program at work" in page, "a batch without jobs is not at work"
+    browser = {"Accept": "text/html", "Cookie": f"pyboinc_lab={keys['bob']}"}
+    assert (project.get("", browser)[0], project.get("", {})[0]) == (401, 200)
     kill(master)
 
 

@@ -149,8 +149,8 @@ class BatchManager:
             await batch.run(batch.close)
 
     def _track_idle_time(self, batch: LabBatch) -> float:
-        """Record whether *batch* is finished, and return for how many seconds it has been."""
-        if not batch.is_over:
+        """Record whether *batch* is without work, and return for how many seconds it has been."""
+        if batch.counts.total and not batch.is_over:  # a refused program never has any jobs
             self._idle_since.pop(batch, None)
             return 0.0
         since = self._idle_since.setdefault(batch, time.monotonic())

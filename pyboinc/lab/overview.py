@@ -105,7 +105,7 @@ class Overview:
         )
 
     def _body(self, reader: str) -> str:
-        batches = self._batches.open_batches()
+        batches = [batch for batch in self._batches.open_batches() if batch.counts.total]
         batches.sort(key=lambda batch: (batch.is_over, batch.person))
         computers = [computer for computer in self._share.computers.values() if computer.name]
         computers.sort(key=lambda computer: computer.name)

@@ -203,7 +203,9 @@ class Lab:
             if not project.url.endswith(path):
                 continue
             headers = {}
-            if not is_client_path(request.match_info["rest"]):
+            # Clients and browsers both ask for the project's root, but only browsers for HTML.
+            is_browser = "text/html" in request.headers.get("Accept", "")
+            if is_browser or not is_client_path(request.match_info["rest"]):
                 if self._overview.reader(request) not in (batch.person, ADMINISTRATOR):
                     raise web.HTTPUnauthorized(text="this is for the person whose program it is\n")
                 headers = {"Authorization": f"Bearer {project.account_key}"}
