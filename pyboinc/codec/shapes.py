@@ -41,7 +41,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Iterable, Sequence
 
 _MAX_FREE_ATTRIBUTES = 16
-"""A larger state is charged to the budget, because a pickle could copy it into many objects."""
+"""Of a plain object; any other state is charged, as a pickle could copy it into many objects."""
 
 
 class Shape:
@@ -94,7 +94,8 @@ class Shape:
     def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
         if type(attributes) is not dict or not self.cls.__dictoffset__:
             raise Refusal(f"{self.name} does not take these attributes")
-        if len(attributes) > _MAX_FREE_ATTRIBUTES:
+        has_only_dict = type(self) is Instance and not self.slots
+        if not has_only_dict or len(attributes) > _MAX_FREE_ATTRIBUTES:
             context.charge_items(len(attributes))
         context.check_attribute_names(attributes)
         if not self.slots.keys().isdisjoint(attributes):  # one would hide the other

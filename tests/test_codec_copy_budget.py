@@ -1,0 +1,42 @@
+"""Attributes that the loader copies into an object count towards its budget."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from pyboinc import codec
+from pyboinc.errors import RejectedResult
+
+
+class Plain:
+    """Has nothing but a ``__dict__``."""
+
+
+class Row(list):
+    """Has a built-in base."""
+
+
+class WithSlot(Plain):
+    """Has a slot beside its ``__dict__``."""
+
+    __slots__ = ("size",)
+
+
+def load_with_small_budget(cls: type) -> object:
+    """Load an object with twelve attributes, whose copies would exceed the budget."""
+    value = cls()
+    vars(value).update(dict.fromkeys("abcdefghijkl", 0))
+    classes = codec.Registry.from_modules([sys.modules[__name__]])
+    return codec.decode(codec.encode(value, "a value", classes), classes, codec.Budget(bytes=500))
+
+
+def test_a_few_attributes_of_a_plain_object_are_free() -> None:
+    assert len(vars(load_with_small_budget(Plain))) == 12
+
+
+@pytest.mark.parametrize("cls", [Row, WithSlot])
+def test_those_of_other_objects_are_charged(cls: type) -> None:
+    with pytest.raises(RejectedResult, match="bytes of copies"):
+        load_with_small_budget(cls)
