@@ -61,7 +61,7 @@ def pluralize(number: int, singular: str, plural: str = "") -> str:
 
 
 @contextmanager
-def ending_without_reader() -> Iterator[None]:
+def exit_on_broken_pipe() -> Iterator[None]:
     """Exit quietly if stdout is a broken pipe, as in ``... --help | head -1``.
 
     The subcommands of ``pyboinc`` don't need this, because click already handles it.

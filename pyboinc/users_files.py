@@ -65,7 +65,7 @@ def _is_outside_system_and_python(path: str) -> bool:
     return path.startswith(_SHARED_MEMORY) or not path.startswith(_SYSTEM_FOLDERS)
 
 
-def is_of_python(path: str) -> bool:
+def is_stdlib_file(path: str) -> bool:
     """Return whether *path*, a file name from a traceback, belongs to the standard library."""
     return path.startswith(("<frozen ", os.path.dirname(os.__file__))) and "-packages" not in path
 

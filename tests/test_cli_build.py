@@ -187,7 +187,7 @@ def test_what_takes_a_network_says_so(typed: Path, words: list[str]) -> None:
     [
         (["--platform", "windows"], "no platform windows: did you mean windows_x86_64?"),
         (["--platform", "x86_64-linux-gnu"], "did you mean x86_64-pc-linux-gnu?"),
-        (["--platform", "plan9"], "possible are windows_x86_64, x86_64-pc-linux-gnu, "),
+        (["--platform", "plan9"], "choose from windows_x86_64, x86_64-pc-linux-gnu, "),
         (["--python3", "--platform", "windows_x86_64"], "windows_x86_64 has no python3"),
         (["--python3", "--with", "numpy"], "leave out --python3, or --with"),
         (["--self-contained", "--platform", "i686-pc-linux-gnu"], "only a small version"),

@@ -553,10 +553,10 @@ def test_a_file_gives_every_kind_of_value(tmp_path: Path) -> None:
     [
         ("sed = 1", "sed in .*pyboinc.toml: there is no such setting; did you mean seed"),
         ("[fault_rates]", "fault_rates in .*did you mean faults"),
-        ("zzz = 1", "possible are backend, lab, project_dir, .*faults, limits"),
+        ("zzz = 1", "choose from backend, lab, project_dir, .*faults, limits"),
         ("[faults]\ncrsh = 1", r"\[faults\] in .*pyboinc.toml has no 'crsh'; did you mean crash"),
         ("[faults]\ncrash = 2", r"\[faults\] in .*fault crash: 2 is not a probability"),
-        ("[limits]\nseed = 1", r"\[limits\] in .*has no 'seed'; possible are delay_bound"),
+        ("[limits]\nseed = 1", r"\[limits\] in .*has no 'seed'; choose from delay_bound"),
         ("limits = 3", r"limits in .*is not a table; write \[limits\]"),
         (
             "quorum = 1\n[limits]\nquorum = 2",

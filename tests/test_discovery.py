@@ -439,7 +439,7 @@ def test_the_program_may_be_named_in_any_way_that_leads_to_it(job: Job, tmp_path
             "slaves/x.py",
             r"slaves/x\.py does not exist .*; did you mean slaves/y\.py\?",
         ),
-        ("slaves", r"slaves is not a file in the job directory .*; possible are app_slave\.py"),
+        ("slaves", r"slaves is not a file in the job directory .*; choose from app_slave\.py"),
         ("../outside.py", r"\.\./outside\.py is outside the job directory"),
         ("/etc/passwd", "/etc/passwd is outside the job directory"),
     ],

@@ -190,7 +190,7 @@ def test_the_text_of_faults_reads_back(faults: dict[FaultKind, float]) -> None:
     ("text", "says"),
     [
         ("crsh=0.1", "no fault 'crsh'; did you mean crash"),
-        ("=0.1", "no fault ''; possible are crash, error"),
+        ("=0.1", "no fault ''; choose from crash, error"),
         ("crash", "fault crash: '' is not a probability; write crash=P"),
         ("crash=often", "'often' is not a probability"),
         ("crash=1.5", "fault crash: 1.5 is not a probability; give a number from 0 to 1"),

@@ -98,7 +98,7 @@ def test_numbers_of_numpy_become_plain_ones() -> None:
         ({"fpops": False}, "fpops: False is not a number"),
         ({"priority": 2**40}, "priority: 1099511627776 is out of range"),
         ({"deley_bound": 5}, "no limit 'deley_bound'; did you mean delay_bound"),
-        ({"x": 5}, "no limit 'x'; possible are delay_bound, max_errors"),
+        ({"x": 5}, "no limit 'x'; choose from delay_bound, max_errors"),
     ],
 )
 def test_a_limit_that_can_not_be_is_refused(limit: dict[str, Any], says: str) -> None:

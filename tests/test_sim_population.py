@@ -209,7 +209,7 @@ def test_down_times_can_be_cut_short() -> None:
         ("seti-boss:many", "'many' is not a number"),
         ("seti-boss", "how many hosts\\? Write seti-boss:1000"),
         ("seti-bos:5", "no preset of hosts 'seti-bos'; did you mean seti-boss\\?"),
-        ("xyz:5", "no preset of hosts 'xyz'; possible are seti-2016-all, einstein"),
+        ("xyz:5", "no preset of hosts 'xyz'; choose from seti-2016-all, einstein"),
         ("", "no preset of hosts ''"),
         ("seti-boss:5+", "no preset of hosts ''"),
         ("seti-boss/seti-all-idd:5", "no availability 'seti-all-idd'; did you mean seti-all-iid"),

@@ -162,7 +162,7 @@ def test_letters_that_do_not_matter_stay_the_same() -> None:
     """Names in an old encoding can be compared; else the line is named, and a secret not shown."""
     data = b"a\n caf\xe9\n"
 
-    assert decode_text(data, PLACE, any_letters=True) == "a\n caf\xe9\n"
+    assert decode_text(data, PLACE, or_latin1=True) == "a\n caf\xe9\n"
     with pytest.raises(ConfigurationError, match=r"a\.txt, line 2: 'café' is not in UTF-8; save"):
         decode_text(data, PLACE)
     with pytest.raises(ConfigurationError, match=r"a\.txt, line 2: it is not in UTF-8"):

@@ -121,7 +121,7 @@ def _can_sign(key: RSAPrivateKey) -> bool:
 def _private_text(path: Path) -> str:
     """Return the text of a private key file, in whichever encoding an editor saved it."""
     try:
-        return decode_text(path.read_bytes(), path, any_letters=True)
+        return decode_text(path.read_bytes(), path, or_latin1=True)
     except OSError as error:
         raise ConfigurationError(f"the private key can not be read: {error}") from None
 
@@ -158,7 +158,7 @@ def read_public_key(path: Path) -> str:
     An editor or mail client may have changed whitespace and case, or quoted lines with ``>``.
     Raises :class:`~pyboinc.errors.RejectedArchive` if the file does not hold a public key.
     """
-    words = decode_text(path.read_bytes(), path, any_letters=True).replace(">", " ").split()
+    words = decode_text(path.read_bytes(), path, or_latin1=True).replace(">", " ").split()
     title, digits, exponent = words[:2], "".join(words[2:-1]), "".join(words[-1:])
     text = f"{' '.join(title)}\n{digits}\n{exponent}\n".lower()
     try:

@@ -38,7 +38,7 @@ from pyboinc.master.next_command import master_command
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
 from pyboinc.master.uncalled import UncalledJobs, redo_chosen_jobs
-from pyboinc.printed import ending_without_reader
+from pyboinc.printed import exit_on_broken_pipe
 
 OUTCOMES_PER_COMMIT = 64
 """The maximum number of outcomes handled between two commits."""
@@ -82,7 +82,7 @@ class Batch:
         self, path: Path, arguments: Mapping[str, Any], caller: Caller, owner: BatchOwner
     ) -> None:
         if config.asks_for_help(sys.argv[1:]):
-            with ending_without_reader():
+            with exit_on_broken_pipe():
                 print(config.usage(sys.argv[0]))
             sys.exit()
         self.caller = caller

@@ -22,7 +22,7 @@ from pyboinc.disk import job_directory_error
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import JobDirectory
 from pyboinc.log import say
-from pyboinc.users_files import is_of_python
+from pyboinc.users_files import is_stdlib_file
 
 _PACKAGE_FOLDER = Path(pyboinc.__file__).parent
 _FUTURES_MODULE = str(Path("concurrent", "futures", "_base.py"))
@@ -104,7 +104,7 @@ def _hide_own_frames(trace: TracebackType | None) -> None:
     comes from the user's function, which failed in another process.
     """
     files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(trace)]
-    non_stdlib_files = [file for file in files if not is_of_python(file)]
+    non_stdlib_files = [file for file in files if not is_stdlib_file(file)]
     if not non_stdlib_files:
         return
     if _is_in_this_package(non_stdlib_files[-1]) and not files[-1].endswith(_FUTURES_MODULE):
@@ -136,7 +136,7 @@ def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
         file = frame.f_code.co_filename
         if _is_in_this_package(file):
             raise job_directory_error("use", error.filename or directory.path, error) from error
-        if not is_of_python(file):
+        if not is_stdlib_file(file):
             return
 
 
@@ -155,6 +155,6 @@ def _frame_at_fault(
     """Return the user's innermost frame, if *error* is of a kind that user code causes."""
     if isinstance(error, ConfigurationError | EncodeError | ReplayMismatch):
         for frame in reversed(traceback.extract_tb(trace)):
-            if not _is_in_this_package(frame.filename) and not is_of_python(frame.filename):
+            if not _is_in_this_package(frame.filename) and not is_stdlib_file(frame.filename):
                 return frame
     return None

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
 from pyboinc.errors import ConfigurationError, PyboincError
-from pyboinc.printed import ending_without_reader
+from pyboinc.printed import exit_on_broken_pipe
 from pyboinc.project.administrator import cancel, create_workunit, expire
 from pyboinc.project.daemons import Daemon, settle
 from pyboinc.project.scheduler import Report, detach, report, send
@@ -253,5 +253,5 @@ def _replay_file(path: Path) -> int:
 
 
 if __name__ == "__main__":
-    with ending_without_reader():
+    with exit_on_broken_pipe():
         sys.exit(main())

@@ -13,7 +13,7 @@ from enum import Enum, auto
 from types import FrameType
 from typing import NamedTuple
 
-from pyboinc.users_files import is_of_python, is_users_file
+from pyboinc.users_files import is_stdlib_file, is_users_file
 
 _IMPORT_MODULES = ("importlib._bootstrap", "_frozen_importlib")
 
@@ -92,7 +92,7 @@ def current_request() -> Request:
             return Request(Requester.NOBODY, library_frames)
         if is_direct and module.partition(".")[0] == "pyboinc":
             return Request(Requester.NOBODY, library_frames)
-        if is_of_python(file):  # check the file: a user's module may shadow a standard one
+        if is_stdlib_file(file):  # check the file: a user's module may shadow a standard one
             if is_direct:
                 library_frames.append(LibraryFrame(module.partition(".")[0], frame.f_code.co_name))
         elif file.startswith("<") or is_users_file(os.path.abspath(file)):

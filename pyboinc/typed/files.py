@@ -36,19 +36,19 @@ def find_spelling_on_disk(path: Path) -> Path:
     return spelled
 
 
-def decode_text(data: bytes, path: Path, *, any_letters: bool = False, secret: bool = False) -> str:
+def decode_text(data: bytes, path: Path, *, or_latin1: bool = False, secret: bool = False) -> str:
     """Decode *data*, the content of the file *path*, and normalise its line endings to ``\\n``.
 
     UTF-8 and UTF-16 are accepted, with or without a byte-order mark.  Any other encoding raises
     ``ConfigurationError``, which quotes the offending line unless *secret* is set.  With
-    *any_letters*, invalid UTF-8 is decoded as Latin-1 instead, so non-ASCII characters may come out
+    *or_latin1*, invalid UTF-8 is decoded as Latin-1 instead, so non-ASCII characters may come out
     wrong, but consistently so.
     """
     encoding = _detect_encoding(data)
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        if any_letters and encoding == "utf-8":
+        if or_latin1 and encoding == "utf-8":
             text = data.decode("latin-1")
         else:
             raise _encoding_error(data, error, path, secret) from None

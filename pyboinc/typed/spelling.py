@@ -21,7 +21,7 @@ def suggest_name(name: str, possible: Iterable[str]) -> str:
     """Return a hint that suggests the closest of *possible* to *name*, or else lists them all."""
     names = list(possible)
     near = nearest(name, names)
-    return f"did you mean {near}?" if near else f"possible are {', '.join(names)}"
+    return f"did you mean {near}?" if near else f"choose from {', '.join(names)}"
 
 
 def find_misspelt(name: str, possible: Iterable[str]) -> str | None:

@@ -151,7 +151,7 @@ def _read_up_times(path: Path) -> Iterator[_UpTime]:
     """Yield the up-time from each non-empty row."""
     path = find_spelling_on_disk(path)
     try:
-        text = decode_text(path.read_bytes(), path, any_letters=True)
+        text = decode_text(path.read_bytes(), path, or_latin1=True)
     except OSError as error:
         raise ConfigurationError(
             f"the trace {path} can not be read: {error.strerror}; name a CSV file"
