@@ -31,7 +31,7 @@ from pyboinc.backends.local.connection import start_server_process
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.served import ServedOptions
 from pyboinc.jobdir import JobDirectory
-from pyboinc.jobdir.spool_and_journal import Spool
+from pyboinc.jobdir.spool import Spool
 from pyboinc.worker.channel import open_channel
 
 BAR = 500.0

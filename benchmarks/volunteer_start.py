@@ -24,10 +24,10 @@ from measuring import in_turns, median
 from pyboinc import codec
 from pyboinc.app import signing
 from pyboinc.app import versions as build
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import python_form
 from pyboinc.app.versions.runtimes import TARGETS
 from pyboinc.app.versions.self_contained import Builder
+from pyboinc.app.zip_writer import uncompressed_zip
 
 NOTHING = "python -I -c pass"
 _SLAVE = b"from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"

@@ -70,7 +70,7 @@ def _import_name(name: str) -> Any:
         return master_only_stub(name)  # spare the slave the slow import
     if not in_slave and module in ("backends", *_MASTER_MODULES):
         import_module("pyboinc.master").refuse_windows()
-        import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
+        import_module("pyboinc.app.stdlib_shadowing").install_shadowing_hooks()
     return getattr(import_module("pyboinc." + module), name)
 
 
@@ -102,7 +102,7 @@ def _record_reads_of_master() -> None:
         return
     if is_master:
         try:
-            import_module("pyboinc.app.stdlib_shadowing").explain_shadowing_errors()
+            import_module("pyboinc.app.stdlib_shadowing").install_shadowing_hooks()
             import_module("pyboinc.reuse.program_reads").start_recording()
         except ModuleNotFoundError:  # these modules are not sent to volunteers
             pass

@@ -23,7 +23,7 @@ from pyboinc_simulator.campaign.volunteers import OneFastComputer
 
 from pyboinc import codec, config
 from pyboinc.app import bundle
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import Backend, Failure, failure_from_bytes
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.simulated import SOCKET_VARIABLE
@@ -66,7 +66,7 @@ class Side:
         self.token = path.name
         self.directory.begin(RunRecord(self.token, self.name, seed, "m.py", limits=limits))
         self._opened: list[Backend] = []
-        self._classes = Classes(path)
+        self._classes = UserClasses(path)
         self.backend: Backend
 
     def _own(self) -> Mapping[str, Any]:

@@ -158,7 +158,7 @@ def program(command: Sequence[str]) -> Callable[[], object]:
         if b"pyboinc_master" in source:
             # As the import of the master's half does, which has been done.
             restore_first_states()
-            config.take_flags()
+            config.strip_flags_from_argv()
             LISTENER.watch_folder(os.path.dirname(path))
         exec(compile(source, path, "exec", dont_inherit=True), main.__dict__)
 

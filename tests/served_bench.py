@@ -17,9 +17,9 @@ from fake_client import FakeClient
 from served_masters import put_keys
 
 from pyboinc import codec
-from pyboinc.app.bundle import uncompressed_zip
-from pyboinc.app.output_rules import AppRules, Rules
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.output_rules import OutputValidator, UserRules
+from pyboinc.app.user_classes import UserClasses
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.causes import FirstErrors
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
@@ -34,7 +34,7 @@ from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.upload_handler import UploadHandler
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
-from pyboinc.jobdir.spool_and_journal import SpooledCall, checksum
+from pyboinc.jobdir.spool import SpooledCall, checksum
 from pyboinc.project import Outcome, ServerState
 
 MAX_OUTPUT = 100_000
@@ -73,7 +73,7 @@ class ServedBench:
         state = self.path / ".pyboinc"
         uploads = Uploads(state / "local/upload", self.path / "new", self.path / "old")
         store = Store(state / "local/project.sqlite")
-        rules = Rules(Classes(self.path), MAX_OUTPUT, AppRules())
+        rules = OutputValidator(UserClasses(self.path), MAX_OUTPUT, UserRules())
         self.emulator = Emulator(1, store, uploads, rules, MAX_OUTPUT)
         self.emulator.recover()
         spool = AppendLog(state / "spool")

@@ -149,7 +149,7 @@ def test_the_seed_outlives_a_run_without_calls(
     with pytest.raises(Stop):
         run(directory, two_calls, ignore)
     second = record(directory)
-    assert (second.seed, second.starts) == (first.seed, 1)
+    assert (second.seed, second.restarts) == (first.seed, 1)
     assert second.token != first.token
 
 
@@ -210,7 +210,7 @@ def test_every_start_is_counted(
     monkeypatch.setattr(master_faults, "install", lambda plan, starts: told.append(starts))
     for number in range(3):
         run(directory, two_calls, ignore)
-        assert record(directory).starts == number
+        assert record(directory).restarts == number
     assert told == [0, 1, 2]
 
 

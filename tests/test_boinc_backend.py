@@ -63,9 +63,11 @@ def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
 def square(data: bytes) -> bytes:
     """What the slave does, without a slave: the inputs are plain numbers."""
     from pyboinc import codec
-    from pyboinc.app.user_classes import Classes
+    from pyboinc.app.user_classes import UserClasses
 
-    number: Any = Classes(Path()).call_with_registry(lambda registry: codec.decode(data, registry))
+    number: Any = UserClasses(Path()).call_with_registry(
+        lambda registry: codec.decode(data, registry)
+    )
     if number == 13:
         raise ValueError("unlucky")
     return codec.encode(number**2)

@@ -27,10 +27,10 @@ from test_layering import MODULES, SLAVE_HALF, room_of
 from pyboinc import codec
 from pyboinc.app import signing
 from pyboinc.app import versions as build
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import bytecode, python_form, slave_half, unix
 from pyboinc.app.versions.runtimes import PYTHON_HERE
 from pyboinc.app.versions.self_contained import Builder
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError, RejectedArchive
 
 PROGRAM = b"""

@@ -15,8 +15,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyboinc.app import archive_size
-from pyboinc.app.bundle import pack, uncompressed_zip
+from pyboinc.app.bundle import pack
 from pyboinc.app.program_files import describe_changes_since, find_program_files
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 
 SLAVE = "from app_types import Input\nimport numpy, pkg.part\n"

@@ -14,7 +14,7 @@ import pytest
 from masters import SLAVE, Place, Run, crash
 
 from pyboinc.backends import Counts
-from pyboinc.jobdir.compact import ProgramCalls
+from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.master.uncalled import counts_of_called_jobs
 
 pytestmark = pytest.mark.unmeasured
@@ -1556,7 +1556,7 @@ def test_what_a_handler_reads(tmp_path: Path, read: str, after: str) -> None:
 
 def test_a_job_of_a_later_phase_is_not_counted_before_its_outcome_is_here() -> None:
     """Counts: a project is ahead of the job directory, but no more is done than is called for."""
-    program = ProgramCalls()
+    program = CallJobMap()
     program.add(0, phase=1, count=20)
     project = Counts(total=35, queued=12, running=2, done=21, failed=0)
     assert counts_of_called_jobs(project, program, 35, []) == Counts(total=20, done=20)

@@ -14,7 +14,7 @@ from masters import Place
 
 from pyboinc import cli
 from pyboinc.app import signing
-from pyboinc.app.bundle import uncompressed_zip
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.cli import keygen, options
 from pyboinc.slave.archive import open_archive
 

@@ -223,7 +223,7 @@ SHOWS_SETTINGS = """\
 import sys
 from pathlib import Path
 from pyboinc import config
-found = config.load(Path("."), argv=config.typed_behind_program())
+found = config.load(Path("."), argv=config.original_arguments())
 for name in ("seed", "fault", "fresh", "include", "quiet"):
     print(name, getattr(found, name), found.origin(name))
 print(sys.argv[1:])

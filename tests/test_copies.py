@@ -145,7 +145,7 @@ def test_another_path_to_a_disk_with_another_number(project: Project, directory:
     run_json = directory / ".pyboinc/run.json"
     place = JobDirectory(directory, read_only=True)
     place.load()
-    run_json.write_text(run_json.read_text().replace(place.run_record.place, "1:2"))
+    run_json.write_text(run_json.read_text().replace(place.run_record.directory_inode, "1:2"))
     (directory.parent / "link").symlink_to("job")
     run(directory.parent / "link", two_calls, ignore)
     assert names(directory / "old") == ["1_0.out", "1_1.out"]

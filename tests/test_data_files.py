@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from pyboinc.app import may_travel
+from pyboinc.app import send_policy
 from pyboinc.app.bundle import Bundle, pack
 from pyboinc.app.program_files import find_program_files
 from pyboinc.errors import ConfigurationError
@@ -249,7 +249,7 @@ def test_a_very_large_file_is_sent_only_when_it_is_included(
     job: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Every host would download it: the user is told, and decides."""
-    monkeypatch.setattr(may_travel, "MAX_AUTOMATIC_BYTES", 5)
+    monkeypatch.setattr(send_policy, "MAX_AUTOMATIC_BYTES", 5)
 
     bundle = packed(job, "open('power.txt')")
 
@@ -264,7 +264,7 @@ def test_what_is_too_much_is_not_read(
     job: Path, monkeypatch: pytest.MonkeyPatch, include: tuple[str, ...]
 ) -> None:
     """A folder may have more data than this computer has memory."""
-    monkeypatch.setattr(may_travel, "MAX_AUTOMATIC_BYTES", 1 << 50)
+    monkeypatch.setattr(send_policy, "MAX_AUTOMATIC_BYTES", 1 << 50)
     os.truncate(job / "tables/a.npy", 1 << 42)
     text = "" if include else "np.load(f'tables/{name}.npy')"
     with pytest.raises(ConfigurationError, match=r"largest is tables/a\.npy with 4,398,.* input$"):
@@ -275,7 +275,7 @@ def test_of_many_files_that_stay_at_home_some_are_named(
     job: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A line for each of a thousand would hide all others."""
-    monkeypatch.setattr(may_travel, "MAX_AUTOMATIC_BYTES", 5)
+    monkeypatch.setattr(send_policy, "MAX_AUTOMATIC_BYTES", 5)
     for number in range(20):
         (job / f"tables/{number}.txt").write_text("too much")
     *first, last = packed(job, "open(f'tables/{number}.txt')").notes

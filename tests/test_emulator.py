@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from pyboinc import codec, disk
-from pyboinc.app.output_rules import AppRules, Rules
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.output_rules import OutputValidator, UserRules
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
 from pyboinc.backends.local import new_limits
@@ -32,7 +32,7 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, DirectoryDamaged, JobDirectoryError
 from pyboinc.faults import FaultPlan
 from pyboinc.faults.latency import Latency
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import ClientState, Outcome, Report, ServerState, ValidateState
 
 MAX_OUTPUT = 10_000
@@ -50,7 +50,7 @@ class Bench:
     def open(self) -> None:
         """Open the project, as a server does that starts."""
         uploads = Uploads(self.path / "upload", self.path / "new", self.path / "old")
-        rules = Rules(Classes(self.path), MAX_OUTPUT, AppRules())
+        rules = OutputValidator(UserClasses(self.path), MAX_OUTPUT, UserRules())
         self.emulator = Emulator(1, Store(self.path / "db"), uploads, rules, MAX_OUTPUT)
 
     def reopen(self) -> Any:

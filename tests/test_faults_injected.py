@@ -13,8 +13,8 @@ import pytest
 from source import SIMULATOR
 
 from pyboinc import codec, config, disk
-from pyboinc.app.output_rules import AppRules, Rules
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.output_rules import OutputValidator, UserRules
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.local import LocalBackend, instances
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
@@ -22,7 +22,7 @@ from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.jobdir import JobDirectory
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master import master_faults
 from pyboinc.worker.worker import EndedInstance
 
@@ -37,7 +37,7 @@ def emulate_job(path: Path, faults: str) -> list[object]:
     options = LocalBackend(JobDirectory(path), config.load(path, environ={})).options()
     with closing(Store(path / "project.sqlite")) as store:
         uploads = Uploads(path / "upload", path / "new", path / "old")
-        rules = Rules(Classes(path), MAX_OUTPUT, AppRules())
+        rules = OutputValidator(UserClasses(path), MAX_OUTPUT, UserRules())
         emulator = Emulator(1, store, uploads, rules, MAX_OUTPUT)
         emulator.report = report = Mock(wraps=emulator.report)  # type: ignore[method-assign]
         workers = Mock()

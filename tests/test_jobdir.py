@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-from dataclasses import asdict
 from pathlib import Path
 
 import pytest
@@ -20,8 +19,8 @@ from pyboinc.errors import (
     RejectedResult,
 )
 from pyboinc.jobdir import JobDirectory, OutcomeFile, RunRecord, locks, output_of
-from pyboinc.jobdir.compact import ProgramCalls
-from pyboinc.jobdir.kept_files import read_signed
+from pyboinc.jobdir.compact import CallJobMap
+from pyboinc.jobdir.stored_files import read_signed
 
 
 @pytest.fixture
@@ -151,7 +150,7 @@ def test_the_record_is_for_people(directory: JobDirectory) -> None:
     """Opening: run.json has one field in a line, sorted, and ends like any text file."""
     text = (directory.state / "run.json").read_text()
     names_of_fields = re.findall(r'^ "(\w+)": .*,?$', text, re.MULTILINE)
-    assert names_of_fields == sorted(asdict(record()))
+    assert names_of_fields == sorted(json.loads(record().to_json()))
     assert text.endswith("\n}\n")
 
 
@@ -222,11 +221,11 @@ def test_a_journal_that_is_too_short(directory: JobDirectory) -> None:
     whole = journal.read_bytes()
     journal.write_bytes(b"")
     seen = looked_at(directory.path)
-    with pytest.raises(DirectoryDamaged, match="journal counts 0 calls, and more were committed"):
+    with pytest.raises(DirectoryDamaged, match="journal counts 0 jobs, but more were committed"):
         _ = seen.spool
     directory.checkpoint.unlink()
     seen = looked_at(directory.path)
-    with pytest.raises(DirectoryDamaged, match="journal counts 0 calls, and more were committed"):
+    with pytest.raises(DirectoryDamaged, match="journal counts 0 jobs, but more were committed"):
         _ = seen.spool
     journal.write_bytes(whole)
     assert len(looked_at(directory.path).spool) == 3
@@ -236,7 +235,7 @@ def test_a_journal_shorter_than_the_checkpoint_says(directory: JobDirectory) -> 
     """Opening: jobs that the checkpoint counts have calls, or the journal is damaged."""
     text = directory.checkpoint.read_text()
     directory.checkpoint.write_text(text.replace("jobs: 3", "jobs: 4"))
-    with pytest.raises(DirectoryDamaged, match="journal counts 3 calls, and more were committed"):
+    with pytest.raises(DirectoryDamaged, match="journal counts 3 jobs, but more were committed"):
         _ = looked_at(directory.path).spool
 
 
@@ -282,7 +281,7 @@ def test_what_a_user_reads_of_damage(directory: JobDirectory) -> None:
     (state / "run.json").symlink_to("real")
     see("link")
     assert told == {
-        "short journal": f"{state}/journal counts 0 calls, and more were committed; "
+        "short journal": f"{state}/journal counts 0 jobs, but more were committed; "
         "restore it from a backup, or start a new batch with --fresh",
         "damaged record": f"{state}/run.json is not a checkpoint of PyBOINC; "
         "restore it, or start a new batch with --fresh",
@@ -403,7 +402,7 @@ def test_the_steps_of_moving_outcomes(
     """Outcomes: the disk is not waited for, but where something is set aside or refused."""
     put(directory.new, "1_0.out", "x")
     steps = steps_of(directory, monkeypatch)
-    directory.sort_outcomes()
+    directory.reconcile_outcomes()
     directory.move_to_old([])
     directory.move_to_old([directory.outcome(1, "out")])
     assert steps == [("retire", "new/1_1.out")]
@@ -411,7 +410,7 @@ def test_the_steps_of_moving_outcomes(
     directory.move_to_old([directory.outcome(0, "out"), directory.outcome(2, "out")])
     assert steps == [("retire", "new/1_0.out"), ("retire", "new/1_2.out")]
     del steps[:]
-    directory.sort_outcomes()
+    directory.reconcile_outcomes()
     assert steps == [("restore", "old/1_0.out")]
     del steps[:]
     directory.set_outcomes_aside(directory.outcomes())
@@ -474,7 +473,7 @@ def test_outcomes_go_to_old_and_back(directory: JobDirectory) -> None:
         OutcomeFile("1_2.out", 2, "out"): directory.old,
     }
     for _ in range(2):
-        directory.sort_outcomes()
+        directory.reconcile_outcomes()
         assert names(directory.new) == {"1_0.out", "1_2.out"}
         assert names(directory.old) == {"mine.txt"}
     assert sorted(directory.outcome_files()) == [directory.new / n for n in ("1_0.out", "1_2.out")]
@@ -486,7 +485,7 @@ def test_handled_outcomes_stay_in_old(directory: JobDirectory) -> None:
         directory.journal.add_handled(job, kind, 3)
     put(directory.old, "1_0.out", "1_1.out")
     put(directory.new, "1_2.error", "1_2.out")
-    assert directory.sort_outcomes() == []
+    assert directory.reconcile_outcomes() == []
     assert names(directory.old) == {"1_0.out", "1_2.error"}
     assert names(directory.new) == {"1_1.out", "1_2.out"}
     put(directory.new, "1_0.out")
@@ -496,9 +495,9 @@ def test_handled_outcomes_stay_in_old(directory: JobDirectory) -> None:
 def test_outcomes_that_nobody_calls_for_stay_in_old(directory: JobDirectory) -> None:
     """Outcomes: they are there if the program calls for them again; those of no job are not."""
     put(directory.old, "1_0.out", "1_1.out", "1_3.out")
-    directory.journal.program = ProgramCalls()
+    directory.journal.program = CallJobMap()
     directory.program.add(1, 1)
-    assert directory.sort_outcomes() == [directory.outcome(0, "out")]
+    assert directory.reconcile_outcomes() == [directory.outcome(0, "out")]
     assert (names(directory.old), names(directory.new)) == ({"1_0.out"}, {"1_1.out"})
     assert "1_3.out" in quarantined(directory)
 
@@ -516,7 +515,7 @@ def test_a_second_outcome_that_came_meanwhile_is_kept(directory: JobDirectory) -
     put(directory.new, "1_0.out")
     directory.move_to_old([directory.outcome(0, "out")])
     (directory.new / "1_0.out").write_text("another")
-    directory.sort_outcomes()
+    directory.reconcile_outcomes()
     assert (directory.new / "1_0.out").read_text() == "1_0.out"
     kept = directory.state / "quarantine/1_0.out"
     assert (kept.read_text(), names(directory.old)) == ("another", set())
@@ -527,7 +526,7 @@ def test_an_outcome_that_is_in_both_places_is_one(directory: JobDirectory) -> No
     """Power cuts: half of a move leaves a file in new/ and in old/, and nothing is set aside."""
     put(directory.old, "1_0.out")
     os.link(directory.old / "1_0.out", directory.new / "1_0.out")
-    directory.sort_outcomes()
+    directory.reconcile_outcomes()
     assert (names(directory.new), names(directory.old)) == ({"1_0.out"}, set())
     assert not (directory.state / "quarantine").exists()
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.lab.output_comparison import OutputComparer
 
 
@@ -24,7 +24,7 @@ class Answer:
 
 def encoded(value: object) -> bytes:
     """The bytes that a slave sends."""
-    classes = Classes(Path(__file__).parent)
+    classes = UserClasses(Path(__file__).parent)
     classes.add([Answer.__module__])
     assert Answer.__module__ in sys.modules
     return classes.encode(value, "output")

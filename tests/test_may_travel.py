@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from pyboinc.app import signing
 from pyboinc.app.bundle import Bundle, pack
-from pyboinc.app.may_travel import has_private_key
+from pyboinc.app.send_policy import has_private_key
 from pyboinc.errors import ConfigurationError
 
 SLAVE = "from pyboinc import pyboinc_return_output\n{text}\npyboinc_return_output(1)\n"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from masters import Place
 
-from pyboinc.app.file_contents import key_of_content
+from pyboinc.app.file_digests import file_fingerprint
 
 MASTER = """
 import os, pathlib, shutil
@@ -172,6 +172,6 @@ def test_only_digests_are_kept_where_nobody_else_can_read_them(data: Path) -> No
     place = finished(data, "open(given).read(); open(os.__file__).read()")
     folder = place / ".pyboinc" / "read_by_slaves"
     assert [entry.read_text() for entry in folder.iterdir()] == [
-        f"{data}\0{key_of_content(str(data))}\0"
+        f"{data}\0{file_fingerprint(str(data))}\0"
     ]
     assert folder.stat().st_mode & 0o077 == 0

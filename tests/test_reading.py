@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from masters import Place
 
-from pyboinc.app import file_contents
+from pyboinc.app import file_digests
 from pyboinc.reuse.database_rows import committed_rows
 from pyboinc.reuse.handler_log import HandlerLog
 
@@ -81,16 +81,16 @@ def test_files_are_read_once_to_see_whether_they_have_changed(
         read.append(file.name)
         return file_digest(file, name)
 
-    monkeypatch.setattr(file_contents, "file_digest", digest)
-    monkeypatch.setattr(file_contents, "_digests", {})
+    monkeypatch.setattr(file_digests, "file_digest", digest)
+    monkeypatch.setattr(file_digests, "_digests", {})
     path = tmp_path / "data"
     path.write_text("1")
-    keys = [file_contents.key_of_content(str(path)) for _ in range(2)]
-    monkeypatch.setattr(file_contents, "_RECENT_NANOSECONDS", 0)
-    keys += [file_contents.key_of_content(str(path)) for _ in range(3)]
+    keys = [file_digests.file_fingerprint(str(path)) for _ in range(2)]
+    monkeypatch.setattr(file_digests, "_RECENT_NANOSECONDS", 0)
+    keys += [file_digests.file_fingerprint(str(path)) for _ in range(3)]
     assert (len(set(keys)), len(read)) == (1, 3)
     path.write_text("12")
-    assert file_contents.key_of_content(str(path)) != keys[0]
+    assert file_digests.file_fingerprint(str(path)) != keys[0]
 
 
 def test_a_file_that_was_changed_just_before_it_was_read(
@@ -101,14 +101,14 @@ def test_a_file_that_was_changed_just_before_it_was_read(
 
     def digest(file: Any, name: str) -> Any:
         read.append(file.name)
-        monkeypatch.setattr(file_contents, "_RECENT_NANOSECONDS", 0)  # as if that took some seconds
+        monkeypatch.setattr(file_digests, "_RECENT_NANOSECONDS", 0)  # as if that took some seconds
         return file_digest(file, name)
 
-    monkeypatch.setattr(file_contents, "file_digest", digest)
-    monkeypatch.setattr(file_contents, "_digests", {})
+    monkeypatch.setattr(file_digests, "file_digest", digest)
+    monkeypatch.setattr(file_digests, "_digests", {})
     path = tmp_path / "data"
     path.write_text("1")
-    assert len({file_contents.key_of_content(str(path)) for _ in range(3)}) == 1
+    assert len({file_digests.file_fingerprint(str(path)) for _ in range(3)}) == 1
     assert len(read) == 2
 
 
@@ -145,7 +145,7 @@ def test_a_database_keeps_its_lock(tmp_path: Path) -> None:
         database.execute("insert into done values (1)")
         database.execute("begin immediate")
         database.execute("insert into done values (2)")
-        assert file_contents.key_of_content(str(path)) == sha256(path_bytes(path)).hexdigest()
+        assert file_digests.file_fingerprint(str(path)) == sha256(path_bytes(path)).hexdigest()
         assert committed_rows(str(path))["done"].total() == 1
         write = (
             "import sqlite3; sqlite3.connect('done.db', 0).execute('insert into done values (1)')"
@@ -163,11 +163,11 @@ def path_bytes(path: Path) -> bytes:
 LARGE = """
 from pathlib import Path
 from pyboinc import pyboinc_call, pyboinc_master
-from pyboinc.app import file_contents
+from pyboinc.app import file_digests
 read = []
-digest = file_contents.file_digest
-file_contents.file_digest = lambda file, name: read.append(file.name) or digest(file, name)
-file_contents._RECENT_NANOSECONDS = file_contents._MIN_BYTES_KEPT = 0
+digest = file_digests.file_digest
+file_digests.file_digest = lambda file, name: read.append(file.name) or digest(file, name)
+file_digests._RECENT_NANOSECONDS = file_digests._MIN_BYTES_KEPT = 0
 
 def make_calls():
     with open("data") as file:

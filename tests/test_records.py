@@ -16,7 +16,8 @@ from hypothesis import strategies as st
 from pyboinc.disk import AppendLog
 from pyboinc.errors import DirectoryDamaged
 from pyboinc.jobdir.compact import HandledLog, HandledOutcome
-from pyboinc.jobdir.spool_and_journal import Journal, Spool, checksum, read_calls
+from pyboinc.jobdir.journal import Journal
+from pyboinc.jobdir.spool import Spool, checksum, read_calls
 
 New = Callable[[], Path]
 
@@ -281,9 +282,9 @@ def written(path: Path, facts: list[tuple[str, int, str]]) -> tuple[list[State],
     states, sizes = [state(journal)], [path.stat().st_size]
     for fact, number, kind in facts:
         if fact == "handled":
-            journal.add_handled(number, kind, journal.calls + number % 3)
+            journal.add_handled(number, kind, journal.call_count + number % 3)
         elif fact == "calls":
-            journal.commit_calls(number, journal.calls + 1)
+            journal.commit_calls(number, journal.call_count + 1)
         elif fact == "forget":
             journal.forget([number])
         else:
@@ -297,7 +298,7 @@ def written(path: Path, facts: list[tuple[str, int, str]]) -> tuple[list[State],
 
 
 def state(journal: Journal) -> State:
-    return dict(journal.phases), list(journal.handled), journal.calls
+    return dict(journal.phases), list(journal.handled), journal.call_count
 
 
 def read(path: Path) -> State:
@@ -417,7 +418,7 @@ def test_made_calls_are_known(new: New) -> None:
         HandledOutcome(0, "out", 3, 2),
         HandledOutcome(1, "error", 0, 5),
     ]
-    assert journal.calls == 5
+    assert journal.call_count == 5
     journal.forget([1, 7])
     assert list(journal.handled) == [HandledOutcome(0, "out", 3, 2)]
     journal.close()
@@ -432,7 +433,7 @@ def test_a_long_journal_is_read_in_parts(new: New, monkeypatch: pytest.MonkeyPat
         journal.add_handled(number, "out", 50)
     journal.sync()
     journal.close()
-    monkeypatch.setattr("pyboinc.jobdir.spool_and_journal._CHUNK_BYTES", 7)
+    monkeypatch.setattr("pyboinc.jobdir.journal._CHUNK_BYTES", 7)
     assert [one.sequence for one in read(path)[1]] == list(range(50))
 
 
@@ -470,7 +471,7 @@ def test_both_can_be_read_beside_their_writer(new: New) -> None:
     journal.commit_calls(1, 1)
     seen = Journal(path, read_only=True)
     calls = Spool(other, read_only=True)
-    calls.load(seen.calls)
+    calls.load(seen.call_count)
     assert calls.data(calls.call(0)) == b"data"
     assert len(calls) == 1
     spool.load(2)

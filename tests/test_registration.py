@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from dataclasses import asdict
 from pathlib import Path
 
 import pytest
@@ -56,7 +54,7 @@ def test_batches_without_a_master(stand_in: StandIn, tmp_path: Path) -> None:
         if name != "gone":
             (job / ".pyboinc").mkdir(parents=True)
             record = RunRecord("token", "boinc", 1, "m.py", batch="3")
-            text = "" if name == "damaged" else json.dumps(asdict(record))
+            text = "" if name == "damaged" else record.to_json()
             (job / ".pyboinc/run.json").write_text(text)
     account, lost = doctor_project.check_batches(ProjectFacts(stand_in.root, "pyboinc"))
     assert account.status is Status.NOTE and "has no account at the project" in account.text

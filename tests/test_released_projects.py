@@ -26,7 +26,7 @@ from project_directory import contents, make_project, start_project
 from released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
 
 from pyboinc import codec
-from pyboinc.app.bundle import uncompressed_zip
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.daemon_config import VALIDATOR_COMMANDS
 from pyboinc.backends.boinc.project import Project

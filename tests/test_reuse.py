@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from test_codec_properties import values
 
-from pyboinc.app.code_keys import key_of_file
+from pyboinc.app.source_digests import source_digest
 from pyboinc.codec import Registry, decode, same_value
 from pyboinc.reuse.value_keys import key_of_value
 
@@ -127,17 +127,19 @@ OTHER = {
 @pytest.mark.parametrize("name", SAME)
 def test_what_is_no_change_of_a_program(name: str) -> None:
     """Sources: what does not change what a program does."""
-    assert key_of_file("slave.py", SAME[name].encode()) == key_of_file("slave.py", PROGRAM.encode())
+    assert source_digest("slave.py", SAME[name].encode()) == source_digest(
+        "slave.py", PROGRAM.encode()
+    )
 
 
 @pytest.mark.parametrize("name", OTHER)
 def test_what_is_a_change_of_a_program(name: str) -> None:
     """Sources: whatever may give another result."""
-    keys = {key_of_file("slave.py", text.encode()) for text in (OTHER[name], PROGRAM)}
+    keys = {source_digest("slave.py", text.encode()) for text in (OTHER[name], PROGRAM)}
     assert len(keys) == 2
 
 
 def test_other_files_count_by_their_bytes() -> None:
     """Sources: a table with one more line feed is another one."""
-    assert key_of_file("table.csv", b"1,2\n") != key_of_file("table.csv", b"1,2\n\n")
-    assert key_of_file("table.csv", b"1,2\n") == key_of_file("other.csv", b"1,2\n")
+    assert source_digest("table.csv", b"1,2\n") != source_digest("table.csv", b"1,2\n\n")
+    assert source_digest("table.csv", b"1,2\n") == source_digest("other.csv", b"1,2\n")

@@ -19,7 +19,7 @@ from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import workunit_id
 from pyboinc.config.limits import Limits
 from pyboinc.errors import RejectedRequest
-from pyboinc.jobdir.spool_and_journal import SpooledCall, checksum
+from pyboinc.jobdir.spool import SpooledCall, checksum
 from pyboinc.project import Report as ProjectReport
 
 

@@ -18,7 +18,7 @@ from masters import MASTER, Place
 from pyboinc_simulator.campaign.campaign import MasterExit, Run
 from pyboinc_simulator.campaign.compare_runs import VARIES_WITHOUT_FAULTS, Comparison, compare
 from pyboinc_simulator.campaign.files_written import (
-    MAX_KEPT_BYTES,
+    MAX_STORED_BYTES,
     MAX_UNPACKED_BYTES,
     files_written,
     read_stamps,
@@ -343,7 +343,7 @@ def test_what_only_looks_like_one(tmp_path: Path, start: bytes) -> None:
 
 def test_large_files(tmp_path: Path) -> None:
     """Contents: of large files a difference is found, and not kept in memory."""
-    for size in (MAX_KEPT_BYTES, MAX_UNPACKED_BYTES):
+    for size in (MAX_STORED_BYTES, MAX_UNPACKED_BYTES):
         path = tmp_path / str(size)
         found = compared(path, bytes(size + 1), bytes(size) + b"1", bytes(size + 1))
         assert found.differences[0].endswith(f"{size + 1:,} bytes, without faults {size + 1:,}")

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from pyboinc import codec
 from pyboinc.app import signing
-from pyboinc.app.bundle import uncompressed_zip
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.client_stderr import read_task_report
 
 SAY = """

@@ -12,7 +12,7 @@ from computers import Computer
 
 from pyboinc import codec
 from pyboinc.app import signing
-from pyboinc.app.bundle import uncompressed_zip
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.served import app_versions
 
 SLAVE = """

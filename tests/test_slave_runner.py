@@ -15,7 +15,7 @@ import pytest
 from computers import HEAD, Computer, pack
 
 from pyboinc import codec, disk
-from pyboinc.app.bundle import uncompressed_zip
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.program import Program, unpack
 

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 import pyboinc
 from pyboinc import codec
 from pyboinc.app import signing
-from pyboinc.app.bundle import uncompressed_zip
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError, SlaveError
 from pyboinc.slave import boinc_api
 from pyboinc.slave import client_orders as slave_watcher

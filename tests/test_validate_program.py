@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import importlib
-import json
 import os
 import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -71,7 +69,7 @@ class Server:
     def record(self, batch: str | None = "7") -> None:
         """Write what the batch was begun with."""
         record = RunRecord("token", "boinc", 1, "app_master.py", modules=["app_types"], batch=batch)
-        (self.job / ".pyboinc/run.json").write_text(json.dumps(asdict(record)))
+        (self.job / ".pyboinc/run.json").write_text(record.to_json())
 
     def upload(self, value: Any, instance: int = 0, workunit: str = "pyb_7_3") -> str:
         """Upload an output, bytes as they are, and return its path."""

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 from masters import PATIENCE, SLAVE, TYPES, Place
 
-from pyboinc.app.output_rules import AppRules, Rules, defined_rules, load_app_rules
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.output_rules import OutputValidator, UserRules, defined_rules, load_user_rules
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.local.store import Store, Tally
 from pyboinc.codec import encode
 from pyboinc.errors import ConfigurationError
@@ -47,13 +47,13 @@ def app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Say]:
     sys.modules.pop("app_types", None)
 
 
-def rules(directory: Path) -> Rules:
-    return Rules.load(directory, ["app_types"], MAX_OUTPUT)
+def rules(directory: Path) -> OutputValidator:
+    return OutputValidator.load(directory, ["app_types"], MAX_OUTPUT)
 
 
 def output(directory: Path, value: Any) -> bytes:
     """An Output of the app, as a slave writes it."""
-    load_app_rules(directory)
+    load_user_rules(directory)
     from importlib import import_module
 
     sys.path.insert(0, str(directory))
@@ -169,7 +169,7 @@ def test_a_mistake_names_file_and_line(app: Say, mistake: str) -> None:
     directory = app(*lines)
     number = TYPES.count("\n") + 1 + at
     with pytest.raises(ConfigurationError, match=rf"app_types.py, line {number}: .*{why}"):
-        load_app_rules(directory)
+        load_user_rules(directory)
 
 
 @pytest.mark.parametrize(
@@ -182,26 +182,26 @@ def test_a_mistake_names_file_and_line(app: Say, mistake: str) -> None:
 def test_a_module_that_can_not_be_imported(app: Say, line: str, why: str) -> None:
     """Mistakes: rules can only be had where app_types.py can be imported; without, it need not."""
     with pytest.raises(ConfigurationError, match=rf"which outputs are valid .*{why}.*install here"):
-        load_app_rules(app("def validate(output): return True", line))
-    assert load_app_rules(app(line)) == AppRules()
+        load_user_rules(app("def validate(output): return True", line))
+    assert load_user_rules(app(line)) == UserRules()
 
 
 def test_only_what_says_something_is_imported(app: Say, tmp_path: Path) -> None:
     """Quick start: an app_types.py without rules is read and not run; none at all is well, too."""
     assert (
-        load_app_rules(app("class Mine:", "    def validate(self): ...", "def f(compare): ..."))
-        == AppRules()
+        load_user_rules(app("class Mine:", "    def validate(self): ...", "def f(compare): ..."))
+        == UserRules()
     )
     assert "app_types" not in sys.modules
-    assert load_app_rules(tmp_path / "elsewhere") == AppRules()
+    assert load_user_rules(tmp_path / "elsewhere") == UserRules()
     (tmp_path / "rules.py").write_text("def validate(output): return True\n")
     for line in ("from rules import validate", "from rules import *"):
-        assert load_app_rules(app(line)).validate is not None
+        assert load_user_rules(app(line)).validate is not None
         sys.modules.pop("rules")
     found = defined_rules(app("if True:", "    compare = validate = None") / "app_types.py")
     assert set(found) == {"compare", "validate"}
     with pytest.raises(ConfigurationError, match="can not be read"):
-        load_app_rules(app("def validate(output:"))
+        load_user_rules(app("def validate(output:"))
 
 
 def test_a_mistake_is_told_before_any_job_is_made(tmp_path: Path) -> None:
@@ -226,7 +226,7 @@ def judge(app: Say) -> Callable[..., Validator]:
 
     def make(*lines: str) -> Validator:
         directory = app(*lines)
-        classes = Classes(directory)
+        classes = UserClasses(directory)
         classes.add(["app_types"])
         one = Validator(directory, classes, MAX_OUTPUT)
         one.add({"app_types"})
@@ -489,6 +489,6 @@ def test_a_class_that_was_moved_since(tmp_path: Path, monkeypatch: pytest.Monkey
     (tmp_path / "first_home.py").write_text("from next_home import *\n")
     monkeypatch.delitem(sys.modules, "first_home")
     importlib.invalidate_caches()
-    classes = Classes(tmp_path)
+    classes = UserClasses(tmp_path)
     classes.add(["first_home", "next_home"])
     assert type(classes.decode(data)).__module__ == "next_home"

@@ -30,9 +30,9 @@ from measuring import unmeasured
 
 from pyboinc import codec
 from pyboinc.app import signing, versions
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import slave_half
 from pyboinc.app.versions.self_contained import Builder
+from pyboinc.app.zip_writer import uncompressed_zip
 
 COMPILER = "x86_64-w64-mingw32-gcc"
 MISSING = [name for name in ("wine", COMPILER) if shutil.which(name) is None]

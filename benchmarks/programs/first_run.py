@@ -14,7 +14,7 @@ import sys
 from array import array
 
 from pyboinc import disk
-from pyboinc.app.output_rules import Rules
+from pyboinc.app.output_rules import OutputValidator
 from pyboinc.backends import Counts, finding
 from pyboinc.backends.local import LocalBackend, uploads
 from pyboinc.backends.local.emulator import Emulator
@@ -22,7 +22,7 @@ from pyboinc.backends.local.store import Execution, Store, workunit_id
 from pyboinc.codec import encode
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
-from pyboinc.jobdir.spool_and_journal import read_calls
+from pyboinc.jobdir.spool import read_calls
 from pyboinc.project import Report
 
 AT_A_TIME = 1000
@@ -36,7 +36,7 @@ class WithoutSlaves(LocalBackend):
         state = self._directory.state
         new, old = self._directory.new, self._directory.old
         place = uploads.Uploads(state / "local/upload", new, old)
-        rules = Rules.load(self._directory.path, self._directory.record.modules, 10**8)
+        rules = OutputValidator.load(self._directory.path, self._directory.record.modules, 10**8)
         store = Store(self._database_path)
         self._project = Emulator(self._directory.batch_number, store, place, rules, 10**8)
         limits = Limits(**self._directory.record.limits)

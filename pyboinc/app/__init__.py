@@ -8,7 +8,7 @@ A slave is the user's program that computes one job on a volunteer's computer (a
   ``string_evaluator.py``, ``output_paths.py``);
 * ``include_patterns.py`` finds the files listed in the ``include`` setting;
 * ``outside_files.py`` finds the files that exist only on the user's computer;
-* ``may_travel.py`` decides which files must not be sent.
+* ``send_policy.py`` decides which files must not be sent.
 
 ``signing.py`` signs the archive, and ``versions/`` builds the programs that run it.
 ``user_classes.py`` loads the input and output classes, and ``output_rules.py`` loads the user's

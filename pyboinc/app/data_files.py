@@ -19,7 +19,6 @@ from pathlib import Path, PurePosixPath
 from unicodedata import normalize
 
 from pyboinc.app.include_patterns import MASTER_FUNCTIONS
-from pyboinc.app.may_travel import fault_in_name, is_pyboinc_file, is_secret
 from pyboinc.app.path_expressions import (
     PathExpression,
     PathUse,
@@ -27,6 +26,7 @@ from pyboinc.app.path_expressions import (
     paths_in,
     paths_in_script,
 )
+from pyboinc.app.send_policy import fault_in_name, is_pyboinc_file, is_secret
 from pyboinc.app.string_evaluator import ANY_DEPTH, MODULE_FOLDER, UNKNOWN, StringEvaluator
 from pyboinc.app.syntax import called_names
 from pyboinc.users_files import is_users_file

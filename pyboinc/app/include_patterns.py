@@ -11,7 +11,7 @@ from pathlib import Path
 from unicodedata import normalize
 
 from pyboinc.app.job_files import read_inside
-from pyboinc.app.may_travel import (
+from pyboinc.app.send_policy import (
     PRIVATE_KEY_REASON,
     RequestedBy,
     has_control_characters,

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.app.job_files import unreadable_file_error
-from pyboinc.app.may_travel import SKIPPED_FOLDERS, is_hidden
+from pyboinc.app.send_policy import SKIPPED_FOLDERS, is_hidden
 from pyboinc.errors import ConfigurationError
 from pyboinc.users_files import is_users_file
 

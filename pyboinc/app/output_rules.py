@@ -30,7 +30,7 @@ from pyboinc import codec
 from pyboinc.app.discovery import package_name_of
 from pyboinc.app.partial_import import first_line, import_as_package
 from pyboinc.app.syntax import module_level_nodes, names_bound
-from pyboinc.app.user_classes import TYPES_FILE, Classes
+from pyboinc.app.user_classes import TYPES_FILE, UserClasses
 from pyboinc.codec.agreement import bitwise, close_to
 from pyboinc.errors import ConfigurationError, RejectedResult
 from pyboinc.log import say
@@ -50,8 +50,8 @@ class Undecided(Exception):  # not an error: the app author's computer decides l
         self.question = question
 
 
-class Judgement(Protocol):
-    """The interface that an emulated validator needs: :class:`Rules`, or a proxy for it."""
+class ValidatorProtocol(Protocol):
+    """The interface of :class:`OutputValidator` and of its proxies."""
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""
@@ -61,7 +61,7 @@ class Judgement(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class AppRules:
+class UserRules:
     """The functions ``validate`` and ``compare`` of an app_types.py; either may be missing."""
 
     validate: Callable[[Any], object] | None = None
@@ -82,27 +82,27 @@ class AppRules:
             return _describe_error("validate", error)
 
 
-class Rules:
+class OutputValidator:
     """Validates and compares encoded outputs, using the default checks and the app's rules.
 
     A valid output contains only objects of *classes*, and is at most *max_output* bytes long.
     """
 
-    def __init__(self, classes: Classes, max_output: int, app_rules: AppRules) -> None:
+    def __init__(self, classes: UserClasses, max_output: int, app_rules: UserRules) -> None:
         self._classes = classes
         self._budget = codec.Budget(bytes=max_output)
         self._app_rules = app_rules
         self._errors_shown: set[str] = set()
 
     @classmethod
-    def load(cls, job_directory: Path, modules: Iterable[str], max_output: int) -> Rules:
+    def load(cls, job_directory: Path, modules: Iterable[str], max_output: int) -> OutputValidator:
         """Load the rules of a job directory, allowing outputs to use the classes of *modules*.
 
         Raises :class:`ConfigurationError`, with file and line, if the app's rules are unusable.
         """
-        classes = Classes(job_directory)
+        classes = UserClasses(job_directory)
         classes.add(modules)
-        return cls(classes, max_output, load_app_rules(job_directory))
+        return cls(classes, max_output, load_user_rules(job_directory))
 
     def missing(self, everything: bool = False) -> str:
         """Describe the modules with output classes that failed to import; empty if none did.
@@ -165,7 +165,7 @@ def _describe_error(name: str, error: BaseException) -> str:
     return description + location
 
 
-def load_app_rules(job_directory: Path) -> AppRules:
+def load_user_rules(job_directory: Path) -> UserRules:
     """Return the rules in the ``app_types.py`` of a job directory.
 
     The file is imported only if its source defines rules.  Raises :class:`ConfigurationError` if
@@ -174,7 +174,7 @@ def load_app_rules(job_directory: Path) -> AppRules:
     path = job_directory / TYPES_FILE
     lines = defined_rules(path)
     if not lines:
-        return AppRules()
+        return UserRules()
     module = _import_types(job_directory, path, min(lines.values()))
     rules = {name: getattr(module, name, None) for name in _RULE_PARAMETERS}
     for name, function in rules.items():
@@ -185,7 +185,7 @@ def load_app_rules(job_directory: Path) -> AppRules:
             if code and Path(code.co_filename).name == path.name:
                 line = code.co_firstlineno
             raise ConfigurationError(f"{path}, line {line}: {problem}")
-    return AppRules(**rules)
+    return UserRules(**rules)
 
 
 def defined_rules(path: Path) -> dict[str, int]:

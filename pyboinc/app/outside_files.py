@@ -12,11 +12,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-from pyboinc.app.code_keys import key_of_file
 from pyboinc.app.data_files import MAX_FILES_COMPARED, needs_digest
 from pyboinc.app.discovery import Discovery
-from pyboinc.app.file_contents import key_of_content
+from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.app.program_files import ProgramFiles
+from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.program import OUTSIDE_FOLDER
 from pyboinc.users_files import is_users_file
@@ -116,9 +116,9 @@ def digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
 
 def _digest_text(path: Path) -> str | None:
     """Return the digest of a file, plus for a module a second line that ignores comments."""
-    digest = key_of_content(str(path))
+    digest = file_fingerprint(str(path))
     if digest and path.suffix == ".py":
-        return f"{digest}\n{key_of_file(path.name, path.read_bytes())}"
+        return f"{digest}\n{source_digest(path.name, path.read_bytes())}"
     return digest
 
 

@@ -15,15 +15,15 @@ from pyboinc.app.archive_size import TooMuchForHosts, check_member_count
 from pyboinc.app.data_files import DataFiles
 from pyboinc.app.discovery import Discovery
 from pyboinc.app.include_patterns import IncludedFiles, is_master, masters_in
-from pyboinc.app.may_travel import (
+from pyboinc.app.output_paths import output_names
+from pyboinc.app.path_expressions import results_left_behind
+from pyboinc.app.send_policy import (
     PRIVATE_KEY_REASON,
     RequestedBy,
     fault_in_name,
     is_pyboinc_file,
     reason_not_to_send,
 )
-from pyboinc.app.output_paths import output_names
-from pyboinc.app.path_expressions import results_left_behind
 from pyboinc.app.user_classes import TYPES_FILE
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import pluralize, printable_line, shorten_list
@@ -145,7 +145,7 @@ class ProgramFiles:
         is_added = name in self.files or self.discovery.relative(path) in self.files
         if is_added or is_pyboinc_file(name):
             return
-        requested_by = RequestedBy.TEXT
+        requested_by = RequestedBy.SOURCE
         if path in matched:
             requested_by |= RequestedBy.PATTERN
         reason = self._add_named_file(name, path, requested_by)

@@ -23,7 +23,7 @@ _STANDARD_LIBRARY = os.path.dirname(os.__file__)
 _PYBOINC_FOLDER = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 
-def explain_shadowing_errors() -> None:
+def install_shadowing_hooks() -> None:
     """Install the import hook and the exception hook that deal with shadowed modules."""
     if any(isinstance(finder, _StandardModuleFinder) for finder in sys.meta_path):
         return

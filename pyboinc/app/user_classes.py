@@ -27,7 +27,7 @@ TYPES_FILE = "app_types.py"
 _T = TypeVar("_T")
 
 
-class Classes:
+class UserClasses:
     """The classes allowed in inputs and outputs: those from the modules of the slave program.
 
     Importing a slave's module can have arbitrary side effects, so a module that is not loaded yet

@@ -68,7 +68,7 @@ def _load_batch(directory: Path, job_directory: JobDirectory) -> StoredBatch | N
 def _describe_jobs(batch: StoredBatch) -> None:
     """Print the number of jobs, and what will happen to the unhandled ones."""
     journal = batch.directory.journal
-    total, handled = journal.calls, len(journal.handled)
+    total, handled = journal.call_count, len(journal.handled)
     echo(f"  batch {batch.record.batch or '-'}: {total} jobs, {handled} of them handled")
     if handled < total:
         original = copies.original_of(batch.directory)
@@ -93,7 +93,7 @@ def _cancel_jobs(batch: StoredBatch) -> None:
     journal = batch.directory.journal
     if copies.original_of(batch.directory) is not None:
         return
-    if batch.record.batch is not None and len(journal.handled) < journal.calls:
+    if batch.record.batch is not None and len(journal.handled) < journal.call_count:
         batch.directory.abandon()
         try:
             batch.backend.begin_batch(batch.record.token)

@@ -217,7 +217,7 @@ def check_stored_batch(path: Path) -> Iterator[Finding]:
         yield Finding.fault("the batch here can not be read", str(error))
         return
     yield Finding.ok(
-        f"batch {record.batch or '-'}: {len(journal.handled)} of {journal.calls} handled"
+        f"batch {record.batch or '-'}: {len(journal.handled)} of {journal.call_count} handled"
     )
     if project := record.project.get("project_dir"):
         command = shell_quote("pyboinc", "doctor", batch.path, "--project", project)

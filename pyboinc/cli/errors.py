@@ -54,7 +54,7 @@ def command(directory: Path, as_json: bool, include_retried: bool) -> None:
         failures = batch.failures()
         ended_jobs = {outcome.sequence for outcome in batch.directory.outcomes()}
         errors = BatchErrors(failures, failed_calls=list(_calls_that_raised(batch)))
-        if include_retried or len(ended_jobs) < batch.journal.jobs:
+        if include_retried or len(ended_jobs) < batch.journal.job_count:
             for job, failure in _retried_errors(batch, failures):
                 if job in ended_jobs:
                     errors.errors_of_done_jobs.append(failure)
@@ -156,7 +156,7 @@ def _print_text(batch: StoredBatch, errors: BatchErrors, include_retried: bool) 
         return [f"{headline}.", *causes]
 
     failures = errors.failed_jobs
-    share = f"{len(failures)} of {batch.journal.calls}"
+    share = f"{len(failures)} of {batch.journal.call_count}"
     if not failures:
         paragraphs = ["No job has failed."]
     elif batch.count_jobs_to_retry():

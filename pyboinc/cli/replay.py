@@ -24,7 +24,7 @@ from pyboinc.cli.options import directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import check_archive
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master.failures_text import signal_name
 from pyboinc.printed import excerpt, pluralize
 from pyboinc.worker import processes
@@ -92,7 +92,7 @@ def _archive_to_run(
             raise
     if current_bundle is not None:
         is_unchanged = current_bundle.digest == call.bundle
-        is_accepted = current_bundle.digest == batch.record.replaced.get(call.bundle)
+        is_accepted = current_bundle.digest == batch.record.replacements.get(call.bundle)
         if is_unchanged or is_accepted or current:
             archive = slot / "current.zip"
             disk.publish(archive, current_bundle.data)

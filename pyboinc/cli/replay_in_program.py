@@ -21,7 +21,7 @@ from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.call_replay import DEBUG_FILE, FUNCTION_FILE, SLOT_VARIABLE, function_id
 from pyboinc.jobdir import output_of
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.slave import INPUT
 from pyboinc.slave.calls.call_runner import CALLS_BUDGET, calls_and_attachments, split_keys
 from pyboinc.slave.calls.script import EDITION_FILE

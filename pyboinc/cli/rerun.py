@@ -68,8 +68,8 @@ def _mark_for_rerun(
     record = batch.record
     for kind in {outcome.kind for outcome in outcomes}:
         jobs_of_kind = {outcome.sequence for outcome in outcomes if outcome.kind == kind}
-        jobs_of_kind.update(jobs_in(record.again.get(kind, ())))
-        record.again[kind] = as_ranges(sorted(jobs_of_kind))
+        jobs_of_kind.update(jobs_in(record.reruns.get(kind, ())))
+        record.reruns[kind] = as_ranges(sorted(jobs_of_kind))
     batch.directory.save(record)
     batch.directory.journal.forget(jobs)
     batch.directory.set_outcomes_aside(outcomes)

@@ -113,7 +113,7 @@ class Status:
 def status_of(batch: StoredBatch, now: float) -> Status:
     """Return the progress of *batch* at the time *now* (seconds since the epoch)."""
     journal = batch.journal
-    handled, total = len(journal.handled), journal.calls
+    handled, total = len(journal.handled), journal.call_count
     counts = batch.counts()
     master_pid = batch.master_process
     rate = elapsed = longest_running = None
@@ -133,7 +133,7 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         backend=batch.record.backend,
         batch=batch.record.batch,
         seed=batch.record.seed,
-        starts=batch.record.starts + 1,
+        starts=batch.record.restarts + 1,
         process=process,
         jobs=counts,
         handled=handled,
@@ -233,7 +233,7 @@ def _advice(status: Status, batch: StoredBatch) -> list[str]:
     elif status.jobs.retries and not status.finished:
         advice.append(f"errors so far: pyboinc errors --all{batch.directory_suffix}")
     if not status.running and not status.finished:
-        if not batch.record.serving:
+        if not batch.record.serve_settings:
             stranded = batch.ask_project(lambda backend: backend.left_at_clients())
             if stranded:
                 reason = f"BOINC clients have {pluralize(stranded, 'job')}, done again without this"

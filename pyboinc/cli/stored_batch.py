@@ -29,8 +29,8 @@ from pyboinc.errors import (
 )
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, OutcomeFile, copies, locks, read_outcome
 from pyboinc.jobdir.compact import jobs_in
+from pyboinc.jobdir.journal import Journal
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN, RunRecord
-from pyboinc.jobdir.spool_and_journal import Journal
 from pyboinc.log import say
 from pyboinc.master.caller import absolute_path
 from pyboinc.master.changes_since_run import find_relevant_slave_changes
@@ -107,7 +107,7 @@ class StoredBatch:
             command = RUN_CELL_AGAIN
         else:  # earlier versions did not record each program
             command = MASTERS_COMMAND
-        settings = dict(self.record.serving)
+        settings = dict(self.record.serve_settings)
         if self.record.backend != config.load(self.path).backend:
             settings = {"backend": self.record.backend, **settings}
         return with_settings(command, settings)
@@ -187,14 +187,14 @@ class StoredBatch:
 
     def counts(self) -> Counts:
         """Return the batch's progress; calls that have no job yet count as queued."""
-        journal, total = self.journal, self.journal.calls
+        journal, total = self.journal, self.journal.call_count
         counts = self.ask_project(lambda backend: backend.counts())
         counts = counts or Counts.of_outcomes(self.directory)
-        if len(journal.program) < journal.jobs:
+        if len(journal.program) < journal.job_count:
             outcomes = self.directory.outcomes()
-            counts = counts_of_called_jobs(counts, journal.program, journal.jobs, outcomes)
+            counts = counts_of_called_jobs(counts, journal.program, journal.job_count, outcomes)
         # The project still counts jobs marked for a rerun as finished, so subtract them.
-        reruns = {kind: len(list(jobs_in(jobs))) for kind, jobs in self.record.again.items()}
+        reruns = {kind: len(list(jobs_in(jobs))) for kind, jobs in self.record.reruns.items()}
         done = max(0, counts.done - reruns.get(OUTPUT, 0))
         failed = max(0, counts.failed - reruns.get(ERROR, 0) - len(self._jobs_to_retry))
         queued = max(0, total - done - failed - counts.running)
@@ -257,11 +257,11 @@ class StoredBatch:
                 f"or its name, as in {self.record.batch or 1}_17"
             )
         number = int(digits)
-        total = self.journal.jobs if batch_id else self.journal.calls
+        total = self.journal.job_count if batch_id else self.journal.call_count
         if number < total:
             return number if batch_id else self.journal.program.job_of(number)
         message = f"there is no job {digits}; the batch in {self.path} has {total}, counted from 0"
-        if number < self.journal.jobs:
+        if number < self.journal.job_count:
             job_name = f"{self.record.batch}_{digits}"
             message += f"; one that is no longer called for goes by its name: {job_name}"
         raise ConfigurationError(message)

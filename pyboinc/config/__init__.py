@@ -18,19 +18,19 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pyboinc.config import limits, program_text, settings_file
+from pyboinc.config import limits, program_flags, settings_file
 from pyboinc.config.command_line import (
     as_argv,
     notes_on_flags,
+    original_arguments,
     select_flags_for_pyboinc,
     settings_from_flags,
     split_argv,
-    take_flags,
-    typed_behind_program,
+    strip_flags_from_argv,
 )
 from pyboinc.config.environment import notes_on_variables, settings_from_environment
 from pyboinc.config.limits import Limits
-from pyboinc.config.program_text import ProgramText
+from pyboinc.config.program_flags import ProgramFlags
 from pyboinc.config.readers import format_value
 from pyboinc.config.settings_file import FILE_NAME
 from pyboinc.config.table import BY_NAME, SETTINGS, GivenValue, Setting
@@ -48,9 +48,9 @@ __all__ = [
     "asks_for_help",
     "flags_of_run",
     "load",
+    "original_arguments",
     "split_argv",
-    "take_flags",
-    "typed_behind_program",
+    "strip_flags_from_argv",
     "usage",
 ]
 
@@ -185,7 +185,7 @@ def load(
     """
     environ = os.environ if environ is None else environ
     from_arguments = _settings_from_arguments(arguments or {})
-    program = program_text.read_program_text() if argv else ProgramText("")
+    program = program_flags.scan_program_flags() if argv else ProgramFlags("")
     # In "pyboinc run --seed 1 app.py --quorum 2" there are flags before and after the program.
     before_program = split_argv(flags_of_run).flags
     settled_names = {*from_arguments, *(setting.name for setting, _ in before_program)}

@@ -8,7 +8,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from pyboinc.config.program_text import ProgramText, read_program_text
+from pyboinc.config.program_flags import ProgramFlags, scan_program_flags
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_FLAG, BY_NAME, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
@@ -18,10 +18,10 @@ from pyboinc.typed.spelling import find_misspelt
 _FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # -5 is a number
 
 _typed_arguments: list[str] = []
-"""The original arguments, saved by :func:`take_flags` before it edits ``sys.argv``."""
+"""The original arguments, saved by :func:`strip_flags_from_argv` before it edits ``sys.argv``."""
 
 _remaining_arguments: list[str] = []
-"""The arguments that :func:`take_flags` left to the program."""
+"""The arguments that :func:`strip_flags_from_argv` left to the program."""
 
 
 class SplitArguments(NamedTuple):
@@ -33,7 +33,7 @@ class SplitArguments(NamedTuple):
     """All other arguments, in their original order."""
 
 
-def take_flags() -> None:
+def strip_flags_from_argv() -> None:
     """Remove PyBOINC's flags from ``sys.argv``, because the program's own parser would reject them.
 
     Flags that the program also defines are kept.
@@ -41,7 +41,7 @@ def take_flags() -> None:
     global _typed_arguments, _remaining_arguments
     argv = sys.argv[1:]
     if any(word.partition("=")[0] in BY_FLAG for word in argv):
-        program = read_program_text(include_unimported=True)
+        program = scan_program_flags(include_unimported=True)
         if program.name:
             with suppress(ConfigurationError):  # reported later, when the settings are loaded
                 _remaining_arguments = split_argv(argv, not_ours=program.flags).others
@@ -49,7 +49,7 @@ def take_flags() -> None:
                 sys.argv[1:] = _remaining_arguments
 
 
-def typed_behind_program() -> list[str]:
+def original_arguments() -> list[str]:
     """Return the program's arguments as originally typed, including PyBOINC's flags."""
     arguments = sys.argv[1:]
     return list(_typed_arguments) if arguments == _remaining_arguments else arguments
@@ -140,7 +140,7 @@ def settings_from_flags(flags: Iterable[tuple[Setting, str]]) -> dict[str, Given
 
 
 def select_flags_for_pyboinc(
-    flags: Iterable[tuple[Setting, str]], program: ProgramText, settled: Container[str]
+    flags: Iterable[tuple[Setting, str]], program: ProgramFlags, settled: Container[str]
 ) -> tuple[list[tuple[Setting, str]], list[str]]:
     """Return the *flags* that apply to PyBOINC, and warnings about those *program* also defines.
 
@@ -166,7 +166,7 @@ def select_flags_for_pyboinc(
     return flags_for_pyboinc, notes
 
 
-def notes_on_flags(argv: Sequence[str], program: ProgramText) -> Iterator[str]:
+def notes_on_flags(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]:
     """Yield a warning for each flag that looks like a typo of a PyBOINC flag."""
     for word in before_double_dash(argv):
         typed = word.partition("=")[0]

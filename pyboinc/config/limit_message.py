@@ -9,7 +9,7 @@ _UNITS_OF_SIZE = ("bytes", "kB", "MB", "GB", "TB", "PB")
 _TITLES = {"memory": "memory", "disk": "disk", "max_output": "output", "delay_bound": "time"}
 
 
-def size_text(number: float) -> str:
+def format_size(number: float) -> str:
     """Format a number of bytes with a unit: "500 MB" for 500000000."""
     rounded = float(f"{number:.3g}")
     power = min(len(_UNITS_OF_SIZE) - 1, int(log10(max(1.0, rounded)) / 3))
@@ -36,7 +36,7 @@ def _larger_size(needed: float) -> str:
     minimum = 1.5 * max(1.0, needed)
     power = 10 ** floor(log10(minimum))
     number = next(step * power for step in (1, 2, 5, 10) if step * power >= minimum)
-    return size_text(number).replace(" bytes", "").replace(" ", "")
+    return format_size(number).replace(" bytes", "").replace(" ", "")
 
 
 def _longer_time(needed: float) -> str:
@@ -59,7 +59,7 @@ def limit_message(name: str, limit: float, used: float = 0.0, in_program: bool =
     was set by a keyword argument in the user's program, so a flag would have no effect.
     """
     is_time = name == "delay_bound"
-    as_text, enlarge = (_time_text, _longer_time) if is_time else (size_text, _larger_size)
+    as_text, enlarge = (_time_text, _longer_time) if is_time else (format_size, _larger_size)
     limit_text, used_text = as_text(limit), as_text(used)
     usage = f" (it used {used_text})" if used > limit and used_text != limit_text else ""
     remedy = _how_to_set(name, enlarge(max(limit, used)), in_program)

@@ -6,7 +6,7 @@ import os
 from collections.abc import Sequence
 
 from pyboinc.config.command_line import before_double_dash
-from pyboinc.config.program_text import read_program_text
+from pyboinc.config.program_flags import scan_program_flags
 from pyboinc.config.table import SETTINGS
 from pyboinc.typed.characters import plain_characters
 
@@ -27,7 +27,7 @@ def asks_for_help(argv: Sequence[str]) -> bool:
         return True
     if len(words) != 1 or words[0] not in _HELP_WORDS:
         return False
-    return words[0] not in read_program_text().flags
+    return words[0] not in scan_program_flags().flags
 
 
 def usage(program: str) -> str:

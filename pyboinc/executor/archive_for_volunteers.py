@@ -19,9 +19,10 @@ from zipfile import ZipFile
 
 from pyboinc import codec
 from pyboinc.app.archive_size import check_size
-from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle, uncompressed_zip
-from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
+from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
+from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.executor import what_travels
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
 from pyboinc.executor.program_files import ProgramFiles
@@ -163,7 +164,7 @@ def _data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], 
         name = relative_name(str(path), program.job_directory)
         if read.startswith("$") or name in program.sources or not path.is_file():
             continue
-        reason = reason_not_to_send(name, path, RequestedBy.TEXT | RequestedBy.PATTERN)
+        reason = reason_not_to_send(name, path, RequestedBy.SOURCE | RequestedBy.PATTERN)
         if reason and read not in needs.included_files:
             refused.append(f"{name} ({reason})")
         else:

@@ -19,7 +19,8 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 from weakref import WeakMethod, ref
 
-from pyboinc.app import bundle
+from pyboinc.app.bundle import Bundle
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.executor import surroundings
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner
@@ -202,10 +203,10 @@ def _edition_text(key: bytes, number: int, reached: Reached, reads: Reads) -> st
     return "\n".join(lines) + "\n"
 
 
-def _local_archive(name: str, edition: str) -> bundle.Bundle:
+def _local_archive(name: str, edition: str) -> Bundle:
     """Return the archive for local jobs.  It holds only the edition: the copy has the code."""
-    data = bundle.uncompressed_zip({EDITION_FILE: edition.encode()})
-    return bundle.Bundle(
+    data = uncompressed_zip({EDITION_FILE: edition.encode()})
+    return Bundle(
         digest=sha256(data).hexdigest(),
         data=data,
         slave=f"{name}{PROGRAM_SLAVE_ENDING}",

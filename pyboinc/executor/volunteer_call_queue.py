@@ -18,7 +18,7 @@ from typing import Any, cast
 from pyboinc.app.archive_size import MAX_ARCHIVE_BYTES
 from pyboinc.app.bundle import Bundle
 from pyboinc.app.include_patterns import IncludedFiles
-from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
+from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.archive_for_volunteers import Needs, pack_archive, reuse_archive
 from pyboinc.executor.call_encoder import LargeValue
@@ -271,7 +271,7 @@ class VolunteerCallQueue(CallQueue):
         if self._needs.sends_named_files:
             named_files = {self._file_name(path) for call in calls for path in call.files}
             names |= named_files - reads.keys()
-        requested_by = RequestedBy.PATTERN | RequestedBy.TEXT
+        requested_by = RequestedBy.PATTERN | RequestedBy.SOURCE
         attachments = {}
         for name in names:
             path = Path(self._job_directory, name)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import Any
 
-from pyboinc.config.limit_message import size_text
+from pyboinc.config.limit_message import format_size
 
 _LINE_WIDTH = 110
 _INDENT = 16
@@ -33,7 +33,7 @@ def summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
 
 def files(contents: Mapping[str, bytes]) -> list[str]:
     """Return each file's name with its size."""
-    return [f"{name} ({size_text(len(contents[name]))})" for name in sorted(contents)]
+    return [f"{name} ({format_size(len(contents[name]))})" for name in sorted(contents)]
 
 
 def variables(values: Mapping[tuple[str, str], Any]) -> list[str]:

@@ -25,18 +25,16 @@ step leaves behind, and how the next run repairs it.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import asdict
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, PyboincError, RejectedResult
 from pyboinc.jobdir import ownership, previous
-from pyboinc.jobdir.compact import KINDS, JobSet, ProgramCalls
-from pyboinc.jobdir.kept_files import MAX_KEPT_BYTES, check_archive, write_if_changed
+from pyboinc.jobdir.compact import KINDS, CallJobMap, JobSet
+from pyboinc.jobdir.journal import Journal
 from pyboinc.jobdir.outcomes import (
     ERROR,
     OUTPUT,
@@ -47,7 +45,8 @@ from pyboinc.jobdir.outcomes import (
 )
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import FORMAT, RunRecord, check_format, parse_record
-from pyboinc.jobdir.spool_and_journal import Journal, Spool
+from pyboinc.jobdir.spool import Spool
+from pyboinc.jobdir.stored_files import MAX_STORED_BYTES, check_archive, write_if_changed
 from pyboinc.printed import printable
 
 __all__ = [
@@ -92,7 +91,7 @@ class JobDirectory(OutcomeFolders):
         return self._logs().journal
 
     @property
-    def program(self) -> ProgramCalls:
+    def program(self) -> CallJobMap:
         """The mapping between the program's calls and their jobs."""
         return self.journal.program
 
@@ -111,7 +110,7 @@ class JobDirectory(OutcomeFolders):
             journal = Journal(self.state / "journal", read_only)
             self._check_journal(journal)
             spool = Spool(self.state / "spool", read_only)
-            spool.load(journal.jobs)
+            spool.load(journal.job_count)
             self._open_logs = _Logs(spool, journal)
         return self._open_logs
 
@@ -125,10 +124,10 @@ class JobDirectory(OutcomeFolders):
         has_batch = self.record is not None and self.record.batch is not None
         has_calls = spool.exists() and spool.stat().st_size > 0
         lost_all_lines = has_batch and has_calls and not journal.phases
-        if lost_all_lines or journal.jobs < self.jobs_made:
+        if lost_all_lines or journal.job_count < self.jobs_made:
             raise DirectoryDamaged(
-                f"{self.state / 'journal'} counts {journal.jobs} calls, and more were committed; "
-                "restore it from a backup, or start a new batch with --fresh"
+                f"{self.state / 'journal'} counts {journal.job_count} jobs, but more were "
+                "committed; restore it from a backup, or start a new batch with --fresh"
             )
 
     # Opening the directory (M0 and M1).
@@ -161,7 +160,7 @@ class JobDirectory(OutcomeFolders):
             text = _read_state_file(record_path)
         except FileNotFoundError:
             journal = self.state / "journal"
-            if batch is not None or (journal.exists() and self.journal.calls):
+            if batch is not None or (journal.exists() and self.journal.call_count):
                 evidence = journal if batch is None else self.checkpoint
                 raise DirectoryDamaged(
                     f"{evidence} tells of a batch, but {record_path} is gone; restore it, or start "
@@ -216,8 +215,7 @@ class JobDirectory(OutcomeFolders):
         self.record = record
         if record.batch is not None:
             self.batches.add(record.batch)
-        text = json.dumps(asdict(record), indent=1, sort_keys=True) + "\n"
-        disk.publish(self.state / "run.json", text.encode())
+        disk.publish(self.state / "run.json", record.to_json().encode())
 
     def write_checkpoint(self) -> None:
         """Write ``pyboinc_checkpoint``, which states that every call so far has a job."""
@@ -268,7 +266,7 @@ class JobDirectory(OutcomeFolders):
 
     # Outcomes (M2 and M8 to M12).
 
-    def sort_outcomes(self) -> list[OutcomeFile]:
+    def reconcile_outcomes(self) -> list[OutcomeFile]:
         """Move the outcomes that need handling to new/, and all others to old/ (M2).
 
         An outcome can be in the wrong place after a crash, after a restore from backup, or when the
@@ -317,7 +315,7 @@ class JobDirectory(OutcomeFolders):
 
     def bundle(self, digest: str) -> bytes:
         """Return the content of the slave archive with the SHA-256 *digest*."""
-        return disk.read_bounded(self.bundle_path(digest), MAX_KEPT_BYTES)
+        return disk.read_bounded(self.bundle_path(digest), MAX_STORED_BYTES)
 
     def make(self, path: Path) -> Path:
         """Create the directory *path* if needed, and return it.  Used by third-party backends."""
@@ -338,7 +336,7 @@ class JobDirectory(OutcomeFolders):
     def imports_of(self, digest: str) -> list[str]:
         """Return the external modules that the slave archive with this *digest* imports."""
         try:
-            return disk.read_bounded(self._imports_path(digest), MAX_KEPT_BYTES).decode().split()
+            return disk.read_bounded(self._imports_path(digest), MAX_STORED_BYTES).decode().split()
         except FileNotFoundError:
             return []
 

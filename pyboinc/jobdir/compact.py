@@ -79,7 +79,7 @@ class CallRange(NamedTuple):
     length: int
 
 
-class ProgramCalls:
+class CallJobMap:
     """A two-way mapping between a program's call numbers and job numbers.
 
     Call n maps to job n until the program is changed and makes its calls again.  Then a call with
@@ -119,7 +119,7 @@ class ProgramCalls:
         jobs[call], jobs[other] = jobs[other], jobs[call]
         self._calls[jobs[call]], self._calls[jobs[other]] = call, other
 
-    def first_calls(self, count: int) -> ProgramCalls:
+    def first_calls(self, count: int) -> CallJobMap:
         """Return a copy that contains only the first *count* calls."""
         calls = deepcopy(self)
         calls.truncate(count)

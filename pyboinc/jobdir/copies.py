@@ -45,7 +45,7 @@ def original_of(directory: JobDirectory) -> Path | None:
         if os.path.samefile(original / ".pyboinc", directory.state):
             return None
     # Older versions did not record the inode; in that case assume a move.
-    was_moved = record.place in ("", identity_of(directory.state))
+    was_moved = record.directory_inode in ("", identity_of(directory.state))
     return None if was_moved and not _has_same_batch(original, directory) else original
 
 

@@ -78,7 +78,7 @@ def take_lock(path: Path) -> int:
     Raises :class:`DirectoryBusy`, naming the holder's process ID, if it is already locked.
     """
     _open_standard_descriptors()
-    descriptor = lock_alone(path)
+    descriptor = try_lock_exclusive(path)
     if descriptor is None:
         pid, hostname = _read_holder(path) or _Holder()
         where = f" on {hostname}" if hostname not in ("", os.uname().nodename) else ""
@@ -117,12 +117,12 @@ def is_at(descriptor: int, path: Path | str) -> bool:
         raise
 
 
-def lock_shared(path: Path) -> int | None:
+def try_lock_shared(path: Path) -> int | None:
     """Take a shared lock on *path*; return its descriptor, or None if locked exclusively."""
     return _open_locked(path, shared=True)
 
 
-def lock_alone(path: Path) -> int | None:
+def try_lock_exclusive(path: Path) -> int | None:
     """Take an exclusive lock on *path*; return its descriptor, or None if already locked."""
     with wrap_os_errors("lock", path):
         descriptor = _open_locked(path, shared=False)

@@ -25,19 +25,19 @@ from pyboinc.errors import JobDirectoryError, RejectedResult
 OUTCOME_NAME = re.compile(r"([A-Za-z0-9-]{1,40})_(0|[1-9][0-9]{0,11})\.(out|error)")
 """Matches an outcome's file name, capturing the batch, the job number and the kind."""
 
-OUTCOME_FOLDERS = ("new", "old")
+OUTCOME_DIRECTORIES = ("new", "old")
 """The folders for unhandled and for handled outcomes."""
 
 MAX_RECORD_BYTES = 1 << 30
 """The maximum size of ``run.json``, which lists every file that the program read."""
 
-OWN_NAMES = frozenset({".pyboinc", "__pycache__", "pyboinc_checkpoint"})
+RESERVED_NAMES = frozenset({".pyboinc", "__pycache__", "pyboinc_checkpoint"})
 """The names that only PyBOINC and Python create, in any folder."""
 
 _BATCH_ID_PATTERN = re.compile(r"[A-Za-z0-9-]{1,40}")
 
 
-def is_left_by_runs(path: str) -> bool:
+def is_byproduct_of_run(path: str) -> bool:
     """Return whether *path* is named like a by-product of running PyBOINC or Python.
 
     *path* is absolute, or relative to a job directory.  ``run_3.out`` is an outcome only in new/ or
@@ -45,10 +45,10 @@ def is_left_by_runs(path: str) -> bool:
     """
     parts = path.split(os.sep)
     folder = parts[-2] if len(parts) > 1 else ""
-    is_outcome = folder in OUTCOME_FOLDERS and OUTCOME_NAME.fullmatch(parts[-1]) is not None
+    is_outcome = folder in OUTCOME_DIRECTORIES and OUTCOME_NAME.fullmatch(parts[-1]) is not None
     if is_outcome and len(parts) > 2:
         is_outcome = os.path.lexists(os.sep.join([*parts[:-2], ".pyboinc"]))
-    return is_outcome or not OWN_NAMES.isdisjoint(parts)
+    return is_outcome or not RESERVED_NAMES.isdisjoint(parts)
 
 
 def known_batches(path: Path) -> set[str]:
@@ -85,14 +85,14 @@ def make_outcome_folders(path: Path) -> None:
 
     They are listed in ``.pyboinc/made`` first, so that their ownership is known after a crash.
     """
-    missing = {name for name in OUTCOME_FOLDERS if not (path / name).is_dir()}
+    missing = {name for name in OUTCOME_DIRECTORIES if not (path / name).is_dir()}
     recorded = _recorded_folders(path)
     if recorded is None:
         _hide_from_git(path / ".pyboinc")
     if recorded is None or missing - recorded:
         names = sorted(missing.union(recorded or ()))
         disk.publish(path / ".pyboinc" / "made", "".join(f"{name}\n" for name in names).encode())
-    for name in OUTCOME_FOLDERS:
+    for name in OUTCOME_DIRECTORIES:
         disk.make_directory(path / name)
 
 
@@ -118,13 +118,13 @@ def _recorded_folders(path: Path) -> set[str] | None:
         return set(_read_text(state / "made").split())
     # Other state files without "made" mean that an older version ran here.
     if any(os.path.lexists(state / name) for name in ("run.json", "journal", "previous")):
-        return set(OUTCOME_FOLDERS)
+        return set(OUTCOME_DIRECTORIES)
     return None
 
 
 def check_outcome_folders(path: Path) -> None:
     """Raise if ``new`` or ``old`` in *path* exists but is not a writable folder."""
-    for name in OUTCOME_FOLDERS:
+    for name in OUTCOME_DIRECTORIES:
         folder = path / name
         if not os.path.lexists(folder):
             continue
@@ -153,7 +153,9 @@ def names_of_outcomes(folder: Path, batches: set[str]) -> list[str]:
 
 def batch_numbers_in_names(path: Path) -> set[int]:
     """Return the batch numbers that appear in file names here, which a new batch must avoid."""
-    names = chain.from_iterable(disk.listing_if_any(path / folder) for folder in OUTCOME_FOLDERS)
+    names = chain.from_iterable(
+        disk.listing_if_any(path / folder) for folder in OUTCOME_DIRECTORIES
+    )
     matches = filter(None, map(OUTCOME_NAME.fullmatch, names))
     return {int(match[1]) for match in matches if match[1].isdecimal()}
 

@@ -1,12 +1,17 @@
-"""The run record, ``.pyboinc/run.json``: the settings and state of a batch, and its format."""
+"""Defines the run record, ``.pyboinc/run.json``: what the next run must know to resume a batch.
+
+A *batch* is all jobs of one job directory.  The *master* is the user's program that submits them,
+and a *slave* is a program that computes one.  A slave is sent to hosts as a zip *archive*, whose
+SHA-256 digest identifies its version.  Each ``pyboinc_master`` in the program is a *phase*.  When a
+changed program submits its jobs again, it starts a new *edition*; editions count from 0.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged
 from pyboinc.jobdir.compact import jobs_in
@@ -15,80 +20,99 @@ FORMAT = 2
 """The format version of a job directory's files; newer ones are refused."""
 
 READABLE_FORMATS = (1, FORMAT)
-"""The formats whose batches can be resumed; format 1 lacks ``origins`` and ``replaced``."""
+_MAX_FORMAT_DIGITS = 9  # int() raises for the thousands of digits that a damaged file may have
 
 EXECUTOR_ORIGIN = "executor"
-"""The key in ``origins`` for calls that an executor made individually."""
+"""The key in an :data:`Origin` for the calls that a ``pyboinc.Executor`` made."""
+
+Digest: TypeAlias = str
+
+JobRanges: TypeAlias = list[list[int]]
+"""Jobs as ``[first, count]`` pairs: ``[[0, 3], [7, 1]]`` are the jobs 0, 1, 2 and 7."""
+
+Origin: TypeAlias = dict[str, Any]
+"""Digests of the code, arguments and files from which the master computed its jobs' inputs."""
+
+_JSON_KEYS = {
+    "restarts": "starts",
+    "limits_in_program": "in_program",
+    "serve_settings": "serving",
+    "directory_inode": "place",
+    "replacements": "replaced",
+    "equivalent_archives": "accepted",
+    "reruns": "again",
+    "failing_archives": "hopeless",
+}
+"""The fields whose keys in ``run.json`` differ from their names."""
 
 
 @dataclass(slots=True)
 class RunRecord:
-    """The settings that a batch started with, and the decisions made about it since.
-
-    Jobs are stored as ranges (:func:`~pyboinc.jobdir.compact.as_ranges`), and slave versions as the
-    SHA-256 of their archives.  An *edition* is the set of calls made by one version of the program.
-    """
+    """The settings that a batch started with, and the decisions made about it since."""
 
     # The identity of the batch.
-    token: str  # a random name that identifies the batch until the backend assigns an ID
+    token: str  # a random name that identifies the batch until it has an ID
     backend: str
     seed: int
     program: str  # the master's file, relative to the job directory; empty in a notebook
-    batch: str | None = None  # the ID; None until the backend assigns one
-    starts: int = 0  # the number of times that the master was restarted
+    batch: str | None = None  # the ID, once the backend has assigned one
+    restarts: int = 0
     abandoned: bool = False  # discarded by --fresh; the next master sets aside what is left
     format: int = FORMAT
 
     # Settings of the last run, for later commands that omit them.
     include: list[str] = field(default_factory=list)
     limits: dict[str, Any] = field(default_factory=dict)
-    in_program: list[str] = field(default_factory=list)  # limits set by keyword in the program
+    limits_in_program: list[str] = field(default_factory=list)  # those set by keyword arguments
     max_output: int = 0  # the largest of any run; 0 if the first release wrote this record
     project: dict[str, str] = field(default_factory=dict)  # project_dir and app
-    serving: dict[str, str] = field(default_factory=dict)  # the settings of a served project
+    serve_settings: dict[str, str] = field(default_factory=dict)  # --serve and related flags
 
-    # The path of the job directory, and the device and inode of its .pyboinc (see copies.py).
+    # Where the job directory was during the last run, to tell a copy from the original.
     directory: str = ""
-    place: str = ""
+    directory_inode: str = ""  # "DEVICE:INODE" of .pyboinc
 
-    # What the calls depend on (pyboinc.reuse.origin), by edition.  Both editions are present while
-    # one replaces another.
-    origins: dict[str, dict[str, Any]] = field(default_factory=dict)
-    variables: dict[str, str] = field(default_factory=dict)  # saved variables, by EDITION.PHASE
-    files: dict[str, str] = field(default_factory=dict)  # format 1 only: each file's SHA-256
+    # What the jobs were made from, to detect a changed program.
+    origins: dict[str, Origin] = field(default_factory=dict)  # by edition
+    variables: dict[str, Digest] = field(default_factory=dict)  # "0.2" is edition 0, phase 2
+    files: dict[str, Digest] = field(default_factory=dict)  # by file name; only in format 1
 
-    # The slaves that the program calls.
+    # The slaves.
     slaves: list[str] = field(default_factory=list)
-    modules: list[str] = field(default_factory=list)  # local modules whose classes may be sent
-    preload: list[str] = field(default_factory=list)  # modules to import ahead of a slave
+    modules: list[str] = field(default_factory=list)  # the user's, whose classes may be sent
+    preload: list[str] = field(default_factory=list)  # modules to import before a slave starts
     packages: dict[str, str] = field(default_factory=dict)  # the versions that local slaves used
-    replaced: dict[str, str] = field(default_factory=dict)  # maps an archive to its replacement
-    accepted: list[list[str]] = field(default_factory=list)  # groups of equivalent archives
+    replacements: dict[Digest, Digest] = field(default_factory=dict)  # old archive to new archive
+    equivalent_archives: list[list[Digest]] = field(default_factory=list)
+    failing_archives: list[Digest] = field(default_factory=list)  # their first jobs all failed
 
-    # Instructions about jobs for the next master.
-    withdrawn: list[list[int]] = field(default_factory=list)  # cancelled; redone if called again
-    # To redo, by kind of old outcome.
-    again: dict[str, list[list[int]]] = field(default_factory=dict)
-    hopeless: list[str] = field(default_factory=list)  # slaves whose first jobs all failed alike
+    # Jobs that the next master must create again.
+    withdrawn: JobRanges = field(default_factory=list)  # cancelled; only if the program wants them
+    reruns: dict[str, JobRanges] = field(default_factory=dict)  # by old outcome, "out" or "error"
+
+    def to_json(self) -> str:
+        """Return the content of ``run.json``."""
+        fields = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
+        return json.dumps(fields, indent=1, sort_keys=True) + "\n"
 
     def jobs_to_redo(self) -> set[int]:
         """Return the jobs that ``pyboinc rerun`` has selected since the last run."""
-        return {job for ranges in self.again.values() for job in jobs_in(ranges)}
+        return {job for ranges in self.reruns.values() for job in jobs_in(ranges)}
 
-    def archive_to_run(self, called: str) -> str:
-        """Return the archive that now runs the jobs created with the archive *called*."""
-        while called in self.replaced:
-            called = self.replaced[called]
-        return called
+    def archive_to_run(self, archive: Digest) -> Digest:
+        """Return the archive that now runs the jobs created with *archive*."""
+        while archive in self.replacements:
+            archive = self.replacements[archive]
+        return archive
 
-    def replacement_archives(self) -> dict[str, str]:
+    def replacement_archives(self) -> dict[Digest, Digest]:
         """Map each replaced archive to the one that now runs in its place."""
-        return {called: self.archive_to_run(called) for called in self.replaced}
+        return {archive: self.archive_to_run(archive) for archive in self.replacements}
 
 
 def check_format(path: Path, found_format: object) -> None:
     """Raise unless *found_format*, read from *path*, is a format that this version knows."""
-    text = str(found_format)[:9]
+    text = str(found_format)[:_MAX_FORMAT_DIGITS]
     number = int(text) if text.isascii() and text.isdigit() else 0
     if number > FORMAT:
         raise CheckpointMismatch(
@@ -107,9 +131,11 @@ def _damaged(path: Path) -> DirectoryDamaged:
 
 def parse_record(path: Path, text: bytes) -> RunRecord:
     """Parse the content of ``run.json``; raise if it is damaged or in a newer format."""
+    field_names = {key: name for name, key in _JSON_KEYS.items()}
     try:
-        fields: Mapping[str, Any] = json.loads(text)
-        check_format(path, fields["format"])
-        return RunRecord(**{**fields, "format": FORMAT})
+        stored = json.loads(text)
+        check_format(path, stored["format"])
+        stored["format"] = FORMAT
+        return RunRecord(**{field_names.get(key, key): value for key, value in stored.items()})
     except (json.JSONDecodeError, UnicodeDecodeError, KeyError, TypeError):
         raise _damaged(path) from None

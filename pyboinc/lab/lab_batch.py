@@ -91,7 +91,7 @@ class LabBatch:
             self.metadata = read_metadata(self.path)
             self._update_metadata(is_over=False)
             backend = self._open_backend(directory, self.metadata)
-            if record.replaced:
+            if record.replacements:
                 backend.use_archives(record.replacement_archives())
             self._begin(backend)
         except BaseException:
@@ -271,7 +271,7 @@ class LabBatch:
         record = self._directory.run_record
         # Setting the same archives again would make computers lose their current jobs.
         if archives != record.replacement_archives():
-            record.replaced = dict(archives)
+            record.replacements = dict(archives)
             self._directory.save(record)
             self._require_backend().use_archives(archives)
 

@@ -86,7 +86,7 @@ class Batch:
                 print(config.usage(sys.argv[0]))
             sys.exit()
         self.caller = caller
-        self.settings = config.load(path, arguments=arguments, argv=config.typed_behind_program())
+        self.settings = config.load(path, arguments=arguments, argv=config.original_arguments())
         self.directory = JobDirectory(path)
         self.calls = Calls(self.directory, self.settings.include)
         self.display = Display(self.settings)
@@ -141,7 +141,7 @@ class Batch:
         if fresh:
             _runs_with_fresh[directory.path] = run
         record = directory.run_record
-        master_faults.install(settings.fault_plan(record.seed), record.starts)
+        master_faults.install(settings.fault_plan(record.seed), record.restarts)
         self.uncalled = UncalledJobs(directory, self.backend)
         self.outcomes = OutcomeLoader(directory, self.calls, self.backend, self.display)
         self.outcomes.forget_removed_failures()
@@ -173,7 +173,7 @@ class Batch:
         directory, record = self.directory, self.directory.run_record
         self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
         self._submitted = len(directory.spool)
-        if record.batch is not None and not record.again and self._is_all_handled():
+        if record.batch is not None and not record.reruns and self._is_all_handled():
             # Keep hosts from starting on a later phase too: its slave may have changed.
             self.outcomes.jobs_are_made = False
             self.backend.all_is_handled()
@@ -183,7 +183,7 @@ class Batch:
     def _is_all_handled(self) -> bool:
         """Whether earlier runs handled every job that the program needs up to this phase."""
         journal = self.directory.journal
-        handled = JobSet(chain(journal.earlier, journal.handled.jobs))
+        handled = JobSet(chain(journal.earlier_order, journal.handled.jobs))
         return all(job in handled for job in journal.program.jobs_up_to(self.phase))
 
     def _submit_all(self) -> None:
@@ -191,7 +191,7 @@ class Batch:
         directory, record = self.directory, self.directory.run_record
         self.outcomes.jobs_are_made = True
         self._begin_batch_at_backend()
-        if not (record.again or record.withdrawn or record.replaced):
+        if not (record.reruns or record.withdrawn or record.replacements):
             self.backend.start_early()
         crash_point("make jobs")
         total = len(directory.spool)
@@ -239,7 +239,7 @@ class Batch:
             if outcome.sequence not in self.handled and phase_of(outcome.sequence) == self.phase
         ]
         # Keep the order of the previous run: floating-point sums depend on it.
-        earlier_order = self.directory.journal.earlier
+        earlier_order = self.directory.journal.earlier_order
         due.sort(key=lambda outcome: earlier_order.get(outcome.sequence, len(earlier_order)))
         return self.uncalled.redo_withdrawn(due)
 

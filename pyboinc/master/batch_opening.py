@@ -144,8 +144,8 @@ class BatchOpening:
             limits=settings.limits.asdict(),
             project={} if earlier is None else earlier.project,
             directory=str(directory.path),
-            place=copies.identity_of(directory.state),
-            starts=0 if earlier is None else earlier.starts + 1,
+            directory_inode=copies.identity_of(directory.state),
+            restarts=0 if earlier is None else earlier.restarts + 1,
         )
         self._record_settings(record)
         directory.begin(record)
@@ -175,11 +175,14 @@ class BatchOpening:
                 self.display.note(note)
         if record.directory != str(directory.path):
             self.display.note(f"this job directory was {record.directory} before; going on here")
-        record.directory, record.place = str(directory.path), copies.identity_of(directory.state)
+        record.directory, record.directory_inode = (
+            str(directory.path),
+            copies.identity_of(directory.state),
+        )
         record.program = relative_program_name(self.program, directory.path) or record.program
         if settings.seed is not None:
             record.seed = settings.seed
-        record.starts += 1
+        record.restarts += 1
         calls.keep_modules_of_inputs(record.preload)
         record.preload = calls.preload or record.preload
 
@@ -192,14 +195,14 @@ class BatchOpening:
         settings = self.settings
         record.limits = {**record.limits, **settings.given(settings.limits.asdict())}
         names = (*record.limits, "max_output")
-        record.in_program = [name for name in names if settings.origin(name) == "argument"]
+        record.limits_in_program = [name for name in names if settings.origin(name) == "argument"]
         max_output = settings.given(["max_output"]).get("max_output", 0)
         record.max_output = max(max_output, record.max_output) or settings.max_output
         project = settings.given(["project_dir", "app"])
         if "project_dir" in project:
             project["project_dir"] = os.path.abspath(project["project_dir"])
         record.project = {**record.project, **project}
-        record.serving = self._serving_flags() if settings.is_served else {}
+        record.serve_settings = self._serving_flags() if settings.is_served else {}
         if settings.include and (self.compares_slaves or settings.origin("include") != "argument"):
             record.include = list(settings.include)
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from traceback import walk_stack
 from typing import NamedTuple
 
-from pyboinc.config import split_argv, typed_behind_program
-from pyboinc.config.program_text import read_program_text
+from pyboinc.config import original_arguments, split_argv
+from pyboinc.config.program_flags import scan_program_flags
 from pyboinc.users_files import is_users_file
 
 
@@ -93,5 +93,5 @@ def arguments_if_running(program: str) -> list[str]:
 
 def program_arguments() -> list[str]:
     """Return the program's arguments without the flags that only PyBOINC reads."""
-    typed = typed_behind_program()
-    return split_argv(typed, not_ours=read_program_text().flags).others if typed else []
+    typed = original_arguments()
+    return split_argv(typed, not_ours=scan_program_flags().flags).others if typed else []

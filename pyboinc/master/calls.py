@@ -17,13 +17,13 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle, pack
-from pyboinc.app.output_rules import load_app_rules
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.output_rules import load_user_rules
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.config.limits import read_limits
 from pyboinc.errors import RejectedResult, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, JobDirectory
-from pyboinc.jobdir.compact import ProgramCalls
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.compact import CallJobMap
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.reuse.known_jobs import KnownJobs
 from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.slave_versions import Versions
@@ -58,7 +58,7 @@ class Calls:
         self._function_bundles: dict[str, Bundle] = {}
         self._notes: list[str] = []
         self._modules_of_inputs: dict[str, None] = {}
-        self.classes = Classes(directory.path)
+        self.classes = UserClasses(directory.path)
         self.position = 0
         self.phase = 1
         self._show_count: Callable[[int], object] | None = None
@@ -159,7 +159,7 @@ class Calls:
             bundle = pack(self._directory.path, slave, self.include)
             if not self._bundles_by_slave:
                 # Report faulty validation rules before any job is created.
-                load_app_rules(self._directory.path)
+                load_user_rules(self._directory.path)
             self._directory.keep_bundle(bundle.digest, bundle.data, bundle.external)
             self._bundles_by_slave[slave] = self._bundles_by_slave[bundle.slave] = bundle
             self._notes += bundle.notes
@@ -252,7 +252,7 @@ class Calls:
         directory, journal = self._directory, self._directory.journal
         directory.spool.sync()
         if anew:
-            journal.begin_anew(directory.program)
+            journal.begin_edition(directory.program)
         journal.commit_calls(self.phase, self.position)
 
     def drop_from(self, position: int) -> None:
@@ -260,8 +260,8 @@ class Calls:
         journal = self._directory.journal
         self.position = position
         self._known_jobs = None  # release the jobs that these calls took
-        self._directory.program.truncate(max(position, journal.calls))
-        self._directory.spool.truncate(journal.jobs)
+        self._directory.program.truncate(max(position, journal.call_count))
+        self._directory.spool.truncate(journal.job_count)
 
     def input_of(self, call: int) -> Any:
         """Return the decoded input of the call numbered *call*."""
@@ -301,7 +301,7 @@ class Calls:
                 return call_number  # a lower number was already repeated
         return None
 
-    def describe_first_difference(self, before: ProgramCalls) -> str:
+    def describe_first_difference(self, before: CallJobMap) -> str:
         """Describe how the first call differs from that in *before*, if they compare equal."""
         spool, program = self._directory.spool, self._directory.program
         old, new = spool.call(before.job_of(0)), spool.call(program.job_of(0))

@@ -11,7 +11,7 @@ import atexit
 from collections.abc import Callable
 from pathlib import Path
 
-from pyboinc.app.file_contents import key_of_content
+from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.master.next_command import path_from_here
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.database_rows import Rows, committed_rows
@@ -83,7 +83,7 @@ class DoubledResults:
             name
             for name, key in rewritten.items()
             if not LOG_FILE_NAME.search(path_from_here(Path(name)))
-            and key_of_content(name) not in (key, None)
+            and file_fingerprint(name) not in (key, None)
         ]
         self._warn_of(
             changed,

@@ -14,7 +14,7 @@ from typing import Any
 from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.config import Settings
 from pyboinc.jobdir import OUTPUT, JobDirectory
-from pyboinc.jobdir.compact import ProgramCalls
+from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.master.changes_since_run import (
     MAX_CHANGES_SHOWN,
     find_changes_since_format_1,
@@ -86,7 +86,7 @@ class Comparison:
             may_start_at_other_phase=self._has_other_first_function() or self._may_skip_phases(),
         )
 
-    def call_facts(self, program_facts: ProgramFacts, recorded: ProgramCalls) -> CallFacts:
+    def call_facts(self, program_facts: ProgramFacts, recorded: CallJobMap) -> CallFacts:
         """Return the facts that decide whether the new calls replace the *recorded* ones."""
         directory, calls = self.directory, self.directory.program
         jobs, recorded_jobs = calls.jobs(), recorded.jobs(0, directory.journal.phases[1])
@@ -120,7 +120,7 @@ class Comparison:
 
     def _results_may_differ(self) -> bool:
         """Whether jobs are being redone whose results may have led to later calls."""
-        if self.directory.run_record.again:
+        if self.directory.run_record.reruns:
             return True
         # The last phase began only after all earlier phases were fully handled.
         last_phase = max(self.directory.journal.phases)
@@ -146,7 +146,7 @@ class Comparison:
     def _may_skip_phases(self) -> bool:
         """Whether the program saved a file after a phase and is now looking for that file."""
         directory, handler_log = self.directory, open_handler_log(self.directory)
-        has_ended_phase = directory.is_handled(1) or bool(directory.run_record.again)
+        has_ended_phase = directory.is_handled(1) or bool(directory.run_record.reruns)
         may_have_more_phases = len(directory.journal.phases) > 1 or not handler_log.has_ended()
         return (
             self.previous is not None
@@ -167,14 +167,14 @@ class Comparison:
     def _is_of_later_phase(self) -> bool:
         return self.previous is not None and LATER_PHASE in self.previous.others
 
-    def _is_of_executor(self, calls: ProgramCalls) -> bool:
+    def _is_of_executor(self, calls: CallJobMap) -> bool:
         """Whether an ``Executor`` made *calls*, in this program or another."""
         spool = self.directory.spool
         return any(spool.call(job).slave.endswith(FUNCTION_SUFFIX) for job in calls.jobs(0, 1))
 
     def _count_earlier_jobs(self) -> int:
         """Return how many of the new calls reuse jobs from an earlier run."""
-        committed = self.directory.journal.jobs
+        committed = self.directory.journal.job_count
         return sum(job < committed for job in self.directory.program.jobs())
 
     def _other_program(self) -> str | None:

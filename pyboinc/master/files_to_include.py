@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from pyboinc.app.may_travel import RequestedBy, reason_not_to_send
+from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.backends import Failure
 from pyboinc.jobdir import JobDirectory
 
@@ -62,7 +62,7 @@ def _may_be_sent(directory: Path, name: str) -> bool:
     return (
         is_safe_relative_path(name)
         and path.is_file()
-        and not reason_not_to_send(name, path, RequestedBy.PATTERN | RequestedBy.TEXT)
+        and not reason_not_to_send(name, path, RequestedBy.PATTERN | RequestedBy.SOURCE)
     )
 
 

@@ -54,12 +54,12 @@ class FirstJobs:
         self._failures_before = len(failures)
         counts = backend.counts().as_known()
         self._retries_before = counts.retries
-        was_stopped_before = directory.run_record.hopeless == self._archives
+        was_stopped_before = directory.run_record.failing_archives == self._archives
         self._is_watching = counts.done == 0 and not was_stopped_before
         self._next_check = MIN_FAILED_JOBS  # a number of failed instances (executions of a job)
         # Ignore instances from earlier runs: they may have used a different slave or limits.
         self._instances_before: dict[str, int] = {}
-        if self._is_watching and directory.run_record.starts:
+        if self._is_watching and directory.run_record.restarts:
             names = map(self._job_name, range(min(len(directory.program), _MAX_JOBS_COMPARED)))
             self._instances_before = {name: len(backend.describe(name)) for name in names}
 
@@ -129,7 +129,7 @@ class FirstJobs:
         # reverse order, the next run would reissue the jobs while the journal still listed their
         # reports.
         self._directory.journal.forget(map(program.job_of, given_up))
-        self._directory.run_record.hopeless = self._archives
+        self._directory.run_record.failing_archives = self._archives
         withdraw_jobs(self._directory, self._backend, sorted(program.jobs()))
         for failure in failures:
             if failure.index not in given_up:

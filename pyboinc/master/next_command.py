@@ -11,9 +11,9 @@ from pathlib import Path
 
 from pyboinc.app.discovery import package_name_of
 from pyboinc.backends import Failure
-from pyboinc.config import flags_of_run, split_argv, typed_behind_program
+from pyboinc.config import flags_of_run, original_arguments, split_argv
 from pyboinc.config.limits import Limits
-from pyboinc.config.program_text import read_program_text
+from pyboinc.config.program_flags import scan_program_flags
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
@@ -88,8 +88,8 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
 
 def _typed_location_flags() -> list[str]:
     """Return the flags from the command line that determine where jobs run."""
-    words = [*flags_of_run, *typed_behind_program()]
-    typed = split_argv(words, not_ours=read_program_text().flags).flags
+    words = [*flags_of_run, *original_arguments()]
+    typed = split_argv(words, not_ours=scan_program_flags().flags).flags
     is_served = any(setting.name in SERVING_SETTINGS for setting, _ in typed)
     # A project served to BOINC clients has local workers only on request.
     names = (*_LOCATION_SETTINGS, "workers") if is_served else _LOCATION_SETTINGS
@@ -167,7 +167,7 @@ def _settings_of_batch(record: RunRecord) -> dict[str, object]:
     }
     if record.max_output not in (0, BY_NAME["max_output"].default):
         settings["max_output"] = format_value(record.max_output)
-    for name in record.in_program:
+    for name in record.limits_in_program:
         settings.pop(name, None)
     if record.include:
         settings["include"] = record.include

@@ -9,7 +9,7 @@ from zipfile import ZipFile
 
 from pyboinc.app.argument_readers import environment_variables_read, reads_arguments
 from pyboinc.app.bundle import Bundle
-from pyboinc.app.output_rules import load_app_rules
+from pyboinc.app.output_rules import load_user_rules
 from pyboinc.app.versions import system_of
 from pyboinc.backends import Backend
 from pyboinc.codec.agreement import bitwise
@@ -48,7 +48,7 @@ def notes_on_hosts(
             )
     if quorum < 2 or len(systems) < 2:
         return
-    if load_app_rules(directory.path).compare not in (None, bitwise):
+    if load_user_rules(directory.path).compare not in (None, bitwise):
         return
     requirement = f"the {quorum} outputs of a job must be the same to the last bit"
     if may_mix:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from pyboinc import codec
-from pyboinc.app.output_rules import AppRules, load_app_rules
+from pyboinc.app.output_rules import UserRules, load_user_rules
 from pyboinc.backends import Backend, Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.disk import crash_point
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
@@ -47,7 +47,7 @@ class OutcomeLoader:
         self._display = display
         self._budget = codec.Budget(bytes=directory.run_record.max_output)
         # Some backends have already called the app's `validate`.
-        self._rules = AppRules() if backend.judged else load_app_rules(directory.path)
+        self._rules = UserRules() if backend.judged else load_user_rules(directory.path)
         self.refusals: dict[int, int] = {}
         """The number of refusals per job; 0 if the job's outcome was lost instead."""
         self.jobs_are_made = True
@@ -84,7 +84,7 @@ class OutcomeLoader:
         """
         missing_class = _MISSING_CLASS_PATTERN.match(reason)
         journal, job = self._directory.journal, arrival.sequence
-        if missing_class and (job in journal.earlier or job in journal.handled.jobs):
+        if missing_class and (job in journal.earlier_order or job in journal.handled.jobs):
             module, name = missing_class.groups()
             raise CheckpointMismatch(
                 f"earlier results have objects of the class {module}.{name}, which is gone. If it "

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import JobDirectory
-from pyboinc.jobdir.compact import ProgramCalls
+from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.master.calls import Calls
 from pyboinc.master.earlier_calls import HANDLERS_CHANGED, Comparison
 from pyboinc.master.origin_of_calls import OriginOfCalls
@@ -97,7 +97,7 @@ class PhaseCalls:
 
     def _make_calls(self, phase: int, make_calls: MakeCalls) -> None:
         """Call *make_calls*, and commit all its calls atomically (M3, M4 in tests/steps.md)."""
-        committed = self.directory.journal.calls
+        committed = self.directory.journal.call_count
         self.calls.continue_at(phase, committed)
         self.variables.remember_values(make_calls)
         try:
@@ -157,7 +157,7 @@ class PhaseCalls:
             self.tell(note)
 
     @contextmanager
-    def _setting_recorded_aside(self, phase: int) -> Iterator[ProgramCalls]:
+    def _setting_recorded_aside(self, phase: int) -> Iterator[CallJobMap]:
         """Set the recorded calls aside and yield them, so that *phase* can make its calls again.
 
         On exit the recorded calls are restored, unless the new ones were committed.

@@ -46,7 +46,7 @@ def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> N
     if package := package_name_of(directory, path.name):
         main.__package__ = package
         sys.path.insert(1, str(directory.parents[package.count(".")]))
-    config.take_flags()
+    config.strip_flags_from_argv()
     needs_names = needs_public_names(source, path)
     try:
         if needs_names:

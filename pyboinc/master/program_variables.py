@@ -15,7 +15,7 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.jobdir import JobDirectory
-from pyboinc.jobdir.kept_files import read_verified, write_if_changed
+from pyboinc.jobdir.stored_files import read_verified, write_if_changed
 from pyboinc.reuse.dependencies import Dependencies, Variable, belongs_to_user
 from pyboinc.reuse.process_settings import process_settings
 from pyboinc.reuse.random_states import random_states, restore_random_states

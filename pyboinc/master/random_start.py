@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from pyboinc.config import typed_behind_program
-from pyboinc.jobdir.kept_files import write_if_changed
-from pyboinc.jobdir.previous import RANDOM_AT_START
+from pyboinc.config import original_arguments
+from pyboinc.jobdir.previous import RANDOM_AT_START_FILE
+from pyboinc.jobdir.stored_files import write_if_changed
 from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.users_files import users_file
 
@@ -31,7 +31,7 @@ def restore_first_states() -> None:
     Called when the program imports PyBOINC, and therefore before it draws any numbers.
     """
     program = Path(users_file(sys.modules["__main__"]))
-    settings = {*typed_behind_program(), *os.environ}
+    settings = {*original_arguments(), *os.environ}
     if program.name and settings.isdisjoint(_NEW_DRAW_SETTINGS):
         with suppress(KeyError):
             restore_random_states(_recorded_states(program.parent / ".pyboinc")[program.name])
@@ -44,12 +44,12 @@ def record_first_states(state_folder: Path) -> None:
     program = Path(users_file(sys.modules["__main__"])).name
     if program and _first_states:
         states = _recorded_states(state_folder) | {program: _first_states}
-        write_if_changed(state_folder / RANDOM_AT_START, json.dumps(states).encode())
+        write_if_changed(state_folder / RANDOM_AT_START_FILE, json.dumps(states).encode())
 
 
 def _recorded_states(state_folder: Path) -> dict[str, Any]:
     try:
-        states: dict[str, Any] = json.loads((state_folder / RANDOM_AT_START).read_bytes())
+        states: dict[str, Any] = json.loads((state_folder / RANDOM_AT_START_FILE).read_bytes())
     except (OSError, ValueError):
         return {}
     return states

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from pyboinc.backends import Backend, Counts
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, OutcomeFile
-from pyboinc.jobdir.compact import ProgramCalls, as_ranges, jobs_in
+from pyboinc.jobdir.compact import CallJobMap, as_ranges, jobs_in
 
 
 class UncalledJobs:
@@ -25,7 +25,7 @@ class UncalledJobs:
 
     def sort_outcomes(self) -> None:
         """Sort the outcomes into new/ and old/, and remember those of uncalled jobs."""
-        outcomes = self._directory.sort_outcomes()
+        outcomes = self._directory.reconcile_outcomes()
         self._outcomes = {outcome.sequence: outcome for outcome in outcomes}
         self._seen_calls = 0  # the number of calls that restore_called() has checked
 
@@ -131,7 +131,7 @@ def _redo_jobs(backend: Backend, jobs: Sequence[int]) -> None:
 def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
     """Reissue the jobs selected with ``pyboinc rerun`` since the last run."""
     record = directory.run_record
-    if not record.again:
+    if not record.reruns:
         return
     jobs = record.jobs_to_redo()
     if not jobs.isdisjoint(directory.journal.handled.jobs):  # `pyboinc rerun` was killed
@@ -139,12 +139,12 @@ def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
     # The project may have delivered their old outcomes again.
     directory.discard(outcome for outcome in directory.outcomes() if outcome.sequence in jobs)
     _redo_jobs(backend, sorted(jobs))
-    record.again = {}
+    record.reruns = {}
     directory.save(record)
 
 
 def counts_of_called_jobs(
-    counts: Counts, program: ProgramCalls, job_count: int, outcomes: Iterable[OutcomeFile]
+    counts: Counts, program: CallJobMap, job_count: int, outcomes: Iterable[OutcomeFile]
 ) -> Counts:
     """Return a project's *counts* without the jobs that *program* no longer requests.
 

@@ -15,7 +15,7 @@ from importlib.util import source_from_cache
 from pathlib import Path, PurePath
 from typing import Any
 
-from pyboinc.app.file_contents import load_digests, save_digests
+from pyboinc.app.file_digests import load_digests, save_digests
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.listener import LISTENER, STREAMS, Listener, Recorder, may_be_data
 from pyboinc.reuse.path_keys import PathKeys

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from pyboinc.app.file_contents import open_descriptor
+from pyboinc.app.file_digests import find_open_descriptor
 
 _FILE_SUFFIXES = ("", "-wal", "-journal")
 _MAX_BYTES = 16_000_000
@@ -64,5 +64,5 @@ def _quoted(name: str) -> str:
 def _read_keeping_locks(path: str) -> bytes:
     """Read a file through an existing descriptor if any: closing one drops its POSIX locks."""
     status = os.stat(path)
-    fd = open_descriptor(status)
+    fd = find_open_descriptor(status)
     return Path(path).read_bytes() if fd is None else os.pread(fd, status.st_size, 0)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from pyboinc.app.file_contents import key_of_content
+from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.reuse.database_rows import Rows
 
 
@@ -37,7 +37,7 @@ class EarlierContents:
                     self.note_open_for_handlers(name)
                 return
             if by_handler and name in self.read_files:
-                self.rewritten_files[name] = key_of_content(name)
+                self.rewritten_files[name] = file_fingerprint(name)
         self.begun_files.add(name)
 
     def note_open_for_handlers(self, name: str) -> None:

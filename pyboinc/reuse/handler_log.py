@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.file_contents import wait_for_new_dates
-from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS
+from pyboinc.app.file_digests import wait_for_clock_tick
+from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS_FILE
 from pyboinc.reuse.os_hooks import short_digest, variable_value
 from pyboinc.reuse.path_keys import PathKeys
 
@@ -48,7 +48,7 @@ class HandlerLog:
     """
 
     def __init__(self, job_directory: Path, edition: int) -> None:
-        self._path = job_directory / ".pyboinc" / CHANGED_BY_HANDLERS
+        self._path = job_directory / ".pyboinc" / CHANGED_BY_HANDLERS_FILE
         self._folder_status = os.stat(self._path.parent)
         self._edition = edition
         self._log: disk.AppendLog | None = None
@@ -158,7 +158,7 @@ class HandlerLog:
         name = self._path_keys.name_of(path)
         if name not in self._unchanged_databases and not self._is_changed(name):
             # Ensure that the next write gives these files a different timestamp.
-            wait_for_new_dates(path, f"{path}-wal")
+            wait_for_clock_tick(path, f"{path}-wal")
             self._unchanged_databases[name] = self._current_key(_FILES, name)
             self._append(name, [self._unchanged_databases[name]])
 

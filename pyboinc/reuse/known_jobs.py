@@ -10,10 +10,10 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.errors import RejectedResult
-from pyboinc.jobdir.compact import ProgramCalls
-from pyboinc.jobdir.spool_and_journal import Spool, SpooledCall, checksum
+from pyboinc.jobdir.compact import CallJobMap
+from pyboinc.jobdir.spool import Spool, SpooledCall, checksum
 from pyboinc.reuse.slave_versions import Versions
 from pyboinc.reuse.value_keys import key_of_value
 
@@ -31,8 +31,8 @@ class KnownJobs:
     def __init__(
         self,
         spool: Spool,
-        program: ProgramCalls,
-        classes: Classes,
+        program: CallJobMap,
+        classes: UserClasses,
         versions: Versions,
         done: Collection[int],
         renamed: Collection[str] = (),

@@ -18,7 +18,7 @@ from importlib.util import source_from_cache
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from pyboinc.jobdir.ownership import is_left_by_runs
+from pyboinc.jobdir.ownership import is_byproduct_of_run
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.users_files import is_users_file
@@ -296,7 +296,7 @@ def absolute(path: Any) -> str:
 def may_be_data(name: str) -> bool:
     """Whether calls may depend on this file as data; Python files are compared as code."""
     is_code = name.endswith((".py", ".pyc"))
-    return not is_code and not is_left_by_runs(name) and is_users_file(name)
+    return not is_code and not is_byproduct_of_run(name) and is_users_file(name)
 
 
 LISTENER = Listener()

@@ -16,8 +16,8 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pyboinc.app.code_keys import key_of_file
-from pyboinc.app.file_contents import load_digests, save_digests
+from pyboinc.app.file_digests import load_digests, save_digests
+from pyboinc.app.source_digests import source_digest
 from pyboinc.reuse.os_hooks import ALL_VARIABLES, STANDARD_INPUT, short_digest, variable_value
 from pyboinc.reuse.package_versions import describe_upgrades, imported_packages, installed_versions
 from pyboinc.reuse.path_keys import PathKeys
@@ -169,7 +169,7 @@ def find_origin(
             for name in {**earlier.variables, **PROGRAM_READS.variables}
         },
         code={
-            path_keys.name_of(str(path)): key_of_file(path.name, path.read_bytes())
+            path_keys.name_of(str(path)): source_digest(path.name, path.read_bytes())
             for path in sources
         },
         files=path_keys.keys("files", sorted(PROGRAM_READS.files), earlier.files),
@@ -186,7 +186,7 @@ def find_origin(
     for name in earlier.code:  # the program may import some of these files later
         path = Path(path_keys.path_of(name))
         if name not in origin.code and path.is_file():
-            origin.code[name] = key_of_file(path.name, path.read_bytes())
+            origin.code[name] = source_digest(path.name, path.read_bytes())
     if origin.code.get(origin.program) == earlier.code.get(origin.program):
         origin.making = earlier.making
     elif program is not None:

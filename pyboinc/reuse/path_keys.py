@@ -12,8 +12,8 @@ from hashlib import sha256
 from pathlib import Path
 from types import MappingProxyType
 
-from pyboinc.app.file_contents import key_of_content
-from pyboinc.jobdir.ownership import OUTCOME_FOLDERS, is_left_by_runs
+from pyboinc.app.file_digests import file_fingerprint
+from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, is_byproduct_of_run
 
 _NO_CHANGES: Mapping[str, bool] = MappingProxyType({})
 
@@ -35,7 +35,7 @@ class PathKeys:
         self._root = os.path.join(os.path.realpath(root), "")
         self._existed_before = existed_before
         self._key_functions: dict[str, Callable[[str], str | None]] = {
-            "files": key_of_content,
+            "files": file_fingerprint,
             "dates": _key_of_dates,
             "links": _key_of_link,
             "folders": self._key_of_folder,
@@ -82,11 +82,11 @@ class PathKeys:
             names = set(os.listdir(path))
         except OSError:
             names = set()
-        names = {name for name in names if not is_left_by_runs(os.path.join(path, name))}
+        names = {name for name in names if not is_byproduct_of_run(os.path.join(path, name))}
         names = {name for name in names if not _EDITOR_FILE_PATTERN.fullmatch(name)}
         place = os.path.join(os.path.realpath(path), "")
         if place == self._root:  # hidden files here are settings of editors and other tools
-            names = {name for name in names if name[0] != "." and name not in OUTCOME_FOLDERS}
+            names = {name for name in names if name[0] != "." and name not in OUTCOME_DIRECTORIES}
         for name, existed in self._existed_before.items():
             folder, _, base_name = self.path_of(name).rpartition(os.sep)
             if folder + os.sep != place:
@@ -107,7 +107,9 @@ class PathKeys:
             elif fnmatch(name, pattern.replace("**/", "*")):
                 names.add(name)
         names = {
-            name for name in names if name not in OUTCOME_FOLDERS and not is_left_by_runs(name)
+            name
+            for name in names
+            if name not in OUTCOME_DIRECTORIES and not is_byproduct_of_run(name)
         }
         return _key_of_names(names) if names else None
 

@@ -14,7 +14,7 @@ from functools import cached_property
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.app.file_contents import key_of_content, load_digests
+from pyboinc.app.file_digests import file_fingerprint, load_digests
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.listener import may_be_data
@@ -87,7 +87,7 @@ def _find_changes(directory: JobDirectory) -> Iterator[_Change]:
         path = path_keys.path_of(entry.name)
         if not may_be_data(path):
             continue
-        key = key_of_content(path) or _GONE
+        key = file_fingerprint(path) or _GONE
         if key not in entry.keys:
             is_gone = key == _GONE
             is_own = own_writes.has_path(path) or (is_gone and own_writes.has_content(entry.keys))
@@ -133,4 +133,4 @@ class _OwnWrites:
 
     @cached_property
     def _content_keys(self) -> set[str | None]:
-        return {key_of_content(self._path_keys.path_of(name)) for name in self._names}
+        return {file_fingerprint(self._path_keys.path_of(name)) for name in self._names}

@@ -17,9 +17,9 @@ from pathlib import Path
 from types import MappingProxyType
 from zipfile import BadZipFile, ZipFile
 
-from pyboinc.app.code_keys import key_of_file
 from pyboinc.app.data_files import may_be_named_by
 from pyboinc.app.path_expressions import optional_paths
+from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.slave.program import OUTSIDE_FOLDER, PACKAGE_FILE, SEARCH_PATH_FILE
@@ -34,7 +34,7 @@ _MEMBER_DESCRIPTIONS = {
 
 def _key_of_member(name: str, data: bytes) -> str:
     """Return the key of a file in an archive."""
-    return data.decode() if name.startswith(f"{OUTSIDE_FOLDER}/") else key_of_file(name, data)
+    return data.decode() if name.startswith(f"{OUTSIDE_FOLDER}/") else source_digest(name, data)
 
 
 def _are_equivalent(first: str | None, second: str | None) -> bool:
@@ -117,9 +117,9 @@ class Versions:
 
     def __init__(self, directory: JobDirectory) -> None:
         self._read_archive = directory.bundle
-        self._replaced = directory.run_record.replaced
+        self._replaced = directory.run_record.replacements
         self.current = directory.run_record.archive_to_run
-        self._accepted = directory.run_record.accepted
+        self._accepted = directory.run_record.equivalent_archives
         self._keys: dict[str, dict[str, str] | None] = {}
 
     def add(self, digest: str, archive: bytes) -> None:
@@ -146,7 +146,7 @@ class Versions:
         if not keys:
             return None
         for path in sorted((folder / slave).parent.glob("*.py")):
-            if path.is_file() and key_of_file(path.name, path.read_bytes()) in keys:
+            if path.is_file() and source_digest(path.name, path.read_bytes()) in keys:
                 return path.relative_to(folder).as_posix()
         return None
 

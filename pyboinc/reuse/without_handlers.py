@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ast
 
-from pyboinc.app.code_keys import key_of_tree
+from pyboinc.app.source_digests import tree_digest
 from pyboinc.app.syntax import last_name, names_used_by
 
 _NAME_LOOKUP_FUNCTIONS = frozenset({"globals", "locals", "vars", "getattr", "eval", "exec"})
@@ -39,7 +39,7 @@ def key_of_calls(source: str | bytes) -> str:
     master.keywords = [keyword for keyword in master.keywords if keyword.arg == "make_calls"]
     _drop_what_follows(program, master)
     _drop_unused(program)
-    return key_of_tree(program, keeps_docstrings="__doc__" in names)
+    return tree_digest(program, keeps_docstrings="__doc__" in names)
 
 
 def _is_inside(node: ast.AST, ancestor: ast.AST) -> bool:

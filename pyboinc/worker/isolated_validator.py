@@ -17,8 +17,8 @@ from itertools import chain
 from pathlib import Path
 from typing import NoReturn
 
-from pyboinc.app.output_rules import AppRules, Rules, load_app_rules
-from pyboinc.app.user_classes import TYPES_FILE, Classes
+from pyboinc.app.output_rules import OutputValidator, UserRules, load_user_rules
+from pyboinc.app.user_classes import TYPES_FILE, UserClasses
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say
@@ -107,7 +107,7 @@ class Validator:
     def __init__(
         self,
         job_directory: Path,
-        classes: Classes,
+        classes: UserClasses,
         max_output: int,
         is_needed: Callable[[], bool] = lambda: True,
     ) -> None:
@@ -115,16 +115,16 @@ class Validator:
         self._classes = classes
         self._max_output = max_output
         self._is_needed = is_needed
-        self._app_rules: AppRules | None = None
+        self._app_rules: UserRules | None = None
 
     def add(self, modules: Collection[str]) -> None:
         """Also accept outputs that contain classes from *modules*."""
         self._classes.add(modules)
 
-    def _load(self) -> tuple[AppRules, Rules]:
+    def _load(self) -> tuple[UserRules, OutputValidator]:
         if self._app_rules is None:
-            self._app_rules = load_app_rules(self._directory)
-        return self._app_rules, Rules(self._classes, self._max_output, self._app_rules)
+            self._app_rules = load_user_rules(self._directory)
+        return self._app_rules, OutputValidator(self._classes, self._max_output, self._app_rules)
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""

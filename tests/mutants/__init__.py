@@ -50,7 +50,8 @@ TARGETS = {
         files=(
             "pyboinc/jobdir/__init__.py",
             "pyboinc/jobdir/outcomes.py",
-            "pyboinc/jobdir/spool_and_journal.py",
+            "pyboinc/jobdir/spool.py",
+            "pyboinc/jobdir/journal.py",
             "pyboinc/disk.py",
             "pyboinc/jobdir/locks.py",
         ),

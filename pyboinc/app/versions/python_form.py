@@ -15,8 +15,8 @@ The archive is uncompressed, so that the build is reproducible on any computer.
 
 from __future__ import annotations
 
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import AppVersion, slave_half, version_xml
+from pyboinc.app.zip_writer import uncompressed_zip
 
 RESET_LIBRARY_PATH = """\
 # A BOINC client puts the project's directory, the slot and its own before the volunteer's.

@@ -22,11 +22,11 @@ import re
 import tarfile
 from collections.abc import Iterator, Mapping
 
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import AppVersion, slave_half, version_xml
 from pyboinc.app.versions.bytecode import compiled
 from pyboinc.app.versions.python_form import RESET_LIBRARY_PATH
 from pyboinc.app.versions.runtimes import PYTHON_HERE, UNUSED_MODULES
+from pyboinc.app.zip_writer import uncompressed_zip
 
 UNPACKED = "_runtime"
 """The folder in the slot that the archive is unpacked into."""

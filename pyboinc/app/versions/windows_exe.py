@@ -22,10 +22,10 @@ import re
 from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import slave_half
 from pyboinc.app.versions.bytecode import compiled
 from pyboinc.app.versions.runtimes import UNUSED_MODULES
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 
 LAUNCHER = Path(__file__).with_name("launcher.exe")

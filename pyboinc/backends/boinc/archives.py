@@ -21,7 +21,7 @@ from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, 
 from pyboinc.backends.boinc.workunit_names import archive_name
 from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult
 from pyboinc.jobdir import JobDirectory, check_archive
-from pyboinc.jobdir.kept_files import read_signed
+from pyboinc.jobdir.stored_files import read_signed
 from pyboinc.printed import shell_quote
 from pyboinc.slave import archive as slave_archive
 

@@ -24,7 +24,7 @@ from pyboinc.backends.boinc.workunit_names import workunit_name
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, RejectedResult
 from pyboinc.jobdir import OUTPUT, JobDirectory
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 
 _MAX_ROUNDS = 5
 """How many times to try creating the jobs that are still missing."""

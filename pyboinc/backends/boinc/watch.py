@@ -238,12 +238,15 @@ class BatchWatcher:
         """Return the limits of a job, and the names of those that the program has set."""
         own_limits = self._directory.spool.call(sequence).limits
         record = self._directory.run_record
-        return Limits(**record.limits).replace(**own_limits), {*own_limits, *record.in_program}
+        return Limits(**record.limits).replace(**own_limits), {
+            *own_limits,
+            *record.limits_in_program,
+        }
 
     def _needs_outcome(self, workunit: Workunit) -> bool:
         """Return whether the master still needs an outcome of this workunit."""
         # The master handles jobs from `pyboinc rerun` itself.
-        for ranges in self._directory.run_record.again.values():
+        for ranges in self._directory.run_record.reruns.values():
             if any(start <= workunit.sequence < start + count for start, count in ranges):
                 return False
         is_latest = self._batch.is_latest(workunit)

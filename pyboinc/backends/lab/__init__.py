@@ -14,8 +14,8 @@ from dataclasses import astuple
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.output_rules import load_app_rules
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.output_rules import load_user_rules
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, unpack
 from pyboinc.backends.lab.membership import joined_lab
@@ -23,7 +23,7 @@ from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, copies
-from pyboinc.jobdir.spool_and_journal import checksum
+from pyboinc.jobdir.spool import checksum
 from pyboinc.worker.isolated_validator import Validator
 
 PROTOCOL = 1
@@ -91,7 +91,7 @@ class LabBackend(Backend):
 
     def _comparison(self) -> str:
         """Return the rule by which the lab compares a job's outputs, encoded as a string."""
-        compare = load_app_rules(self._directory.path).compare
+        compare = load_user_rules(self._directory.path).compare
         if isinstance(compare, CloseTo):
             return f"{compare.relative!r} {compare.absolute!r}"
         if compare not in (None, bitwise):
@@ -104,7 +104,7 @@ class LabBackend(Backend):
         self._send_archives({call.bundle: call.slave for call in spool.calls(first, last)})
         settings = {
             "limits": record.limits,
-            "in_program": record.in_program,
+            "in_program": record.limits_in_program,
             "max_output": record.max_output,
         }
         while True:
@@ -187,7 +187,7 @@ class LabBackend(Backend):
         """Return whether two outputs agree by the program's own ``compare``."""
         if self._validator is None:
             path, record = self._directory.path, self._directory.run_record
-            self._validator = Validator(path, Classes(path), record.max_output)
+            self._validator = Validator(path, UserClasses(path), record.max_output)
         self._validator.add(self._directory.run_record.modules)
         head, data = unpack(question)
         first = head["sizes"][0]

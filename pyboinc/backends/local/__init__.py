@@ -107,7 +107,7 @@ class LocalBackend(Backend):
                 "submit": [first, last],
                 "at": self._directory.spool.start_of(first),
                 "limits": record.limits,
-                "in_program": record.in_program,
+                "in_program": record.limits_in_program,
                 "modules": record.modules,
             }
         )

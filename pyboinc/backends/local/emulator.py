@@ -17,7 +17,7 @@ import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from pyboinc.app.output_rules import Judgement, Undecided
+from pyboinc.app.output_rules import Undecided, ValidatorProtocol
 from pyboinc.backends import GIVEN_UP, failure_to_bytes
 from pyboinc.backends.causes import FirstErrors
 from pyboinc.backends.jobs import OUTPUTS_DIFFER, outputs_differ
@@ -39,7 +39,7 @@ from pyboinc.backends.local.uploads import Uploads, output_digest
 from pyboinc.config.limits import Limits
 from pyboinc.disk import crash_point
 from pyboinc.errors import CheckpointMismatch
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import (
     ErrorMask,
     Output,
@@ -71,7 +71,12 @@ class Emulator:
     """One batch of the emulated project."""
 
     def __init__(
-        self, batch: int, store: Store, uploads: Uploads, judgement: Judgement, max_output: int
+        self,
+        batch: int,
+        store: Store,
+        uploads: Uploads,
+        judgement: ValidatorProtocol,
+        max_output: int,
     ) -> None:
         self.batch = batch
         self.store = store

@@ -73,7 +73,7 @@ def explicit_settings(settings: Settings) -> dict[str, str]:
 
 def lock_for_own_server(local_folder: Path) -> int | None:
     """Take the lock that blocks shared servers; return None if one is already running."""
-    return locks.lock_shared(local_folder / _LOCK)
+    return locks.try_lock_shared(local_folder / _LOCK)
 
 
 def find_pid(local_folder: Path) -> int | None:
@@ -84,7 +84,7 @@ def find_pid(local_folder: Path) -> int | None:
 def lock_for_shared_server(local_folder: Path) -> int:
     """Return the lock of a shared server; raises :class:`DirectoryBusy` if any server runs."""
     path = local_folder / _LOCK
-    descriptor = locks.lock_alone(path)
+    descriptor = locks.try_lock_exclusive(path)
     if descriptor is not None:
         disk.remove(local_folder / _OLD_SOCKET)
         return descriptor

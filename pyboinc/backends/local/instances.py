@@ -35,7 +35,7 @@ from pyboinc.faults import FaultKind, FaultPlan, parse_faults
 from pyboinc.faults.garbage import make_garbage
 from pyboinc.faults.latency import Latency
 from pyboinc.jobdir import check_archive
-from pyboinc.jobdir.spool_and_journal import read_input
+from pyboinc.jobdir.spool import read_input
 from pyboinc.log import log
 from pyboinc.project import ClientState, Output, Report, Result, ServerState
 from pyboinc.slave import SEED_NOTES, VARIABLE_NOTES

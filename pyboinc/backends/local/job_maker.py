@@ -16,7 +16,7 @@ from pyboinc.backends.local.instances import InstanceRunner
 from pyboinc.backends.local.store import workunit_id
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
-from pyboinc.jobdir.spool_and_journal import SpooledCall, read_calls
+from pyboinc.jobdir.spool import SpooledCall, read_calls
 
 _CALLS_PER_TURN = 250
 """How many calls are processed before control returns to the server's main loop."""

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, DirectoryDamaged
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import (
     AssimilateState,
     Outcome,

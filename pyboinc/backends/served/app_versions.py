@@ -16,8 +16,8 @@ import shlex
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
-from pyboinc.app.bundle import uncompressed_zip
 from pyboinc.app.versions import Version, key_in, slave_half, versions_in
+from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError
 

@@ -24,7 +24,7 @@ from pyboinc.backends.served.scheduler_reply import FLOPS, Assignment, DownloadF
 from pyboinc.backends.served.transfers import FilePart
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
-from pyboinc.jobdir.spool_and_journal import read_input
+from pyboinc.jobdir.spool import read_input
 from pyboinc.project import Outcome, Result, ServerState
 
 OUTPUT_SUFFIX = "_r0"

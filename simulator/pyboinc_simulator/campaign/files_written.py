@@ -19,9 +19,14 @@ from hashlib import file_digest, sha256
 from io import BytesIO
 from pathlib import Path
 
-from pyboinc.jobdir.ownership import OUTCOME_FOLDERS, OWN_NAMES, known_batches, names_of_outcomes
+from pyboinc.jobdir.ownership import (
+    OUTCOME_DIRECTORIES,
+    RESERVED_NAMES,
+    known_batches,
+    names_of_outcomes,
+)
 
-MAX_KEPT_BYTES = 4 << 20
+MAX_STORED_BYTES = 4 << 20
 """Contents up to this size are kept in memory, so that a difference can be shown."""
 
 MAX_UNPACKED_BYTES = 64 << 20
@@ -75,17 +80,17 @@ def _find_files(directory: Path) -> Iterator[Path]:
     for folder, subfolders, names in os.walk(directory.parent):
         if ".pyboinc" in subfolders:  # the job directory of the program, or of a pool
             own_files.update(_outcome_files(Path(folder)))
-        subfolders[:] = [name for name in subfolders if name not in OWN_NAMES]
+        subfolders[:] = [name for name in subfolders if name not in RESERVED_NAMES]
         for name in names:
             path = Path(folder, name)
-            is_own = name in OWN_NAMES or path in own_files
+            is_own = name in RESERVED_NAMES or path in own_files
             if not is_own and not _is_sqlite_sidecar(path):
                 yield path
 
 
 def _outcome_files(job_directory: Path) -> Iterator[Path]:
     batches = known_batches(job_directory)
-    for folder_name in OUTCOME_FOLDERS:
+    for folder_name in OUTCOME_DIRECTORIES:
         folder = job_directory / folder_name
         for name in names_of_outcomes(folder, batches):
             yield folder / name
@@ -109,7 +114,7 @@ def _read_file(path: Path) -> WrittenFile:
 
 
 def _with_content(content: bytes) -> WrittenFile:
-    kept_content = content if len(content) <= MAX_KEPT_BYTES else None
+    kept_content = content if len(content) <= MAX_STORED_BYTES else None
     return WrittenFile(sha256(content).hexdigest(), len(content), kept_content)
 
 

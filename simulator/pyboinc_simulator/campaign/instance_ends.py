@@ -18,7 +18,7 @@ from pyboinc.backends.local.store import Execution, StoredJob, WorkunitDetails
 from pyboinc.config.limits import Limits
 from pyboinc.faults import ACCOMPANYING_KINDS, FaultKind, FaultPlan
 from pyboinc.faults.garbage import choose_variant
-from pyboinc.jobdir.spool_and_journal import SpooledCall
+from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import NEVER, Outcome, Result
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE

@@ -14,7 +14,7 @@ from pyboinc.app.data_files import DataFiles
 from pyboinc.app.discovery import Discovery
 from pyboinc.app.module_search import package_name_at
 from pyboinc.errors import ConfigurationError, PyboincError
-from pyboinc.jobdir.ownership import OUTCOME_FOLDERS, known_batches, names_of_outcomes
+from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, known_batches, names_of_outcomes
 from pyboinc.users_files import is_shared_folder
 from pyboinc_simulator.campaign.write_watch import LARGE_FILE_BYTES
 
@@ -188,14 +188,14 @@ def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
 
 def _find_outcomes(folder: Path) -> set[str]:
     """Return the names of job result files in *folder*, if it is ``new/`` or ``old/``."""
-    if folder.name not in OUTCOME_FOLDERS:
+    if folder.name not in OUTCOME_DIRECTORIES:
         return set()
     return set(names_of_outcomes(folder, known_batches(folder.parent)))
 
 
 def _has_only_outcomes(path: Path) -> bool:
     return (
-        path.name in OUTCOME_FOLDERS
+        path.name in OUTCOME_DIRECTORIES
         and path.is_dir()
         and _find_outcomes(path) == set(os.listdir(path))
     )

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from pyboinc import disk
 from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.app.differences import describe_difference
-from pyboinc.app.user_classes import Classes
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import failure_to_bytes
 from pyboinc.backends.local.attempts import attempts_of, failure_of
 from pyboinc.backends.local.hosts import check_quorum
@@ -30,7 +30,7 @@ from pyboinc.errors import BackendError, PyboincError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.draws import uniforms
 from pyboinc.jobdir import ownership
-from pyboinc.jobdir.spool_and_journal import SpooledCall, read_calls, read_input
+from pyboinc.jobdir.spool import SpooledCall, read_calls, read_input
 from pyboinc.worker.channel import Channel
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc_simulator.campaign.instance_ends import InstanceEnds, ProgramJob, SentInstance
@@ -90,7 +90,7 @@ class Project:
         self.jobs: list[ProgramJob] = []
         self._current_jobs: dict[tuple[int, int], ProgramJob] = {}  # by batch and sequence
         self._tallies: defaultdict[int, Tally] = defaultdict(Tally)  # by batch
-        self._classes: Classes | None = None
+        self._classes: UserClasses | None = None
         self._newer_archives: dict[str, str] = {}  # the replacement for each old code archive
         hosts = Population(volunteers.groups, faults.seed)
         self.world = World(hosts, volunteers.policies, decide_end=self._decide_end)
@@ -164,7 +164,7 @@ class Project:
         """Record the path of the master's job directory."""
         self._directory = directory = Path(path)
         if self._classes is None:
-            self._classes = Classes(directory)
+            self._classes = UserClasses(directory)
             self._instance_ends.validator = Validator(directory, self._classes, self._max_output)
 
     def _open_batch(self, token: str) -> int:

@@ -30,7 +30,7 @@ from contextlib import closing
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.app.output_rules import Rules
+from pyboinc.app.output_rules import OutputValidator
 from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.errors import BackendError, PyboincError, RejectedResult
 from pyboinc.jobdir.run_record import RunRecord, parse_record
@@ -113,7 +113,7 @@ def _check_rules(directory: Path) -> int:
         modules = ["app_types"]  # no master has run in this directory yet
     try:
         _judge_in_child(
-            lambda: Rules.load(directory, modules, MAX_OUTPUT_BYTES),
+            lambda: OutputValidator.load(directory, modules, MAX_OUTPUT_BYTES),
             lambda rules: rules.missing(everything=True),
         )
     except RulesUnavailable as error:
@@ -144,7 +144,7 @@ def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str 
     if modules is None:
         return None  # another batch has replaced it
 
-    def judge(rules: Rules) -> str:
+    def judge(rules: OutputValidator) -> str:
         """Return the reason for rejecting, or "" to accept."""
         if second:
             agree = all(map(rules.same, first, second))
@@ -155,7 +155,9 @@ def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str 
         return ""
 
     max_bytes = max(MAX_OUTPUT_BYTES, *map(len, outputs))
-    return _judge_in_child(lambda: Rules.load(directory, modules, max_bytes), judge) or None
+    return (
+        _judge_in_child(lambda: OutputValidator.load(directory, modules, max_bytes), judge) or None
+    )
 
 
 def _is_given_up(name: str) -> bool:
@@ -234,7 +236,9 @@ def _read_record(directory: Path) -> RunRecord:
     return parse_record(path, path.read_bytes())
 
 
-def _judge_in_child(load: Callable[[], Rules], judge: Callable[[Rules], str]) -> str:
+def _judge_in_child(
+    load: Callable[[], OutputValidator], judge: Callable[[OutputValidator], str]
+) -> str:
     """Return ``judge(load())``, run in a child process because the user's code may crash or hang.
 
     A crash or timeout in *judge* rejects the output; in *load* it raises :class:`RulesUnavailable`.

@@ -24,7 +24,7 @@ import re
 from enum import Flag, auto
 from pathlib import Path, PurePosixPath
 
-from pyboinc.jobdir.ownership import is_left_by_runs
+from pyboinc.jobdir.ownership import is_byproduct_of_run
 
 #: Directories of a job directory that never hold the user's modules.
 SKIPPED_FOLDERS = frozenset({".pyboinc", "new", "old", ".venv", "__pycache__"})
@@ -61,7 +61,7 @@ class RequestedBy(Flag):
 
     NAME = auto()
     PATTERN = auto()
-    TEXT = auto()
+    SOURCE = auto()
 
 
 def reason_not_to_send(
@@ -77,12 +77,12 @@ def reason_not_to_send(
     if RequestedBy.NAME not in requested_by:
         if _has_secret_name(name):
             return "it may hold a secret"
-        is_requested_twice = requested_by == RequestedBy.PATTERN | RequestedBy.TEXT
+        is_requested_twice = requested_by == RequestedBy.PATTERN | RequestedBy.SOURCE
         if is_hidden(name.removeprefix(folder)) and not is_requested_twice:
             return "it is hidden"
     if has_private_key(path):
         return PRIVATE_KEY_REASON
-    if requested_by == RequestedBy.TEXT:
+    if requested_by == RequestedBy.SOURCE:
         if _POSSIBLY_SECRET_PATTERN.fullmatch(path.name):
             return "it may be private"
         if path.stat().st_size > MAX_AUTOMATIC_BYTES:
@@ -92,7 +92,7 @@ def reason_not_to_send(
 
 def is_pyboinc_file(name: str) -> bool:
     """Return whether a file of the job directory is PyBOINC's own, or Python's cache."""
-    return is_left_by_runs(name) or name == "pyboinc.toml" or name.startswith(".venv/")
+    return is_byproduct_of_run(name) or name == "pyboinc.toml" or name.startswith(".venv/")
 
 
 def is_secret(path: Path) -> bool:

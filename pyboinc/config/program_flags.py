@@ -18,7 +18,7 @@ _MAX_MODULES_IN_FOLDER = 200
 """The maximum number of modules, and of packages, that are considered in one folder."""
 
 
-class ProgramText(NamedTuple):
+class ProgramFlags(NamedTuple):
     """The name of a program, and the flags found in its source."""
 
     name: str
@@ -32,7 +32,7 @@ class ProgramText(NamedTuple):
         return without_value in self.flags or any(known.startswith(flag) for known in self.flags)
 
 
-def read_program_text(include_unimported: bool = False) -> ProgramText:
+def scan_program_flags(include_unimported: bool = False) -> ProgramFlags:
     """Return the flags in the source of the running program and of the user's modules.
 
     By default only imported modules are scanned.  *include_unimported* adds the user's modules that
@@ -40,9 +40,9 @@ def read_program_text(include_unimported: bool = False) -> ProgramText:
     """
     main = users_file(sys.modules["__main__"])
     if not os.path.isfile(main):
-        return ProgramText("")
+        return ProgramFlags("")
     text = "\n".join(_read_sources(main, include_unimported))
-    return ProgramText(os.path.basename(main), frozenset(_QUOTED_FLAG_PATTERN.findall(text)))
+    return ProgramFlags(os.path.basename(main), frozenset(_QUOTED_FLAG_PATTERN.findall(text)))
 
 
 def _read_sources(main: str, include_unimported: bool) -> list[str]:

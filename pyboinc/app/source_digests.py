@@ -12,7 +12,7 @@ _FIELDS_WITHOUT_EFFECT = frozenset({"ctx", "kind", "type_comment", "type_ignores
 
 
 @lru_cache(maxsize=512)
-def key_of_file(name: str, data: bytes) -> str:
+def source_digest(name: str, data: bytes) -> str:
     """Return a hash of the file *name*, whose content is *data*.
 
     Python files are hashed by syntax tree, which ignores comments and, unless the source mentions
@@ -20,13 +20,13 @@ def key_of_file(name: str, data: bytes) -> str:
     """
     if name.endswith(".py"):
         try:
-            return key_of_tree(ast.parse(data), b"__doc__" in data)
+            return tree_digest(ast.parse(data), b"__doc__" in data)
         except (SyntaxError, ValueError, RecursionError, MemoryError):
             pass  # not valid in this version of Python, so fall back to the bytes
     return "bytes " + sha256(data).hexdigest()
 
 
-def key_of_tree(tree: ast.AST, keeps_docstrings: bool) -> str:
+def tree_digest(tree: ast.AST, keeps_docstrings: bool) -> str:
     """Return a hash of a syntax tree that is stable across Python versions.
 
     Empty fields are skipped, because newer versions add fields to the nodes.

@@ -34,7 +34,7 @@ _earlier_digests: dict[str, list[int | str]] = {}
 """The entries saved by an earlier run, in the format of ``_digests``."""
 
 
-def key_of_content(path: str) -> str | None:
+def file_fingerprint(path: str) -> str | None:
     """Return the SHA-256 of a file, or size and mtime of a large one; None if it can't be read."""
     try:
         if not os.path.isfile(path):
@@ -59,7 +59,7 @@ def _digest_of(path: str) -> str:
 
 
 def _compute_digest(path: str, status: os.stat_result) -> str:
-    descriptor = open_descriptor(status)
+    descriptor = find_open_descriptor(status)
     if descriptor is None:
         with open(path, "rb") as file:
             return file_digest(file, "sha256").hexdigest()
@@ -70,7 +70,7 @@ def _compute_digest(path: str, status: os.stat_result) -> str:
     return digest.hexdigest()
 
 
-def open_descriptor(status: os.stat_result) -> int | None:
+def find_open_descriptor(status: os.stat_result) -> int | None:
     """Return a readable descriptor that this process already has for the file with *status*.
 
     Opening and closing a second descriptor would release the program's POSIX locks on the file.
@@ -91,7 +91,7 @@ def are_dates_reliable(status: os.stat_result) -> bool:
     return max(status.st_mtime_ns, status.st_ctime_ns) < time.time_ns() - _RECENT_NANOSECONDS
 
 
-def wait_for_new_dates(*paths: str) -> None:
+def wait_for_clock_tick(*paths: str) -> None:
     """Wait for the next clock tick if any of *paths* was modified during the current one."""
     for path in paths:
         with suppress(OSError):

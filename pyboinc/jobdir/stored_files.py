@@ -10,7 +10,7 @@ from pathlib import Path
 from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, RejectedResult
 
-MAX_KEPT_BYTES = 128_000_000
+MAX_STORED_BYTES = 128_000_000
 """The maximum size of such a file."""
 
 
@@ -22,7 +22,7 @@ def check_archive(archive: Path, digest: str) -> None:
 def read_verified(path: Path, digest: str, description: str) -> bytes:
     """Return the content of *path*; raise :class:`DirectoryDamaged` unless it has this sha256."""
     with suppress(FileNotFoundError, RejectedResult):
-        data = disk.read_bounded(path, MAX_KEPT_BYTES)
+        data = disk.read_bounded(path, MAX_STORED_BYTES)
         if sha256(data).hexdigest() == digest:
             return data
     raise DirectoryDamaged(
@@ -50,5 +50,5 @@ def read_signed(archive: Path) -> bytes:
         earlier = archive.parents[1].glob(f"previous/*/bundles/{signed.name}")
         latest = max(earlier, key=os.path.getmtime, default=None)
         if latest is not None:
-            write_if_changed(signed, disk.read_bounded(latest, MAX_KEPT_BYTES))
-    return disk.read_bounded(signed, MAX_KEPT_BYTES)
+            write_if_changed(signed, disk.read_bounded(latest, MAX_STORED_BYTES))
+    return disk.read_bounded(signed, MAX_STORED_BYTES)
