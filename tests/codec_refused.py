@@ -164,7 +164,7 @@ class Resists:
 
 
 class Odd(enum.Enum):
-    """Some of its values can not be looked up, or can not travel."""
+    """Some of its values can not be looked up, or cannot be sent."""
 
     EVEN = 2
     TEXT = "two"

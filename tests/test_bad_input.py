@@ -758,7 +758,7 @@ CALLS = {
 
 @pytest.mark.parametrize("what", CALLS)
 def test_a_call_that_can_not_be(place: Place, what: str) -> None:
-    """Bad input: what can not travel, or is no limit, is refused with its name."""
+    """Bad input: what cannot be sent, or is no limit, is refused with its name."""
     value, code, told = CALLS[what]
     master = place / "app_master.py"
     right = master.read_text()

@@ -49,7 +49,7 @@ from pyboinc.codec import (
     explain,
 )
 from pyboinc.codec.class_checks import VALUE_TYPES, full_name
-from pyboinc.codec.shapes import Refused
+from pyboinc.codec.rebuilders import RefusingRebuilder
 
 CLASSES = Registry.from_modules([codec_types])
 VALUES = {
@@ -344,7 +344,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "random numbers": (
         Plain(np.random.PCG64(1)),
         (
-            "input.value: numpy.random.PCG64 can not travel; "
+            "input.value: numpy.random.PCG64 cannot be sent; "
             "send a seed, or numpy.random.Generator(...) of it"
         ),
     ),
@@ -357,7 +357,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "file": (
         Plain(io.StringIO),
-        "input.value: a class can not travel (_io.StringIO); send its name",
+        "input.value: a class cannot be sent (_io.StringIO); send its name",
     ),
     "stream": (
         Plain(io.StringIO("")),
@@ -369,37 +369,37 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "function": (
         Plain(codec_types.plain_values),
         (
-            "input.value: a function can not travel (plain_values); define it in a "
+            "input.value: a function cannot be sent (plain_values); define it in a "
             "module of the slave and send its name"
         ),
     ),
     "builtin": (
         Plain([math.sin]),
         (
-            "input.value[0]: a function can not travel (sin); define it in a module of "
+            "input.value[0]: a function cannot be sent (sin); define it in a module of "
             "the slave and send its name"
         ),
     ),
     "lambda": (
         Plain(lambda: 0),
         (
-            "input.value: a function can not travel (<lambda>); define it in a module "
+            "input.value: a function cannot be sent (<lambda>); define it in a module "
             "of the slave and send its name"
         ),
     ),
     "method": (
         Plain("".join),
         (
-            "input.value: a function can not travel (str.join); define it in a module "
+            "input.value: a function cannot be sent (str.join); define it in a module "
             "of the slave and send its name"
         ),
     ),
     "class": (
         Plain(Plain),
-        "input.value: a class can not travel (codec_types.Plain); send its name",
+        "input.value: a class cannot be sent (codec_types.Plain); send its name",
     ),
-    "type": ([int], "input[0]: a class can not travel (builtins.int); send its name"),
-    "module": (Plain(math), "input.value: a module can not travel (math); import it in the slave"),
+    "type": ([int], "input[0]: a class cannot be sent (builtins.int); send its name"),
+    "module": (Plain(math), "input.value: a module cannot be sent (math); import it in the slave"),
     "local class": (
         Plain(local_object()),
         (
@@ -409,7 +409,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "exception": (
         Plain(ValueError("x")),
-        "input.value: an exception can not travel (ValueError); send str(error)",
+        "input.value: an exception cannot be sent (ValueError); send str(error)",
     ),
     "pattern": (
         Plain(__import__("re").compile("x")),
@@ -426,11 +426,11 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "key": (
         Plain({Slots: 1}),
-        "input.value.key(type): a class can not travel (codec_types.Slots); send its name",
+        "input.value.key(type): a class cannot be sent (codec_types.Slots); send its name",
     ),
     "key before": (
         {Fraction(1, 2): 1, 3: Slots},
-        "input[3]: a class can not travel (codec_types.Slots); send its name",
+        "input[3]: a class cannot be sent (codec_types.Slots); send its name",
     ),
     "long key": ({tuple(range(100)): 1}, "input: a key of more than 64 parts"),
     "equal key": (
@@ -443,7 +443,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "a lambda for a default": (
         Plain(defaultdict(lambda: 1)),
-        "input.value: a function can not travel (<lambda>); send dict(value)",
+        "input.value: a function cannot be sent (<lambda>); send dict(value)",
     ),
     "array of objects": (
         Plain(np.array([None, [threading.Lock()]], object)),
@@ -451,12 +451,12 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "structured": (
         np.zeros(2, [("a", "i4"), ("b", "g")]),
-        "input['b']: numpy type 'f16' can not travel: send float64",
+        "input['b']: numpy type 'f16' cannot be sent: send float64",
     ),
-    "long double": (np.longdouble(1), "input: numpy type 'f16' can not travel: send float64"),
+    "long double": (np.longdouble(1), "input: numpy type 'f16' cannot be sent: send float64"),
     "bytes alone": (
         np.zeros(2, "V4"),
-        "input: numpy types of nothing but bytes can not travel: send bytes",
+        "input: numpy types of nothing but bytes cannot be sent: send bytes",
     ),
     "own new": (
         codec_refused.New(),
@@ -477,7 +477,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
             "(its own __reduce__, or a base's says so), which is not done here"
         ),
     ),
-    "bare reduce": (codec_refused.Bare(), "input: a bare name can not travel (thing)"),
+    "bare reduce": (codec_refused.Bare(), "input: a bare name cannot be sent (thing)"),
     "keyword new": (
         codec_refused.Keywords(k=1),
         "input: codec_refused.Keywords has its own __new__, which would have to run",
@@ -497,7 +497,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "exception class": (
         codec_refused.Mine(),
-        "input: an exception can not travel (Mine); send str(error)",
+        "input: an exception cannot be sent (Mine); send str(error)",
     ),
     "ordered subclass": (
         codec_refused.Ordered(a=1),
@@ -532,21 +532,21 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "beside a cycle": (
         [defaultdict(list, a=[circles()["list"][0], {Plain.__name__: {(1,): math}}])],
         (
-            "input[0]['a'][1]['Plain'][tuple]: a module can not travel (math); import "
+            "input[0]['a'][1]['Plain'][tuple]: a module cannot be sent (math); import "
             "it in the slave"
         ),
     ),
     "in an object in a set": (
         {linked(math)},
-        ("input{Node}.links[0]: a module can not travel (math); import it in the slave"),
+        ("input{Node}.links[0]: a module cannot be sent (math); import it in the slave"),
     ),
     "in a named tuple": (
         codec_types.Pair(1, math),
-        "input.second: a module can not travel (math); import it in the slave",
+        "input.second: a module cannot be sent (math); import it in the slave",
     ),
     "in a list of one's own": (
         codec_types.Rows([1, math]),
-        "input[1]: a module can not travel (math); import it in the slave",
+        "input[1]: a module cannot be sent (math); import it in the slave",
     ),
     "hash by hand": (
         {codec_refused.HashedByHand(1)},
@@ -598,7 +598,7 @@ KINDS = {
 
 @pytest.mark.parametrize("step", KINDS)
 def test_a_refusal_says_what_to_send_instead(step: str) -> None:
-    """Messages: each common kind of object that can not travel has its next step."""
+    """Messages: each common kind of object that cannot be sent has its next step."""
     value = KINDS[step]()
     told = rf"^output\.value\[0\]: .+[;:] .*{re.escape(step)}$"
     closing = contextlib.closing(value) if hasattr(value, "close") else contextlib.nullcontext()
@@ -624,7 +624,7 @@ def test_a_class_is_named_as_people_import_it() -> None:
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_what_can_not_travel_is_named_with_its_path(name: str) -> None:
-    """At once: encode says which attribute can not travel and why, for every such kind."""
+    """At once: encode says which attribute cannot be sent and why, for every such kind."""
     value, message = REFUSED[name]
 
     with pytest.raises(EncodeError) as caught:
@@ -649,7 +649,7 @@ def test_what_encode_refuses_the_loader_refuses_too(name: str) -> None:
 @pytest.mark.parametrize("value", [math.sin, codec_types.plain_values, Plain, int, Plain.__eq__])
 def test_code_can_not_travel_without_a_registry_either(value: Any) -> None:
     """At once: encode refuses functions and classes, whoever may load them."""
-    with pytest.raises(EncodeError, match="can not travel"):
+    with pytest.raises(EncodeError, match="cannot be sent"):
         encode(Plain(value))
 
 
@@ -701,12 +701,12 @@ def test_a_value_of_very_many_objects_is_refused_without_a_path(
 
 
 def test_a_member_travels_whatever_its_value_is() -> None:
-    """Enumerations: a member whose value can not be looked up, or can not travel, goes by name."""
+    """Enumerations: a member whose value can not be looked up, or cannot be sent, goes by name."""
     members = [*codec_refused.Odd, codec_types.Colour.UNHASHABLE]
 
     back = decode(encode([Plain(each) for each in members], "input", KNOWN), KNOWN)
     assert [each.value for each in back] == members
-    with pytest.raises(EncodeError, match=r"^input\[1\]: a module can not travel"):
+    with pytest.raises(EncodeError, match=r"^input\[1\]: a module cannot be sent"):
         encode([codec_refused.Odd.ODD, math], "input", KNOWN)
 
 
@@ -716,7 +716,7 @@ def test_an_object_of_a_generic_class_travels_without_its_types() -> None:
     assert encode([box(3), box(4)]) == encode([codec_types.Box(3), codec_types.Box(4)])
     back = decode(encode(Plain(box(box(3))), "input", CLASSES), CLASSES)
     assert vars(back.value.item) == {"item": 3}
-    with pytest.raises(EncodeError, match=r"^input\.item: a module can not travel"):
+    with pytest.raises(EncodeError, match=r"^input\.item: a module cannot be sent"):
         encode(box(math))
 
 
@@ -779,10 +779,10 @@ def test_a_registry_has_the_classes_that_a_module_defines() -> None:
     registry = Registry.from_modules([made])
 
     for cls in (made.Own, made.Own.Nested):
-        shape = registry.shape("own", cls.__qualname__)
+        shape = registry.rebuilder("own", cls.__qualname__)
         assert shape is not None and shape.cls is cls
     for name in ("Plain", "Own.borrowed", "Own.Again", "path", "text", "Own.__init__"):
-        assert registry.shape("own", name) is None
+        assert registry.rebuilder("own", name) is None
 
 
 def test_a_registry_finds_classes_by_their_earlier_names(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -792,11 +792,11 @@ def test_a_registry_finds_classes_by_their_earlier_names(monkeypatch: pytest.Mon
     earlier = module("earlier", "from own import Own, Own as Elsewhere, path")
     registry = Registry.from_modules([earlier, own])
     for names in (("own", "Alias"), ("earlier", "Own"), ("earlier", "Elsewhere")):
-        assert registry.shape(*names) is registry.shape("own", "Own") is not None
-    assert registry.shape("earlier", "Own.Nested") is registry.shape("own", "Own.Nested")
+        assert registry.rebuilder(*names) is registry.rebuilder("own", "Own") is not None
+    assert registry.rebuilder("earlier", "Own.Nested") is registry.rebuilder("own", "Own.Nested")
     for name in ("path", "Own.Missing", "Elsewhere.borrowed", "Missing.Nested"):
-        assert registry.shape("earlier", name) is None
-    assert Registry.from_modules([earlier]).shape("earlier", "Own") is None
+        assert registry.rebuilder("earlier", name) is None
+    assert Registry.from_modules([earlier]).rebuilder("earlier", "Own") is None
 
 
 GROWN = """
@@ -883,7 +883,7 @@ def test_what_a_trusted_class_leaves_to_python_is_looked_at() -> None:
     registry = Registry.from_modules([codec_trusted])
 
     assert decode(encode(codec_trusted.Typed(3), "input", registry), registry).dtype == 3
-    with pytest.raises(EncodeError, match=r"input.dtype: a class can not travel"):
+    with pytest.raises(EncodeError, match=r"input.dtype: a class cannot be sent"):
         encode(codec_trusted.Typed(codec_trusted.Closing), "input", registry)
 
 
@@ -917,8 +917,8 @@ def test_shapes_say_why_a_class_is_refused() -> None:
         "Setstate": "has its own __setstate__ (trusted_setstate allows it)",
     }
     for name, reason in reasons.items():
-        shape = KNOWN.shape("codec_refused", name)
-        assert type(shape) is Refused and shape.reason == f"codec_refused.{name} {reason}"
+        shape = KNOWN.rebuilder("codec_refused", name)
+        assert type(shape) is RefusingRebuilder and shape.reason == f"codec_refused.{name} {reason}"
 
 
 @pytest.mark.parametrize("kind", [bytearray, memoryview])

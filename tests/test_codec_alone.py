@@ -126,7 +126,8 @@ def _imports_by_name(nodes: list[ast.AST], name: ast.Constant) -> bool:
     return any(
         isinstance(call, ast.Call)
         and name in call.args
-        and ast.unparse(call.func).split(".")[-1] in ("import_module", "__import__", "loaded")
+        and ast.unparse(call.func).split(".")[-1]
+        in ("import_module", "__import__", "imported_attribute")
         for call in nodes
     )
 

@@ -81,11 +81,11 @@ def test_a_function_that_is_named_is_that_very_function(
 def test_a_function_that_is_not_named_is_refused() -> None:
     """Functions: all others are refused on both sides, and all without such a registry."""
     for value, registry in [(math.cos, NAMED), (energy, CLASSES), (energy, None)]:
-        with pytest.raises(EncodeError, match=r"^input\.value: a function can not travel"):
+        with pytest.raises(EncodeError, match=r"^input\.value: a function cannot be sent"):
             encode(Plain(value), "input", registry)
     with pytest.raises(RejectedResult, match=r"math\.cos is not a class of this job"):
         decode(pickle.dumps(math.cos), NAMED)
-    with pytest.raises(EncodeError, match=r"^input\[1\]\.value: a module can not travel"):
+    with pytest.raises(EncodeError, match=r"^input\[1\]\.value: a module cannot be sent"):
         encode([Plain(energy), Plain(math)], "input", NAMED)
 
 
@@ -105,9 +105,9 @@ def test_a_method_of_a_named_function_travels_with_its_object() -> None:
     assert not same_value(one, pickle.dumps([Model().weight, value[1]], 4), NAMED)
     assert close_to()(method, model.weight) and not close_to()(method, Model().weight)
     model.scale = math
-    with pytest.raises(EncodeError, match=r"^input\[0\]\.__self__\.scale: a module can not travel"):
+    with pytest.raises(EncodeError, match=r"^input\[0\]\.__self__\.scale: a module cannot be sent"):
         encode(value, "input", NAMED)
-    with pytest.raises(EncodeError, match=r"^input: a function can not travel \(Model\.mass\)"):
+    with pytest.raises(EncodeError, match=r"^input: a function cannot be sent \(Model\.mass\)"):
         encode(Model().mass, "input", NAMED)
     for name in ("mass", "__init__", "scale", "nothing"):
         of = codec_hostile.call(__name__, "Model", b")\x81")
@@ -185,10 +185,10 @@ def test_what_libraries_wrap_a_function_in(value: Any) -> None:
 
 
 def test_the_parts_of_a_partial_are_looked_at() -> None:
-    """Packages: what can not travel in one is named with its place, and refused when it is read."""
-    with pytest.raises(EncodeError, match=r"^input\.args\[0\]: a function can not travel"):
+    """Packages: what cannot be sent in one is named with its place, and refused when it is read."""
+    with pytest.raises(EncodeError, match=r"^input\.args\[0\]: a function cannot be sent"):
         encode(functools.partial(energy, math.cos), "input", NAMED)
-    with pytest.raises(EncodeError, match=r"^input\.keywords\['m'\]: a module can not travel"):
+    with pytest.raises(EncodeError, match=r"^input\.keywords\['m'\]: a module cannot be sent"):
         encode(functools.partial(energy, m=math), "input", NAMED)
 
     function = codec_hostile.name(__name__, "energy")

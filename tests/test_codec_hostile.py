@@ -295,7 +295,7 @@ def test_some_python_3_11s_enumerations_are_read() -> None:
 
 def test_combinations_of_flags_are_not_kept_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """Memory: `enum` keeps each combination for ever; known ones are free, new ones are few."""
-    shape = CLASSES.shape("codec_types", "IntFlags")
+    shape = CLASSES.rebuilder("codec_types", "IntFlags")
     seen = pickle.dumps([codec_types.IntFlags(n) for n in (1, 2, 3, 7, 8)] * 2_000, 4)
     new = pickled(codec_hostile.call("codec_types", "IntFlags", codec_hostile.number(7 << 20)))
 

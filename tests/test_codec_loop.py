@@ -176,14 +176,14 @@ class InParts(Registry):
         super().__init__({("codec_types", "Plain"): Plain})
         self.elsewhere: list[Any] = []
 
-    def part_name(self, item: Any) -> str | None:
+    def persistent_id(self, item: Any) -> str | None:
         """Return the place of a long list."""
         if type(item) is not list or len(item) < 10:
             return None
         self.elsewhere.append(item)
         return str(len(self.elsewhere) - 1)
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Return what stands there."""
         return self.elsewhere[int(name)]
 

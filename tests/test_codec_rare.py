@@ -25,7 +25,7 @@ def test_attributes_with_strange_names_are_refused(name: Any) -> None:
     """Objects: those that the other side would not take."""
     value = Plain()
     vars(value)[name] = vars(value).pop("value") or 1
-    CLASSES.shape("codec_types", "Plain")
+    CLASSES.rebuilder("codec_types", "Plain")
     with pytest.raises(EncodeError):
         encode(value, "output", CLASSES)
 
@@ -70,11 +70,11 @@ def test_numbers_that_share_a_hash_are_counted_from_the_edge_on(far: int, others
 def test_a_class_is_looked_at_once() -> None:
     """Quick: what is known of a class is kept, and so is what is counted of it."""
     for classes in (Registry.from_modules([codec_types]), OwnClasses()):
-        shape = classes.shape("codec_types", "Plain")
-        assert shape is not None and shape is classes.shape("codec_types", "Plain")
+        shape = classes.rebuilder("codec_types", "Plain")
+        assert shape is not None and shape is classes.rebuilder("codec_types", "Plain")
         assert classes.by_class[Plain] is shape
     for unknown in (("codec_types", "Missing"), ("missing", "Plain"), ("os", "path")):
-        assert OwnClasses().shape(*unknown) is None
+        assert OwnClasses().rebuilder(*unknown) is None
 
 
 def test_without_dataclasses_a_list_is_no_state(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,10 +16,10 @@ from codec_watch import WATCHED, watching
 from scipy import integrate, interpolate, optimize, sparse, stats
 
 from pyboinc import close_to, codec
-from pyboinc.codec import registry
-from pyboinc.codec.registry import is_result_class
-from pyboinc.codec.shapes import Refused, shape_of
-from pyboinc.slave import Classes
+from pyboinc.codec import result_classes
+from pyboinc.codec.rebuilders import RefusingRebuilder
+from pyboinc.codec.registry import is_result_class, rebuilder_for
+from pyboinc.slave import ModuleRegistry
 
 X = np.arange(1.0, 12.0)
 Y = X**2 % 7
@@ -72,13 +72,13 @@ def test_results_of_functions_travel(kind: str) -> None:
     make, look_at = RESULTS[kind]
     result = make()
 
-    for classes in (Classes([]), None):
+    for classes in (ModuleRegistry([]), None):
         data = codec.encode({"fit": [result]}, "output", classes)
-        back, again = (codec.decode(data, Classes([]))["fit"][0] for _ in range(2))
+        back, again = (codec.decode(data, ModuleRegistry([]))["fit"][0] for _ in range(2))
         assert type(back) is type(result)
         assert look_at(back) == look_at(result)
         assert close_to(relative=1e-9)(back, again)
-    assert codec.same_value(data, codec.encode({"fit": [back]}), Classes([]))
+    assert codec.same_value(data, codec.encode({"fit": [back]}), ModuleRegistry([]))
 
 
 LINREGRESS = b"".join(map(number, range(5)))
@@ -94,7 +94,7 @@ LINREGRESS = b"".join(map(number, range(5)))
 )
 def test_results_of_other_versions_are_read(module: str, called: str, fields: bytes) -> None:
     """Hosts have other versions, with the class in another module, and without a later field."""
-    value = codec.decode(pickled(new(module, called, fields)), Classes([]))
+    value = codec.decode(pickled(new(module, called, fields)), ModuleRegistry([]))
 
     assert type(value).__name__ == called
     assert repr(value).startswith(called) or value == {}
@@ -104,7 +104,9 @@ def test_a_result_that_this_version_lacks() -> None:
     """The message says whose version is at fault, and what travels between any two."""
     told = rf"SpearmanrResult is of another version of scipy than {scipy.__version__}, which is"
     with pytest.raises(codec.RejectedResult, match=told):
-        codec.decode(pickled(new("scipy.stats.stats", "SpearmanrResult", LINREGRESS)), Classes([]))
+        codec.decode(
+            pickled(new("scipy.stats.stats", "SpearmanrResult", LINREGRESS)), ModuleRegistry([])
+        )
 
 
 def all_classes() -> list[type]:
@@ -117,7 +119,7 @@ def all_classes() -> list[type]:
 
 def test_no_class_of_results_runs_anything() -> None:
     """Hostile bytes: none of these classes has code that is called when it is rebuilt."""
-    classes = Classes([])
+    classes = ModuleRegistry([])
     made = 0
     for cls in filter(is_result_class, all_classes()):
         named = cls.__module__, cls.__qualname__
@@ -163,18 +165,18 @@ def test_no_class_of_results_runs_anything() -> None:
 def test_a_sparse_matrix_with_places_outside_is_refused(wrong: dict[str, Any]) -> None:
     """Hostile bytes: scipy's compiled code would read and write wherever they lead."""
     matrix = sparse.eye(3).tocsr()[:2]
-    assert codec.decode(pickle.dumps(matrix), Classes([])).shape == (2, 3)
+    assert codec.decode(pickle.dumps(matrix), ModuleRegistry([])).shape == (2, 3)
     vars(matrix).update(wrong)
 
     with pytest.raises(codec.RejectedResult, match="a sparse matrix w"):
-        codec.decode(pickle.dumps(matrix), Classes([]))
+        codec.decode(pickle.dumps(matrix), ModuleRegistry([]))
 
 
 def test_a_sparse_matrix_shares_no_places() -> None:
     """Hostile bytes: who changes another part of the output would move them outside."""
     matrix = sparse.eye(3).tocsr()
 
-    places, back = codec.decode(pickle.dumps([matrix.indices, matrix]), Classes([]))
+    places, back = codec.decode(pickle.dumps([matrix.indices, matrix]), ModuleRegistry([]))
 
     assert (places == back.indices).all() and not np.shares_memory(places, back.indices)
 
@@ -184,7 +186,7 @@ def test_classes_that_trust_what_they_hold_are_no_results() -> None:
     spline = interpolate.BSpline([0.0, 1, 2, 3], [1.0, 2], 1)
     for value in (sparse.eye(2).tocoo(), spline, stats.norm(0, 1), interpolate.interp1d(X, Y)):
         with pytest.raises(codec.RejectedResult, match="is not a class of this job"):
-            codec.decode(pickle.dumps(value), Classes([]))
+            codec.decode(pickle.dumps(value), ModuleRegistry([]))
 
 
 def test_a_name_imports_no_module_of_its_choice(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -192,18 +194,18 @@ def test_a_name_imports_no_module_of_its_choice(monkeypatch: pytest.MonkeyPatch)
     for module in ("scipy.stats.sampling", "scipy.signal", "scipy.io.wavfile"):
         monkeypatch.delitem(sys.modules, module, raising=False)
         with pytest.raises(codec.RejectedResult, match=r"is not a class of this job|is of another"):
-            codec.decode(pickled(new(module, "SomeResult")), Classes([]))
+            codec.decode(pickled(new(module, "SomeResult")), ModuleRegistry([]))
         assert module not in sys.modules
 
 
 def test_thousands_of_names_for_a_result_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hostile bytes: its package is looked through once, and no name that is made up is kept."""
     asked = []
-    package_of = registry._result_package
+    package_of = result_classes._result_package
     monkeypatch.setattr(
-        registry, "_result_package", lambda name: asked.append(name) or package_of(name)
+        result_classes, "_result_package", lambda name: asked.append(name) or package_of(name)
     )
-    classes = Classes([])
+    classes = ModuleRegistry([])
     fields = number(1) + number(2)
     for count in range(100):
         value = codec.decode(
@@ -212,7 +214,7 @@ def test_thousands_of_names_for_a_result_cost_little(monkeypatch: pytest.MonkeyP
         assert type(value).__name__ == "KruskalResult"
         if count == 0:
             asked.clear()
-    assert (len(asked), len(classes._shapes)) == (99, 1)
+    assert (len(asked), len(classes._rebuilders)) == (99, 1)
 
 
 def test_without_scipy_its_results_are_refused_in_words(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -221,7 +223,7 @@ def test_without_scipy_its_results_are_refused_in_words(monkeypatch: pytest.Monk
     monkeypatch.setitem(sys.modules, "scipy.stats", None)
 
     with pytest.raises(codec.RejectedResult, match="and scipy is not installed here; install it"):
-        codec.decode(data, Classes([]))
+        codec.decode(data, ModuleRegistry([]))
 
 
 def test_what_a_result_holds_may_keep_it_at_home() -> None:
@@ -231,10 +233,10 @@ def test_what_a_result_holds_may_keep_it_at_home() -> None:
     with pytest.raises(
         codec.EncodeError, match=r"fit_result: .* send the numbers and arrays in it"
     ):
-        codec.encode(result, "output", Classes([]))
+        codec.encode(result, "output", ModuleRegistry([]))
     assert codec.encode(tuple(result.fit_result.params))
 
 
 def test_their_operators_are_rebuilt_by_value() -> None:
     """scipy's LinearOperator has a `__new__`, which only checks."""
-    assert type(shape_of(optimize.LbfgsInvHessProduct)) is not Refused
+    assert type(rebuilder_for(optimize.LbfgsInvHessProduct)) is not RefusingRebuilder

@@ -270,7 +270,7 @@ def test_the_budget_counts_texts_and_copies() -> None:
     assert same(text, decode(encode(text), CLASSES))
 
 
-# ---- what can not travel ---------------------------------------------------------------------
+# ---- what cannot be sent ---------------------------------------------------------------------
 
 
 class MyTable(pd.DataFrame):

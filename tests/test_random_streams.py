@@ -51,7 +51,7 @@ def numbers_of_calls(generator: Any, count: int = 1000) -> list[float]:
     for number in range(count):
         streams.begin(call(number))
         numbers.append(generator.random())
-        assert streams.drawn() == {"rng": streams.states["rng"]}
+        assert streams.used_seeds() == {"rng": streams.digests["rng"]}
     return numbers
 
 
@@ -107,7 +107,7 @@ def test_the_numbers_are_the_same_on_every_computer() -> None:
         generator = MAKE[kind](1)
         streams = Streams({"rng": generator})
         streams.begin(b"call")
-        found[kind] = streams.states["rng"], generator.random()
+        found[kind] = streams.digests["rng"], generator.random()
     assert found == {
         "random.Random": ("f26ab0c6e6d1f34a", 0.41401234300971124),
         "RandomState": ("4932d877c3462b6b", 0.06418953124739113),
@@ -135,11 +135,11 @@ def test_what_a_call_has_drawn_from_is_known() -> None:
     streams = Streams({**generators, "nobody's": np.random.default_rng()})
     for number, (kind, generator) in enumerate(generators.items()):
         streams.begin(call(number))
-        assert streams.drawn() == {}
+        assert streams.used_seeds() == {}
         generator.random()
-        assert streams.drawn() == {kind: streams.seeds[kind]}
+        assert streams.used_seeds() == {kind: streams.seeds[kind]}
     generators["PCG64"].spawn(1)
-    assert "PCG64" in streams.drawn()
+    assert "PCG64" in streams.used_seeds()
 
 
 def test_calls_draw_elsewhere_what_they_draw_at_home() -> None:
@@ -149,8 +149,8 @@ def test_calls_draw_elsewhere_what_they_draw_at_home() -> None:
     for _ in ("home", "host"):
         generator = np.random.default_rng()
         streams = Streams({"rng": generator})
-        streams.states.update(states)
-        states = streams.states
+        streams.digests.update(states)
+        states = streams.digests
         streams.begin(b"call")
         numbers.append(generator.random())
     assert numbers[0] == numbers[1]
@@ -284,7 +284,8 @@ streams = Streams({{}})
 for call in (b"1", b"2", b"1"):
     if os.fork() == 0:
         streams.begin(call)
-        print(draw(), streams.drawn() == {{name: streams.states[name]}} != {{name: ""}}, flush=True)
+        used = streams.used_seeds()
+        print(draw(), used == {{name: streams.digests[name]}} != {{name: ""}}, flush=True)
         os._exit(0)
     os.wait()
 """

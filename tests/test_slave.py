@@ -24,7 +24,7 @@ NOTHING = codec.Registry({})
 @pytest.fixture
 def slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """A slot of which this process is the slave, with the input 7; no class is the user's."""
-    monkeypatch.setattr(slave, "_instance", slave.Instance(str(tmp_path), slave.Classes([])))
+    monkeypatch.setattr(slave, "_instance", slave.Instance(str(tmp_path), slave.ModuleRegistry([])))
     (tmp_path / "in").write_bytes(codec.encode(7))
     return tmp_path
 
@@ -79,7 +79,7 @@ def test_a_limit_may_be_above_the_largest_input(slot: Path) -> None:
     """Limits: only the one on outputs counts; under a client, that of its project."""
     assert slave.current().max_output == 64_000_000
     task: Any = SimpleNamespace(critical=nullcontext(), resolve=lambda name: slot / name)
-    slave.begin(slave.Instance(str(slot), slave.Classes(()), task))
+    slave.set_current(slave.ClientInstance(str(slot), slave.ModuleRegistry(()), task))
     pyboinc.pyboinc_return_output(bytes(codec.DEFAULT.bytes))
     assert (slot / "out").stat().st_size > codec.DEFAULT.bytes
 
@@ -132,10 +132,10 @@ def test_a_checkpoint_of_classes_that_are_gone_is_none(
     module = ModuleType("vanishing")
     exec("class State:\n    pass\n", module.__dict__)
     monkeypatch.setitem(sys.modules, "vanishing", module)
-    monkeypatch.setattr(slave.current(), "classes", slave.Classes(["vanishing"]))
+    monkeypatch.setattr(slave.current(), "classes", slave.ModuleRegistry(["vanishing"]))
     pyboinc.pyboinc_save_checkpoint(module.State())
     assert type(pyboinc.pyboinc_load_checkpoint()) is module.State
-    monkeypatch.setattr(slave.current(), "classes", slave.Classes([]))
+    monkeypatch.setattr(slave.current(), "classes", slave.ModuleRegistry([]))
     assert pyboinc.pyboinc_load_checkpoint() is None
 
 
@@ -189,19 +189,19 @@ def test_only_the_jobs_own_classes_are_known(monkeypatch: pytest.MonkeyPatch) ->
         module.__dict__,
     )
     monkeypatch.setitem(sys.modules, "own_types", module)
-    classes = slave.Classes(["own_types", "own_types_not_loaded"])
-    shape = classes.shape("own_types", "Input")
+    classes = slave.ModuleRegistry(["own_types", "own_types_not_loaded"])
+    shape = classes.rebuilder("own_types", "Input")
     assert shape is not None
-    assert shape is classes.shape("own_types", "Input")
-    assert classes.shape("own_types", "Input.Inner") is not None
-    assert classes.shape("own_types", "Odd") is not None
-    assert classes.shape("own_types", "alias") is shape
+    assert shape is classes.rebuilder("own_types", "Input")
+    assert classes.rebuilder("own_types", "Input.Inner") is not None
+    assert classes.rebuilder("own_types", "Odd") is not None
+    assert classes.rebuilder("own_types", "alias") is shape
     for name in ("number", "Fraction", "Missing"):
-        assert classes.shape("own_types", name) is None
-    assert classes.shape("own_types_not_loaded", "Input") is None
-    assert classes.shape("fractions", "Fraction") is None
-    assert classes.for_object(module.Input()) is classes
-    assert classes.for_object(7) is None
+        assert classes.rebuilder("own_types", name) is None
+    assert classes.rebuilder("own_types_not_loaded", "Input") is None
+    assert classes.rebuilder("fractions", "Fraction") is None
+    assert classes.knows(type(module.Input()))
+    assert not classes.knows(type(7))
 
 
 # -- by hand

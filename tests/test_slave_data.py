@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 from computers import Computer, pack
 
-from pyboinc.slave import program as slave_program
-from pyboinc.slave.program import Program, place_data, unpack
+from pyboinc.slave import files as slave_files
+from pyboinc.slave.files import unpack
+from pyboinc.slave.program import Program, place_data
 
 
 def program_of(place: Path, files: dict[str, str], slave: str = "app_slave.py") -> Program:
@@ -71,7 +72,7 @@ def test_a_program_stays_executable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, largest_copy: int
 ) -> None:
     """Copies may be written to and links not; both are executable if the file is."""
-    monkeypatch.setattr(slave_program, "_MAX_COPY_BYTES", largest_copy)
+    monkeypatch.setattr(slave_files, "_MAX_COPY_BYTES", largest_copy)
     program = program_of(tmp_path, {"solve": "#!/bin/sh\n"})
     (tmp_path / "a" / "solve").chmod(0o555)
 

@@ -45,7 +45,7 @@ def run(slot: Path, text: str, helper: str = "", prepared: bool = True) -> int:
     if prepared:
         program.prepare()
     program.install()
-    slave.begin(slave.Instance(str(slot), program.classes))
+    slave.set_current(slave.Instance(str(slot), program.classes))
     try:
         return slave_runner.run(program)
     finally:
@@ -106,7 +106,7 @@ def test_a_client_is_told_last(slot: Path) -> None:
         program = Program(str(directory), "app_slave.py")
         program.install()
         task = boinc_api.Task(str(slot))
-        slave.begin(slave.Instance(str(slot), program.classes, task))
+        slave.set_current(slave.ClientInstance(str(slot), program.classes, task))
         return slave_runner.run(program)
 
     assert install("import os\nassert not os.path.exists('../boinc_finish_called')\n" + RETURN) == 0

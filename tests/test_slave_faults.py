@@ -195,7 +195,7 @@ def test_every_slave_is_struck(
             received()
         return status
 
-    monkeypatch.setattr(slave, "_instance", slave.Instance("/slot", slave.Classes([])))
+    monkeypatch.setattr(slave, "_instance", slave.Instance("/slot", slave.ModuleRegistry([])))
     for name in ("crash", "hang", "error"):
         monkeypatch.setattr(slave_faults, name, strike)
     if reads or (status == 0 and fault != "error"):
@@ -212,7 +212,7 @@ def test_some_faults_strike_before_all_else(monkeypatch: pytest.MonkeyPatch) -> 
     def crash(salt: int) -> None:
         raise Struck
 
-    monkeypatch.setattr(slave, "_instance", slave.Instance("/slot", slave.Classes([])))
+    monkeypatch.setattr(slave, "_instance", slave.Instance("/slot", slave.ModuleRegistry([])))
     monkeypatch.setattr(slave_faults, "crash", crash)
     with pytest.raises(Struck):
         slave_faults.run(lambda: 3, "crash", 2)

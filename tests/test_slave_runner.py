@@ -17,7 +17,8 @@ from computers import HEAD, Computer, pack
 from pyboinc import codec, disk
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
-from pyboinc.slave.program import Program, unpack
+from pyboinc.slave.files import unpack
+from pyboinc.slave.program import Program
 
 
 @pytest.fixture(scope="module", params=["fork", "spawn"])

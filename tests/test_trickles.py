@@ -128,12 +128,12 @@ def test_a_client_is_given_what_xml_can_hold(tmp_path: Path) -> None:
     client = Client(tmp_path)
     try:
         task = Task(str(client.slot))
-        instance = slave.Instance(str(client.slot), slave.Classes([]), task)
+        instance = slave.ClientInstance(str(client.slot), slave.ModuleRegistry([]), task)
         instance.send_trickle_up("</msg_from_host> & \udcff")
         written = (client.slot / "trickle_up.xml").read_text()
         assert written == "<variety>pyboinc</variety>\n&lt;/msg_from_host&gt; &amp; ?"
         assert client.hears("trickle_up") == "<have_new_trickle_up/>\n"
-        with pytest.raises(SlaveError, match="8193 bytes; 8192 are the most"):
+        with pytest.raises(SlaveError, match="8193 bytes; the limit is 8192"):
             instance.send_trickle_up("x" * 8193)
     finally:
         client.close()

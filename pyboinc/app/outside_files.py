@@ -18,7 +18,7 @@ from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.app.program_files import ProgramFiles
 from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import ConfigurationError
-from pyboinc.slave.program import OUTSIDE_FOLDER
+from pyboinc.slave.files import OUTSIDE_DIRECTORY
 from pyboinc.users_files import is_users_file
 
 _MAX_NOTES = 3
@@ -110,7 +110,7 @@ def digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
     members = {}
     for name, path in files.items():
         if digest := _digest_text(path):
-            members[f"{OUTSIDE_FOLDER}/{name.lstrip('/')}"] = digest.encode()
+            members[f"{OUTSIDE_DIRECTORY}/{name.lstrip('/')}"] = digest.encode()
     return members
 
 

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 from pyboinc import codec
 from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.codec.load_context import LoadContext
+from pyboinc.codec.rebuilders import Rebuilder
 from pyboinc.codec.registry import Registry
-from pyboinc.codec.shapes import Shape
 from pyboinc.errors import RejectedResult
 from pyboinc.printed import excerpt_line, printable
 from pyboinc.slave.calls.call_runner import calls_and_attachments
@@ -50,7 +50,7 @@ _NAMELESS_FUNCTION = "_function"
 """Rebuilds an anonymous function; its third argument is the name of the function's code."""
 
 
-class _NamedObject(Shape):
+class _NamedObject(Rebuilder):
     """A placeholder for a class or function, or for an instance of a class if *args* is given."""
 
     def __init__(self, name: str, args: tuple[Any, ...] | None = None) -> None:
@@ -117,11 +117,11 @@ class _NamedObject(Shape):
 class _RegistryOfNames(Registry):
     """A registry that resolves every class and function to a placeholder."""
 
-    def find_shape(self, module: str, name: str) -> Shape:
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder:
         """Return a placeholder for the class or function *name*."""
         return _NamedObject(name)
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Return a placeholder for a large value that is stored separately, or a decoded path."""
         if name.startswith("/"):  # local jobs store large arrays as files
             return _NamedObject("<array>")
@@ -129,7 +129,7 @@ class _RegistryOfNames(Registry):
             return name.partition(" ")[2]
         return _NamedObject(f"<{name[:-_KEY_CHARACTERS].rpartition('-')[2]}>")
 
-    def method(self, instance: Any, name: str) -> Any:
+    def bound_method(self, instance: Any, name: str) -> Any:
         """Return a placeholder for a bound method."""
         return _NamedObject(f"{instance!r}.{name}")
 

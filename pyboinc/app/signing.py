@@ -23,7 +23,7 @@ from pyboinc.app.send_policy import has_control_characters
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.printed import printable_line
 from pyboinc.slave.archive import MIN_KEY_BITS, modulus_of, public_key_text, seal, signed_part
-from pyboinc.slave.program import PARTS_FOLDER
+from pyboinc.slave.files import EXECUTOR_DIRECTORY
 from pyboinc.typed.files import decode_text
 
 if TYPE_CHECKING:
@@ -211,7 +211,9 @@ def program_in(zipped: bytes, slave: str = "") -> str:
         )
     if slave or DEFAULT_SLAVE in names:
         return slave or DEFAULT_SLAVE
-    sources = [name for name in names if name.endswith(".py") and not name.startswith(PARTS_FOLDER)]
+    sources = [
+        name for name in names if name.endswith(".py") and not name.startswith(EXECUTOR_DIRECTORY)
+    ]
     with ZipFile(BytesIO(zipped)) as archive:
         programs = [
             name

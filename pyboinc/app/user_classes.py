@@ -16,8 +16,8 @@ from pyboinc.app.partial_import import (
     possible_classes,
 )
 from pyboinc.codec.load_context import NotInstalled
-from pyboinc.codec.registry import shape_of_result
-from pyboinc.codec.shapes import Shape
+from pyboinc.codec.rebuilders import Rebuilder
+from pyboinc.codec.result_classes import result_rebuilder
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.slave.calls import portable_paths
 
@@ -214,15 +214,15 @@ class _Registry(codec.Registry):
         """Add *classes* that are defined outside the slave's modules."""
         self._classes.update(classes)
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Resolve a reference in a result; an encoded path is relative to the job directory."""
         if portable_paths.is_encoded_path(name):
             return portable_paths.decode_path(name, self.folder)
-        return super().part(name)
+        return super().persistent_load(name)
 
-    def find_shape(self, module: str, name: str) -> Shape | None:
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Return how to rebuild a class; if it is unknown, remember that and return None."""
-        shape = super().find_shape(module, name) or shape_of_result(module, name)
-        if shape is None:
+        rebuilder = super().find_rebuilder(module, name) or result_rebuilder(module, name)
+        if rebuilder is None:
             self.unknown_classes.add((module, name))
-        return shape
+        return rebuilder

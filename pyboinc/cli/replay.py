@@ -121,7 +121,7 @@ def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bo
     if pdb:  # the debugger may need the terminal's environment variables
         environment = dict(os.environ)
     else:
-        folders = {"HOME": str(slot / slave.FILES_FOLDER), "TMPDIR": str(slot)}
+        folders = {"HOME": str(slot / slave.FILES_DIRECTORY), "TMPDIR": str(slot)}
         environment = {**processes.slave_environment(), **folders}
     with subprocess.Popen(command, cwd=slot, env=environment) as process:
         try:

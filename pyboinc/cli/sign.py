@@ -25,7 +25,7 @@ from pyboinc.master.changes_since_run import find_relevant_slave_changes
 from pyboinc.printed import printable, printable_line
 from pyboinc.reuse.slave_versions import Versions
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, key_id, open_archive
-from pyboinc.slave.calls.script import LIBRARY_FOLDER, SUMMARY_FILE
+from pyboinc.slave.calls import LIBRARY_DIRECTORY, SUMMARY_FILE
 
 
 @dataclass(frozen=True)
@@ -58,7 +58,7 @@ class SignableArchive:
         starts with a summary of what is shipped with its function.
         """
         library_files = {
-            f"{LIBRARY_FOLDER}/{name}": data for name, data in slave_half.files().items()
+            f"{LIBRARY_DIRECTORY}/{name}": data for name, data in slave_half.files().items()
         }
         with ZipFile(BytesIO(self.data)) as members:
             if SUMMARY_FILE in members.namelist():

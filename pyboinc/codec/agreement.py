@@ -166,21 +166,21 @@ def _is_array(item: Any) -> bool:
 
 
 def _node_of(item: Any) -> Node:
-    """Return the `Node` of *item*, deriving the `Shape` from its class for lack of a registry."""
+    """Return the `Node` of *item*, deriving the `Rebuilder` from its class."""
     from pyboinc.codec import OWN
     from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
     from pyboinc.codec.equality import comparison_key_of, node_of
     from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
-    from pyboinc.codec.registry import is_result_class
-    from pyboinc.codec.shapes import Refused, shape_of
+    from pyboinc.codec.rebuilders import RefusingRebuilder
+    from pyboinc.codec.registry import is_result_class, rebuilder_for
 
     cls: Any = type(item)
     is_of_library = cls.__module__.partition(".")[0] in ("numpy", "pandas", "pyboinc")
     if cls in (METHOD, *COLLECTIONS, *MAPPINGS) or (is_of_library and not is_result_class(cls)):
         return node_of(item, None)
-    shape = OWN.by_class.get(cls) or OWN.shape(cls.__module__, cls.__qualname__)
-    if type(shape) is Refused and cls not in VALUE_TYPES:
-        shape = shape_of(cls)  # a class of an installed package, which the registry knows
-    if shape is None or type(shape) is Refused:
+    rebuilder = OWN.by_class.get(cls) or OWN.rebuilder(cls.__module__, cls.__qualname__)
+    if type(rebuilder) is RefusingRebuilder and cls not in VALUE_TYPES:
+        rebuilder = rebuilder_for(cls)  # a class of an installed package, which the registry knows
+    if rebuilder is None or type(rebuilder) is RefusingRebuilder:
         return (cls, comparison_key_of(item)), [], []
-    return node_of(item, shape)
+    return node_of(item, rebuilder)

@@ -120,14 +120,14 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
         _check_field_count([base], context)
         return np.dtype((base, shape))
     if subarray is not None or type(names) is not tuple or type(fields) is not dict:
-        raise Refusal("numpy types of nothing but bytes can not travel: send bytes")
+        raise Refusal("numpy types of nothing but bytes cannot be sent: send bytes")
     if type(size) is not int or type(flags) is not int or len(fields) < len(names):
         raise refusal
     formats, offsets, end = [], [], 0
     for name in names:
         field = fields.get(name) if type(name) is str else None
         if type(field) is tuple and len(field) == 3:
-            raise Refusal("numpy fields with titles can not travel: give each one name")
+            raise Refusal("numpy fields with titles cannot be sent: give each one name")
         if type(field) is not tuple or len(field) != 2 or type(field[1]) is not int:
             raise refusal
         field_dtype, offset = field
@@ -167,10 +167,10 @@ def _make_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
     spec, _, _ = check_types("numpy.dtype", args, str, bool, bool)
     kind, size = spec[:1], spec[1:]
     if not (size.isascii() and size.isdigit() and len(size) < 10):
-        raise Refusal(f"numpy type {safe_repr(spec)} can not travel")
+        raise Refusal(f"numpy type {safe_repr(spec)} cannot be sent")
     if int(size) not in _ITEM_SIZES.get(kind, ()) and kind not in ("S", "U", "V"):
         advice = {"f": ": send float64", "c": ": send complex128"}.get(kind, "")
-        raise Refusal(f"numpy type {safe_repr(spec)} can not travel{advice}")
+        raise Refusal(f"numpy type {safe_repr(spec)} cannot be sent{advice}")
     # The size of an object item is the pointer size, which varies between computers.
     return _PendingDtype(context, kind if kind == "O" else f"{kind}{int(size)}")
 
@@ -209,7 +209,7 @@ def _reconstruct(context: LoadContext, args: tuple[Any, ...]) -> Any:
         return _PendingArray(context, np.ndarray)
     if len(args) == 3 and args[0] is _RECARRAY_CLASS:
         return _PendingArray(context, np.recarray)
-    raise Refusal("subclasses of numpy.ndarray can not travel")
+    raise Refusal("subclasses of numpy.ndarray cannot be sent")
 
 
 def _frombuffer(context: LoadContext, args: tuple[Any, ...]) -> Any:

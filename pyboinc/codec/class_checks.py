@@ -33,7 +33,7 @@ _SAFE_HASHES: set[Any] = {object.__hash__, tuple.__hash__} | {base.__hash__ for 
 _SAFE_EQUALS: set[Any] = {object.__eq__, tuple.__eq__} | {base.__eq__ for base in SCALARS}
 
 
-def loaded(module: str, name: str) -> Any:
+def imported_attribute(module: str, name: str) -> Any:
     """Return the (possibly dotted) attribute *name* of an already imported *module*, or None."""
     value: Any = sys.modules.get(module)
     for part in name.split("."):
@@ -94,7 +94,7 @@ def find_objection(cls: type, trusted: bool = False) -> str | None:
 
 
 def is_enum(cls: type) -> bool:
-    enum = loaded("enum", "Enum")
+    enum = imported_attribute("enum", "Enum")
     return enum is not None and issubclass(cls, enum)
 
 
@@ -102,7 +102,10 @@ def _has_built_in_new(cls: type) -> bool:
     """Return whether instances are created by the ``__new__`` of a built-in class."""
     owners = (base for base in cls.__mro__ if "__new__" in base.__dict__)
     # These classes define a __new__ (Generic only in Python 3.8) that merely performs checks.
-    ignored = (loaded("typing", "Generic"), loaded("scipy.sparse.linalg", "LinearOperator"))
+    ignored = (
+        imported_attribute("typing", "Generic"),
+        imported_attribute("scipy.sparse.linalg", "LinearOperator"),
+    )
     owner = next(base for base in owners if not any(base is other for other in ignored))
     if owner in (object, tuple, list, dict, *SCALARS):
         return True
@@ -138,12 +141,14 @@ def has_builtin_hash(cls: Any) -> bool:
 def has_dataclass_state(cls: type) -> bool:
     """Return whether *cls* uses the ``__setstate__`` of `dataclasses`, which takes a field list."""
     setstate = class_attribute(cls, "__setstate__")
-    return setstate is not None and setstate is loaded("dataclasses", "_dataclass_setstate")
+    return setstate is not None and setstate is imported_attribute(
+        "dataclasses", "_dataclass_setstate"
+    )
 
 
 def dataclass_fields(cls: type) -> dict[str, Any]:
     """Return the fields of a dataclass, by name."""
-    return {field.name: field for field in loaded("dataclasses", "fields")(cls)}
+    return {field.name: field for field in imported_attribute("dataclasses", "fields")(cls)}
 
 
 def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Hashable
 
 from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
 from pyboinc.codec.load_context import describe_error
-from pyboinc.codec.shapes import METHOD_SHAPE, Enumeration, Functions, Shape
+from pyboinc.codec.rebuilders import METHOD_REBUILDER, EnumRebuilder, FunctionRebuilder, Rebuilder
 from pyboinc.errors import RejectedResult
 
 if TYPE_CHECKING:
@@ -73,13 +73,15 @@ def _contents_signature(node: Node, colours: dict[int, int]) -> tuple[Hashable, 
     )
 
 
-def node_of(item: Any, shape: Any) -> Node:
-    """Return (label, ordered parts, unordered pairs) for *item*, whose *shape* may be None."""
+def node_of(item: Any, rebuilder: Any) -> Node:
+    """Return (label, ordered parts, unordered pairs) for *item*, whose *rebuilder* may be None."""
     cls = type(item)
-    if cls is METHOD and (shape is None or id(item) not in shape.names):
-        shape = METHOD_SHAPE  # a bound method; a class method may be registered like a function
-    if shape is not None:
-        return _node_of_object(item, shape)
+    if cls is METHOD and (rebuilder is None or id(item) not in rebuilder.names):
+        rebuilder = (
+            METHOD_REBUILDER  # a bound method; a class method may be registered like a function
+        )
+    if rebuilder is not None:
+        return _node_of_object(item, rebuilder)
     package = cls.__module__.partition(".")[0]
     if package == "numpy":
         from pyboinc.codec import arrays, generators
@@ -111,17 +113,17 @@ def _node_of_container(item: Any) -> Node:
     return (cls, factory), [], list(dict.items(item))
 
 
-def _node_of_object(item: Any, shape: Shape) -> Node:
-    if type(shape) is Enumeration:
+def _node_of_object(item: Any, rebuilder: Rebuilder) -> Node:
+    if type(rebuilder) is EnumRebuilder:
         # Integer members are compared by value: a flag combination may be created more than once.
         value = item._value_
         identity = value if type(value) is int else id(item)
-        return (shape.cls, type(value), identity), [], []
-    if type(shape) is Functions:
-        return ("function", *shape.names[id(item)]), [], []
-    builtin_value = shape.builtin_value(item)
-    attributes = {"": _state_of(item)} if shape.runs_setstate else shape.attributes(item)
-    return shape.cls, [builtin_value], list(attributes.items())
+        return (rebuilder.cls, type(value), identity), [], []
+    if type(rebuilder) is FunctionRebuilder:
+        return ("function", *rebuilder.names[id(item)]), [], []
+    builtin_value = rebuilder.builtin_value(item)
+    attributes = {"": _state_of(item)} if rebuilder.runs_setstate else rebuilder.attributes(item)
+    return rebuilder.cls, [builtin_value], list(attributes.items())
 
 
 def _state_of(item: Any) -> Any:

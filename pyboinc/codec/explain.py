@@ -1,7 +1,7 @@
 """Builds the message of an `EncodeError`: which part of a value can not be sent, and why.
 
 This runs only after `encode` has failed.  It searches the value breadth first, so it reports the
-shortest path to an unsupported object.  Messages say that such an object "can not travel".
+shortest path to an unsupported object.  Messages say that such an object "cannot be sent".
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from pyboinc.codec.class_checks import full_name, has_extra_fields
 from pyboinc.codec.load_context import Budget, LoadContext, Refusal
 from pyboinc.codec.loader import load
 from pyboinc.codec.picklers import dumps, parts_of_named_tuple, parts_of_object
+from pyboinc.codec.rebuilders import FunctionRebuilder, PartialRebuilder, RefusingRebuilder
 from pyboinc.codec.registry import why_not_users_class
 from pyboinc.codec.replacement_hints import suggest_replacement
-from pyboinc.codec.shapes import Functions, Partial, Refused
 from pyboinc.codec.standard_types import CONSTRUCTORS
 from pyboinc.codec.table_parts import pandas_reducers
 from pyboinc.errors import RejectedResult
@@ -170,12 +170,12 @@ class _Inspector:
         except Exception as error:  # noqa: BLE001 - whatever the user's own class raises
             raise _error_with_hint(_describe_error(error), cls) from None
         self._check_class(cls)
-        shape = self._registry.by_class.get(cls)
-        if type(shape) is Partial:
-            yield from _attributes_by_name(shape.attributes(item))
+        rebuilder = self._registry.by_class.get(cls)
+        if type(rebuilder) is PartialRebuilder:
+            yield from _attributes_by_name(rebuilder.attributes(item))
             return
         if type(reduced) is not tuple:
-            raise _CanNotTravel(f"a bare name can not travel ({reduced})")
+            raise _CanNotTravel(f"a bare name cannot be sent ({reduced})")
         padded: tuple[Any, ...] = (*reduced, None, None, None)  # the last three are optional
         rebuild, args, state, list_items, dict_items = padded[:5]
         if rebuild is copyreg.__newobj__:  # type: ignore[attr-defined]  # typeshed leaves it out
@@ -203,25 +203,25 @@ class _Inspector:
                 yield "", section
 
     def _is_registered_function(self, item: Any) -> bool:
-        shape = self._registry.by_class.get(type(item))
-        return type(shape) is Functions and id(item) in shape.names
+        rebuilder = self._registry.by_class.get(type(item))
+        return type(rebuilder) is FunctionRebuilder and id(item) in rebuilder.names
 
     def _refuse_code(self, item: Any) -> None:
         """Reject *item* if it is a class, a function, an exception or a module."""
         if isinstance(item, type):
-            raise _CanNotTravel(f"a class can not travel ({full_name(item)}); send its name")
+            raise _CanNotTravel(f"a class cannot be sent ({full_name(item)}); send its name")
         if _is_function(item):
             name = getattr(item, "__qualname__", item.__name__)
             advice = "define it in a module of the slave and send its name"
             if self._registry.functions:  # this registry sends top-level functions by name
                 advice = "define it by def at the top of the program: a slave finds it by its name"
-            raise _CanNotTravel(f"a function can not travel ({name}); {advice}")
+            raise _CanNotTravel(f"a function cannot be sent ({name}); {advice}")
         if isinstance(item, BaseException):
             name = type(item).__name__
-            raise _CanNotTravel(f"an exception can not travel ({name}); send str(error)")
+            raise _CanNotTravel(f"an exception cannot be sent ({name}); send str(error)")
         if isinstance(item, ModuleType):
             name = item.__name__
-            raise _CanNotTravel(f"a module can not travel ({name}); import it in the slave")
+            raise _CanNotTravel(f"a module cannot be sent ({name}); import it in the slave")
 
     def _check_class(self, cls: type) -> None:
         """Reject *cls* unless the receiver knows it and can rebuild its instances."""
@@ -233,17 +233,23 @@ class _Inspector:
                 f"class {cls.__qualname__} is defined inside a function; "
                 f"move it to the top of {file}"
             )
-        shape = self._registry.shape(cls.__module__, cls.__qualname__)
-        if isinstance(shape, Refused) and shape.reason != why_not_users_class(cls):
-            raise _error_with_hint(shape.reason, cls)
-        if shape is None or isinstance(shape, Refused) or shape.cls is not cls:
+        rebuilder = self._registry.rebuilder(cls.__module__, cls.__qualname__)
+        if isinstance(rebuilder, RefusingRebuilder) and rebuilder.reason != why_not_users_class(
+            cls
+        ):
+            raise _error_with_hint(rebuilder.reason, cls)
+        if (
+            rebuilder is None
+            or isinstance(rebuilder, RefusingRebuilder)
+            or rebuilder.cls is not cls
+        ):
             unknown = f"{full_name(cls)} is not a class of this job's modules"
             raise _error_with_hint(why_not_users_class(cls) or unknown, cls)
 
     def _check_default_factory(self, factory: Any) -> None:
         name = getattr(factory, "__qualname__", "")
         if "<" in name:  # a lambda, or a function inside another one
-            raise _CanNotTravel(f"a function can not travel ({name}); send dict(value)")
+            raise _CanNotTravel(f"a function cannot be sent ({name}); send dict(value)")
         self._check_round_trip(defaultdict(factory))
 
     def _check_keys(self, keys: Any) -> None:
@@ -272,7 +278,7 @@ class _Inspector:
                 try:
                     self._round_trip(value)
                 except Exception:  # noqa: BLE001 - whatever the library's own classes raise
-                    raise _error_with_hint(f"{full_name(cls)} can not travel", cls) from None
+                    raise _error_with_hint(f"{full_name(cls)} cannot be sent", cls) from None
 
     def _check_round_trip(self, item: Any) -> None:
         """Reject *item* if a round trip of that item alone fails."""
@@ -282,7 +288,7 @@ class _Inspector:
             cls, reason = type(item), _describe_error(error)
             has_advice = suggest_replacement(cls) is not None and not _has_constructor(cls)
             if isinstance(error, RejectedResult) and has_advice:
-                reason = f"{full_name(cls)} can not travel"  # clearer than the loader's reason
+                reason = f"{full_name(cls)} cannot be sent"  # clearer than the loader's reason
             raise _error_with_hint(reason, cls) from None
 
     def _round_trip(self, value: Any) -> None:

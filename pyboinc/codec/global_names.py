@@ -1,7 +1,7 @@
 """Resolves the ``module.name`` references in a pickle for the loader.
 
-A class resolves to a *stand-in*, a `Constructor` or `Shape` that validates its arguments, never to
-the class itself.  A name may import one of `_PROVIDERS`, which build numpy and pandas values.
+A class resolves to a *stand-in*, a `Constructor` or `Rebuilder` that validates its arguments, never
+to the class.  A name may import one of `_PROVIDERS`, which build numpy and pandas values.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import sys
 
 from pyboinc.codec.class_checks import METHOD, VALUE_TYPES, ascii_text
 from pyboinc.codec.load_context import LoadContext, Refusal
-from pyboinc.codec.shapes import METHOD_SHAPE, Refused
+from pyboinc.codec.rebuilders import METHOD_REBUILDER, RefusingRebuilder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -36,17 +36,17 @@ def find_global(context: LoadContext, module: Any, name: Any) -> Any:
     function = find_function(context, module, name)
     if function is not None:
         return function
-    shape = context.registry.shape(module, name)
-    if shape is None:
+    rebuilder = context.registry.rebuilder(module, name)
+    if rebuilder is None:
         if module.partition(".")[0] == "pandas":
             raise Refusal(
                 "what pickle writes of pandas is not read here: return it with "
                 "pyboinc_return_output, or write the bytes of pyboinc.codec.encode"
             )
         raise Refusal(f"{ascii_text(module)}.{ascii_text(name)} is not a class of this job")
-    if type(shape) is not Refused:
-        context.shapes[shape.cls] = shape
-    return shape
+    if type(rebuilder) is not RefusingRebuilder:
+        context.rebuilders[rebuilder.cls] = rebuilder
+    return rebuilder
 
 
 def _find_provider(module: str) -> str | None:
@@ -60,15 +60,15 @@ def find_function(context: LoadContext, module: str, name: str) -> Any:
     """Return the function registered as *module*.*name*, or None; allow its type in the value."""
     function = context.registry.functions.get((module, name))
     if function is not None:
-        context.shapes[type(function)] = context.registry.by_class[type(function)]
+        context.rebuilders[type(function)] = context.registry.by_class[type(function)]
     return function
 
 
 def find_method(context: LoadContext, instance: Any, name: str) -> Any:
     """Return the bound method *name* of *instance*; `Refusal` unless its function is registered."""
-    method = context.registry.method(instance, name)
+    method = context.registry.bound_method(instance, name)
     if type(method) is METHOD:
-        context.shapes[METHOD] = context.registry.by_class.get(METHOD, METHOD_SHAPE)
+        context.rebuilders[METHOD] = context.registry.by_class.get(METHOD, METHOD_REBUILDER)
         find_function(context, method.__module__, method.__qualname__)
     return method
 
@@ -78,7 +78,7 @@ def persistent_load(context: LoadContext, persistent_id: Any) -> Any:
     if type(persistent_id) is not str:
         raise Refusal("a part whose name is not text")
     if persistent_id not in context.named_parts:
-        context.named_parts[persistent_id] = part = context.registry.part(persistent_id)
+        context.named_parts[persistent_id] = part = context.registry.persistent_load(persistent_id)
         if type(part) not in VALUE_TYPES:
             context.remember_contents(part, ())  # its contents were checked when it was loaded
     return context.named_parts[persistent_id]

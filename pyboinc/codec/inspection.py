@@ -11,7 +11,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 
 from pyboinc.codec.class_checks import VALUE_TYPES
 from pyboinc.codec.load_context import Budget, Refusal
-from pyboinc.codec.shapes import Shape
+from pyboinc.codec.rebuilders import Rebuilder
 from pyboinc.codec.standard_types import Constructor
 
 TYPE_CHECKING = False
@@ -29,7 +29,7 @@ _NONE_KNOWN: KnownContents = {}
 
 def inspect_value(
     value: Any,
-    shapes: Mapping[type, Shape],
+    rebuilders: Mapping[type, Rebuilder],
     budget: Budget,
     known_contents: KnownContents = _NONE_KNOWN,
 ) -> int:
@@ -51,7 +51,7 @@ def inspect_value(
             if len(iterators) > max_depth:
                 raise Refusal(f"nested more than {max_depth} deep")
             seen_ids.add(id(item))
-            children = contents_of(item, shapes, known_contents)
+            children = contents_of(item, rebuilders, known_contents)
             item_count += len(children)
             if not leaf_types.issuperset(map(type, children)):
                 iterators.append(iter(children))
@@ -64,16 +64,16 @@ def inspect_value(
 
 
 def contents_of(
-    item: Any, shapes: Mapping[type, Shape], known_contents: KnownContents = _NONE_KNOWN
+    item: Any, rebuilders: Mapping[type, Rebuilder], known_contents: KnownContents = _NONE_KNOWN
 ) -> Any:
     """Return the values that *item* holds: items, keys, attributes."""
     cls = type(item)
     if id(item) in known_contents:
         _, contents = known_contents[id(item)]
         return contents
-    shape = shapes.get(cls)
-    if shape is not None:
-        return () if shape.runs_setstate else shape.children(item)
+    rebuilder = rebuilders.get(cls)
+    if rebuilder is not None:
+        return () if rebuilder.runs_setstate else rebuilder.children(item)
     if cls in COLLECTIONS:
         return item if cls is list or cls is tuple else list(item)
     if cls in MAPPINGS:
@@ -84,7 +84,7 @@ def contents_of(
 
 
 def _describe(item: Any) -> str:
-    if issubclass(type(item), (Constructor, Shape)):
+    if issubclass(type(item), (Constructor, Rebuilder)):
         return f"the bare name {item.name}"
     return f"a {type(item).__name__}"
 

@@ -87,7 +87,7 @@ class LoadContext:
     """The loader's state while it reads the pickle *data*; pass it to `loader.load`.
 
     *registry* is the `Registry` of allowed classes.  `shapes` maps each class met so far to its
-    `Shape`, which builds and inspects instances of that class.
+    `Rebuilder`, which builds and inspects instances of that class.
     """
 
     def __init__(self, data: bytes, registry: Any, budget: Budget) -> None:
@@ -109,7 +109,7 @@ class LoadContext:
         self.marks: list[list[Any]] = []  # the stacks saved by MARK opcodes
         self.memo: list[Any] = []
         self.has_sets = False
-        self.shapes: dict[type, Any] = {}
+        self.rebuilders: dict[type, Any] = {}
         self.named_parts: dict[str, Any] = {}  # separately stored parts, by persistent id
         self.keys_by_hash: dict[int, list[Any]] = {}
         # The next three are keyed by id, and hold the object so that its id can not be reused.
@@ -192,8 +192,8 @@ class LoadContext:
             cls = type(part)
             if cls is tuple or cls is frozenset:
                 unvisited.extend(part)
-            elif cls in self.shapes:
-                unvisited.extend(self.shapes[cls].key_parts(part))
+            elif cls in self.rebuilders:
+                unvisited.extend(self.rebuilders[cls].key_parts(part))
             elif cls not in VALUE_TYPES or cls.__hash__ is None:
                 raise Refusal(f"a {cls.__name__} can not be a key")
             if count + len(unvisited) > self.budget.key:

@@ -1,7 +1,7 @@
 """The loader: a pickle interpreter that never runs code chosen by the pickle.
 
 It does not use `pickle`, and it parses the bytes only once, so no second parser can interpret them
-differently.  A class name in the pickle resolves to a stand-in (a `Constructor` or a `Shape`) that
+differently.  A class name in the pickle resolves to a stand-in (`Constructor` or `Rebuilder`) that
 validates its arguments, never to the class itself.  After the last opcode, `inspect_value` checks
 that the value contains only known types and is not nested too deeply.  `Budget` limits all costs.
 
@@ -45,7 +45,7 @@ def load(context: LoadContext) -> Any:
         cause = error if type(error) is NotInstalled else None
         raise RejectedResult(describe_error(error), context.opcode_offset) from cause
     try:
-        inspect_value(value, context.shapes, context.budget, context.known_contents)
+        inspect_value(value, context.rebuilders, context.budget, context.known_contents)
     except Exception as error:  # noqa: BLE001 - whatever hostile values can lead to
         raise RejectedResult(describe_error(error)) from None
     return value

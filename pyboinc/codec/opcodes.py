@@ -8,7 +8,7 @@ from struct import Struct
 from pyboinc.codec.global_names import find_global, persistent_load
 from pyboinc.codec.inspection import inspect_value
 from pyboinc.codec.load_context import LoadContext, Refusal
-from pyboinc.codec.shapes import Shape
+from pyboinc.codec.rebuilders import Rebuilder
 from pyboinc.codec.standard_types import Constructor, PendingValue, UuidConstructor
 
 TYPE_CHECKING = False
@@ -108,8 +108,8 @@ def _append_items(context: LoadContext, count: int | None) -> None:
     cls = type(target)
     if cls is list or cls is deque:
         target.extend(items)
-    elif cls in context.shapes:
-        context.shapes[cls].extend(target, items)
+    elif cls in context.rebuilders:
+        context.rebuilders[cls].extend(target, items)
     else:
         raise Refusal(f"items for a {cls.__name__}")
 
@@ -136,8 +136,8 @@ def _set_items(context: LoadContext, count: int | None) -> None:
             raise Refusal(f"more than {_MAX_NESTED_DEFAULTDICTS} defaultdicts in defaultdicts")
     if cls is dict or cls is OrderedDict or cls is defaultdict:
         target.update(zip(keys, values))
-    elif cls in context.shapes:
-        context.shapes[cls].update(target, zip(keys, values))
+    elif cls in context.rebuilders:
+        context.rebuilders[cls].update(target, zip(keys, values))
     else:
         raise Refusal(f"keys and values for a {cls.__name__}")
 
@@ -195,7 +195,7 @@ def _push_global_from_stack(context: LoadContext, _: None) -> None:
 
 
 def _pop_call(context: LoadContext) -> tuple[Any, tuple[Any, ...]]:
-    """Pop a callable's stand-in (a `Constructor` or `Shape`) and its argument tuple."""
+    """Pop a callable's stand-in (a `Constructor` or `Rebuilder`) and its argument tuple."""
     stand_in, args = context.pop_items(2)
     if type(args) is not tuple:
         raise Refusal("arguments that are not a tuple")
@@ -204,7 +204,7 @@ def _pop_call(context: LoadContext) -> tuple[Any, tuple[Any, ...]]:
 
 def _new_object(context: LoadContext, _: None) -> None:
     stand_in, args = _pop_call(context)
-    if issubclass(type(stand_in), Shape):
+    if issubclass(type(stand_in), Rebuilder):
         context.stack.append(stand_in.new(args))
     elif type(stand_in) is UuidConstructor:
         context.stack.append(stand_in.new(context, args))
@@ -216,7 +216,7 @@ def _call(context: LoadContext, _: None) -> None:
     stand_in, args = _pop_call(context)
     if issubclass(type(stand_in), Constructor):
         context.stack.append(stand_in.call(context, args))
-    elif issubclass(type(stand_in), Shape):
+    elif issubclass(type(stand_in), Rebuilder):
         context.stack.append(stand_in.call(args, context))
     else:
         raise Refusal(f"a call of a {type(stand_in).__name__}")
@@ -225,14 +225,14 @@ def _call(context: LoadContext, _: None) -> None:
 def _set_state(context: LoadContext, _: None) -> None:
     state = context.stack.pop()
     instance = context.stack[-1]
-    shape = context.shapes.get(type(instance))
-    if shape is None:
+    rebuilder = context.rebuilders.get(type(instance))
+    if rebuilder is None:
         context.stack[-1] = _finish_pending(context, instance, state)
         return
-    if shape.runs_setstate:  # validate the state before the user's __setstate__ sees it
-        count = inspect_value(state, context.shapes, context.budget, context.known_contents)
+    if rebuilder.runs_setstate:  # validate the state before the user's __setstate__ sees it
+        count = inspect_value(state, context.rebuilders, context.budget, context.known_contents)
         context.charge_items(count)
-    shape.fill(instance, state, context)
+    rebuilder.fill(instance, state, context)
 
 
 def _finish_pending(context: LoadContext, pending: Any, state: Any) -> Any:

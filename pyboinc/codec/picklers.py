@@ -35,9 +35,9 @@ _PYTHON_DISPATCH: Any = pickle._Pickler.dispatch
 _TYPING_ATTRIBUTE = "__orig_class__"
 
 
-def dumps(value: Any, part_name: Callable[[Any], str | None] | None = None) -> bytes:
+def dumps(value: Any, persistent_id: Callable[[Any], str | None] | None = None) -> bytes:
     """Like `table_parts.dumps`, with the portable forms described above."""
-    return table_parts.dumps(value, part_name, _PortablePickler)
+    return table_parts.dumps(value, persistent_id, _PortablePickler)
 
 
 def dumps_in_order(value: Any) -> bytes:

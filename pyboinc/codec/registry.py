@@ -1,6 +1,6 @@
 """The allowlist of classes and functions that a job's pickles may refer to.
 
-The loader asks a `Registry` for a class's `Shape`, which rebuilds instances without running the
+The loader asks a `Registry` for a class's `Rebuilder`, which rebuilds instances without running the
 class's code.  A *result class* is a plain record type returned by numpy, scipy or `statistics`.
 """
 
@@ -12,13 +12,28 @@ import sys
 from pyboinc.codec.class_checks import (
     FUNCTION,
     METHOD,
+    SCALARS,
     ascii_text,
     class_attribute,
+    find_objection,
     full_name,
-    loaded,
+    imported_attribute,
+    is_enum,
 )
-from pyboinc.codec.load_context import NotInstalled, Refusal
-from pyboinc.codec.shapes import Functions, Refused, Shape, SparseMatrix, shape_of
+from pyboinc.codec.load_context import Refusal
+from pyboinc.codec.rebuilders import (
+    Container,
+    EnumRebuilder,
+    FunctionRebuilder,
+    GetterRebuilder,
+    InstanceRebuilder,
+    PartialRebuilder,
+    Rebuilder,
+    RefusingRebuilder,
+    ScalarRebuilder,
+    SparseMatrix,
+    TupleRebuilder,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -42,9 +57,6 @@ _RESULT_PACKAGES = (
 _RESULT_SUFFIXES = ("Result", "Results", "Solution", "DenseOutput", "InvHessProduct")
 """Name suffixes that identify result classes other than named tuples."""
 
-_RESULT_SHAPES: dict[tuple[str, str], Shape] = {}
-"""A cache of the shapes of result classes, by (module or package, class name)."""
-
 
 class Registry:
     """The classes and functions that a value may contain, by module and qualified name.
@@ -56,7 +68,7 @@ class Registry:
     that contains it, and None for every other item.
     """
 
-    part_name: Callable[[Any], str | None] | None = None
+    persistent_id: Callable[[Any], str | None] | None = None
 
     def __init__(
         self,
@@ -68,8 +80,8 @@ class Registry:
         self._trusted = tuple(trusted)
         self._aliases: dict[tuple[str, str], tuple[str, str]] = {}
         self.functions: dict[tuple[str, str], Callable[..., Any]] = {}
-        self._shapes: dict[tuple[str, str], Shape] = {}  # filled on demand
-        self.by_class: dict[type, Shape] = {}
+        self._rebuilders: dict[tuple[str, str], Rebuilder] = {}  # filled on demand
+        self.by_class: dict[type, Rebuilder] = {}
         for (module, name), function in (functions or {}).items():
             self.add_function(module, name, function)
 
@@ -105,45 +117,45 @@ class Registry:
     def add_function(self, module: str, name: str, function: Callable[..., Any]) -> None:
         """Allow *function* in values, under the name *module*.*name*."""
         self.functions[module, name] = function
-        shape = self.by_class.setdefault(type(function), Functions(type(function)))
-        assert isinstance(shape, Functions)
-        shape.names[id(function)] = module, name
+        rebuilder = self.by_class.setdefault(type(function), FunctionRebuilder(type(function)))
+        assert isinstance(rebuilder, FunctionRebuilder)
+        rebuilder.names[id(function)] = module, name
 
-    def shape(self, module: str, name: str) -> Shape | None:
+    def rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Return how to rebuild instances of *module*'s class *name*; None if it is unknown."""
-        shape = self._shapes.get((module, name))
-        if shape is None:
-            shape = self.find_shape(module, name)
-            if type(shape) is Refused:
-                self._shapes[module, name] = shape
-            elif shape is not None and self.by_class.get(shape.cls) is not shape:
+        rebuilder = self._rebuilders.get((module, name))
+        if rebuilder is None:
+            rebuilder = self.find_rebuilder(module, name)
+            if type(rebuilder) is RefusingRebuilder:
+                self._rebuilders[module, name] = rebuilder
+            elif rebuilder is not None and self.by_class.get(rebuilder.cls) is not rebuilder:
                 # Aliases are not cached, because an attacker could invent thousands of them.
-                self._shapes[module, name] = self.by_class[shape.cls] = shape
-        return shape
+                self._rebuilders[module, name] = self.by_class[rebuilder.cls] = rebuilder
+        return rebuilder
 
-    def find_shape(self, module: str, name: str) -> Shape | None:
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Look up a name that `shape` has not cached.  Subclasses override this."""
         cls = self._classes.get((module, name))
         if cls is not None:
-            return shape_of(cls, _is_among(cls, self._trusted))
+            return rebuilder_for(cls, _is_among(cls, self._trusted))
         outer, dot, inner = name.partition(".")
         defined_name = self._aliases.get((module, outer))
         if defined_name is None:
             return None
         real_module, real_outer = defined_name
-        return self.shape(real_module, real_outer + dot + inner)
+        return self.rebuilder(real_module, real_outer + dot + inner)
 
-    def method(self, instance: Any, name: str) -> Any:
+    def bound_method(self, instance: Any, name: str) -> Any:
         """Return the method *name* of *instance*; `Refusal` unless its function is known."""
         function = class_attribute(type(instance), name)
-        if type(function) in (FUNCTION, loaded("functools", "_lru_cache_wrapper")):
+        if type(function) in (FUNCTION, imported_attribute("functools", "_lru_cache_wrapper")):
             # Use get(), not `in`: the executor's mapping looks some functions up lazily in get().
             registered = self.functions.get((function.__module__, function.__qualname__))
             if registered is function:
                 return METHOD(function, instance)
-        raise Refusal(f"a method can not travel ({ascii_text(name)})")
+        raise Refusal(f"a method cannot be sent ({ascii_text(name)})")
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Return the separately stored part of a value that has this *name*.
 
         The base class has no parts.  A subclass that provides parts must have validated them.
@@ -160,20 +172,20 @@ class OwnClasses(Registry):
     def __init__(self) -> None:
         super().__init__({})
 
-    def shape(self, module: str, name: str) -> Shape | None:
+    def rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Return how to rebuild instances of *module*'s class *name*, if the program has it."""
-        shape = self._shapes.get((module, name))
-        if shape is not None and shape.cls is not loaded(module, name):
-            del self._shapes[module, name]  # the module was reloaded
-        return super().shape(module, name)
+        rebuilder = self._rebuilders.get((module, name))
+        if rebuilder is not None and rebuilder.cls is not imported_attribute(module, name):
+            del self._rebuilders[module, name]  # the module was reloaded
+        return super().rebuilder(module, name)
 
-    def find_shape(self, module: str, name: str) -> Shape | None:
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Look up a name that `shape` has not cached, among the loaded modules."""
-        cls = loaded(module, name)
+        cls = imported_attribute(module, name)
         if not isinstance(cls, type) or (cls.__module__, cls.__qualname__) != (module, name):
             return None
         reason = None if is_result_class(cls) else why_not_users_class(cls)
-        return Refused(cls, reason) if reason else shape_of(cls, is_trusted(cls))
+        return RefusingRebuilder(cls, reason) if reason else rebuilder_for(cls, is_trusted(cls))
 
 
 def is_trusted(cls: type) -> bool:
@@ -214,52 +226,6 @@ def _result_package(module: str) -> str | None:
     return None
 
 
-def shape_of_result(module: str, name: str) -> Shape | None:
-    """Return the shape of the result class *module*.*name*; None if it is not a result class.
-
-    The name may come from a different version of the package than the installed one.
-    """
-    package = _result_package(module)
-    if package is None:
-        return None
-    library = package.partition(".")[0]
-    try:
-        __import__(package)
-    except ImportError:
-        value_text = f"a result of {library}"
-        raise NotInstalled(library, value_text, "tuple(value) or dict(value)") from None
-    # Classes move between modules from version to version.  A module that lacks the class is not
-    # used as a cache key, because an attacker could invent any number of module names.
-    module_to_search = module if name in _names_in_module(module) else package
-    cache_key = module_to_search, name
-    shape = _RESULT_SHAPES.get(cache_key) or _find_result_shape(package, module_to_search, name)
-    if shape is not None:
-        _RESULT_SHAPES[cache_key] = shape
-    elif module_to_search == package and name.endswith(_RESULT_SUFFIXES):
-        version = getattr(sys.modules[library], "__version__", "")
-        raise Refusal(
-            f"{ascii_text(module)}.{ascii_text(name)} is of another version of {library} "
-            f"than {version}, which is here; send tuple(value)"
-        )
-    return shape
-
-
-def _find_result_shape(package: str, module: str, name: str) -> Shape | None:
-    """Search *module*, then the other loaded modules of *package*, for the result class *name*."""
-    others = [other for other in list(sys.modules) if _result_package(other) == package]
-    for candidate in (module, *others):
-        cls = _names_in_module(candidate).get(name)
-        if isinstance(cls, type) and is_result_class(cls):
-            shape = shape_of(cls)
-            if type(shape) is not Refused:
-                return shape
-    return None
-
-
-def _names_in_module(module: str) -> dict[str, Any]:
-    return getattr(sys.modules.get(module), "__dict__", {})
-
-
 def _is_among(cls: object, classes: Iterable[type]) -> bool:
     """Return whether *cls* is one of *classes*, without calling a metaclass's __eq__."""
     return any(cls is other for other in classes)
@@ -277,3 +243,32 @@ def _classes_defined_in(module: str, prefix: str, names: Mapping[str, Any]) -> I
         if _name_of_class(value) == (module, prefix + name):
             yield value
             yield from _classes_defined_in(module, value.__qualname__ + ".", vars(value))
+
+
+_GETTERS = "itemgetter", "attrgetter", "methodcaller"
+
+
+def rebuilder_for(cls: type, trusted: bool = False) -> Rebuilder:
+    """Return the shape of *cls*; a `Refused` one if it can not be rebuilt by value."""
+    if cls is imported_attribute("functools", "partial"):
+        return PartialRebuilder(cls, False)
+    if cls.__module__ == "operator" and any(
+        cls is imported_attribute("operator", name) for name in _GETTERS
+    ):
+        return GetterRebuilder(cls, False)
+    reason = find_objection(cls, trusted)
+    if reason is not None:
+        return RefusingRebuilder(cls, reason)
+    if cls.__module__.startswith("scipy.sparse.") and cls.__name__ in SparseMatrix.NAMES:
+        return SparseMatrix(cls, False)
+    if is_enum(cls):
+        return EnumRebuilder(cls, trusted)
+    if issubclass(cls, tuple):
+        return TupleRebuilder(cls, trusted)
+    for base in (list, dict):
+        if issubclass(cls, base):
+            return Container(cls, trusted, base)
+    for scalar in SCALARS:
+        if issubclass(cls, scalar):
+            return ScalarRebuilder(cls, trusted, scalar)
+    return InstanceRebuilder(cls, trusted)

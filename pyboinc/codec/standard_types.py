@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from pyboinc.codec.class_checks import VALUE_TYPES, safe_repr
 from pyboinc.codec.global_names import KNOWN_GLOBALS, find_function, find_global, find_method
 from pyboinc.codec.load_context import LoadContext, Refusal
-from pyboinc.codec.shapes import Enumeration, Shape
+from pyboinc.codec.rebuilders import EnumRebuilder, Rebuilder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -133,7 +133,7 @@ def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) != 2 or type(args[1]) is not str:
         raise Refusal(not_a_class)
     owner, name = args
-    if type(owner) in context.shapes:  # an instance
+    if type(owner) in context.rebuilders:  # an instance
         return find_method(context, owner, name)
     if type(owner) is Constructor:  # a standard type, as in str.lower
         if owner.name == _ZONE_INFO and name == "_unpickle":
@@ -141,9 +141,9 @@ def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
         function = find_function(context, "builtins", f"{owner.name}.{name}")
         if function is not None:
             return function
-    if not issubclass(type(owner), Shape):
+    if not issubclass(type(owner), Rebuilder):
         raise Refusal(not_a_class)
-    if type(owner) is Enumeration and name in owner.by_name:  # written by some 3.11 releases
+    if type(owner) is EnumRebuilder and name in owner.by_name:  # written by some 3.11 releases
         return owner.by_name[name]
     # Protocols 2 and 3 write a nested class as getattr(Outer, "Inner").
     return find_global(context, owner.cls.__module__, f"{owner.cls.__qualname__}.{name}")
@@ -151,13 +151,13 @@ def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
     # Some 3.11 releases pickle a flag combination as or_(FIRST, SECOND).
-    shape = context.shapes.get(type(args[0])) if len(args) == 2 else None
-    if type(shape) is not Enumeration or type(args[1]) not in (shape.cls, int):
+    rebuilder = context.rebuilders.get(type(args[0])) if len(args) == 2 else None
+    if type(rebuilder) is not EnumRebuilder or type(args[1]) not in (rebuilder.cls, int):
         raise Refusal("operator.or_ of something that is not a flag")
     bits = [arg if type(arg) is int else arg._value_ for arg in args]
     if type(bits[0]) is not int or type(bits[1]) is not int:
         raise Refusal("operator.or_ of something that is not a flag")
-    return shape.call((bits[0] | bits[1],), context)
+    return rebuilder.call((bits[0] | bits[1],), context)
 
 
 def _make_ordered_dict(context: LoadContext, args: tuple[Any, ...]) -> Any:

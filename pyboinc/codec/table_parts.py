@@ -35,12 +35,12 @@ _reducers: Reducers = {}
 
 def dumps(
     value: Any,
-    part_name: Callable[[Any], str | None] | None = None,
+    persistent_id: Callable[[Any], str | None] | None = None,
     pickler_class: Callable[..., Any] = Pickler,
 ) -> bytes:
     """Pickle *value* with *pickler_class*, writing pandas objects in the codec's own format.
 
-    An item for which *part_name* returns a name is written as a persistent id.
+    An item for which *persistent_id* returns a name is written as a persistent id.
     """
     file = BytesIO()
     pickler = pickler_class(file, PROTOCOL)
@@ -48,8 +48,8 @@ def dumps(
     registered = copyreg.dispatch_table.items()
     reducers_of_instances = {cls: reduce for cls, reduce in registered if not issubclass(cls, type)}
     pickler.dispatch_table = {**reducers_of_instances, **pandas_reducers()}
-    if part_name is not None:
-        pickler.persistent_id = part_name
+    if persistent_id is not None:
+        pickler.persistent_id = persistent_id
     pickler.dump(value)
     return file.getvalue()
 

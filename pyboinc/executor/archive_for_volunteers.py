@@ -29,7 +29,7 @@ from pyboinc.executor.program_files import ProgramFiles
 from pyboinc.master.caller import program_arguments
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.call_recorder import Reads
-from pyboinc.slave.calls import script
+from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 
 _MAX_FILES_SHOWN = 5
@@ -61,29 +61,29 @@ def pack_archive(
     contents = program.sources | data_files
     summary = _summary(function, manifest, contents)
     members = {
-        f"{script.FILES_FOLDER}/{program.archive_path(name)}": content
+        f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": content
         for name, content in contents.items()
     }
     members |= {
-        script.MANIFEST_FILE: codec.encode(manifest, "the manifest", codec.Registry({})),
-        script.VARIABLES_FILE: function.pickled_variables,
-        script.DEFINITIONS_FILE: function.pickled_definitions,
-        script.EDITION_FILE: function.edition.encode(),
-        script.SUMMARY_FILE: summary.encode("utf-8", "replace"),
+        layout.MANIFEST_FILE: codec.encode(manifest, "the manifest", codec.Registry({})),
+        layout.VARIABLES_FILE: function.pickled_variables,
+        layout.DEFINITIONS_FILE: function.pickled_definitions,
+        layout.EDITION_FILE: function.edition.encode(),
+        layout.SUMMARY_FILE: summary.encode("utf-8", "replace"),
     }
     check_size(f"{function.name}()", {name: len(content) for name, content in members.items()})
-    library, shared = script.LIBRARY_FOLDER, script.SHARED_VALUES_FOLDER
+    library, shared = layout.LIBRARY_DIRECTORY, layout.SHARED_VALUES_DIRECTORY
     members |= {f"{library}/{name}": content for name, content in slave_half.files().items()}
     members |= {f"{shared}/{name}": content for name, content in shared_values.items()}
-    members[_slave_name(function)] = Path(script.__file__).with_name("begin.py").read_bytes()
+    members[_slave_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
     return _bundle(function, uncompressed_zip(members), shared_values, (summary, *notes))
 
 
 def reuse_archive(path: Path, function: FunctionForVolunteers) -> Bundle | None:
     """Load the archive of an earlier run from *path*; None if its definitions are out of date."""
-    folder = f"{script.SHARED_VALUES_FOLDER}/"
+    folder = f"{layout.SHARED_VALUES_DIRECTORY}/"
     with ZipFile(path) as archive:
-        if archive.read(script.DEFINITIONS_FILE) != function.pickled_definitions:
+        if archive.read(layout.DEFINITIONS_FILE) != function.pickled_definitions:
             return None
         shared_values = [name.removeprefix(folder) for name in archive.namelist() if folder in name]
     return _bundle(function, path.read_bytes(), shared_values, ())
@@ -121,7 +121,7 @@ def _manifest(
         "name": function.name,
         "arguments": program_arguments() if needs.sends_arguments else [],
         "environment": _environment(needs.reads),
-        "generator_states": dict(function.runner.streams.states),
+        "generator_states": dict(function.runner.streams.digests),
         "needs": asdict(needs),
         "package_settings": list(function.package_settings),
         "output_folders": needs.output_folders,

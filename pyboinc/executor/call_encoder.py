@@ -21,10 +21,10 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from pyboinc import codec
-from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
-from pyboinc.codec.registry import Registry
-from pyboinc.codec.shapes import Functions, Shape, shape_of
+from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder
+from pyboinc.codec.registry import Registry, rebuilder_for
 from pyboinc.errors import EncodeError
 from pyboinc.executor.pickles import is_unnamed_function
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
@@ -65,13 +65,13 @@ class _PathEncoder(Registry):
         self._job_directory = job_directory
         self.files: set[str] = set()
 
-    def part_name(self, item: Any) -> str | None:
+    def persistent_id(self, item: Any) -> str | None:
         """Return the portable name of *item* if it is a path, else None; record it in ``files``."""
         if isinstance(item, str | Path) and looks_like_path(str(item)) and os.path.isfile(item):
             self.files.add(os.path.abspath(item))
         return portable_paths.encode_path(item, self._job_directory, is_users_path)
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Return the path that a portable *name* stands for."""
         return portable_paths.decode_path(name, self._job_directory)
 
@@ -79,11 +79,11 @@ class _PathEncoder(Registry):
 class AllClasses(Registry):
     """A codec registry that accepts every class the program has loaded."""
 
-    def find_shape(self, module: str, name: str) -> Shape | None:
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Return how to rebuild objects of the class with this name."""
-        cls = loaded(module, name)
+        cls = imported_attribute(module, name)
         # Trusted: calls come with a signed archive, so `__setstate__` may run.
-        return shape_of(cls, trusted=True) if isinstance(cls, type) else None
+        return rebuilder_for(cls, trusted=True) if isinstance(cls, type) else None
 
 
 class CallEncoder(_PathEncoder, AllClasses):
@@ -150,7 +150,7 @@ class CallEncoder(_PathEncoder, AllClasses):
         """Register an object to be sent in the archive; return the name that calls use for it."""
         module = getattr(definition, "__module__", "")
         qualname = getattr(definition, "__qualname__", "")
-        if qualname and loaded(module, qualname) is definition:
+        if qualname and imported_attribute(module, qualname) is definition:
             name = f"{module}:{qualname}"
         else:
             name = self._invent_name(definition)
@@ -170,22 +170,26 @@ class CallEncoder(_PathEncoder, AllClasses):
 
     def classes(self) -> list[type]:
         """Return the classes that have instances in the encoded calls."""
-        return [cls for cls, shape in [*self.by_class.items()] if type(shape) is not Functions]
+        return [
+            cls
+            for cls, rebuilder in [*self.by_class.items()]
+            if type(rebuilder) is not FunctionRebuilder
+        ]
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Return the original object that *name* refers to."""
         if name in self._call_values:
             return self._call_values[name].item
-        return self.definitions[name] if name in self.definitions else super().part(name)
+        return self.definitions[name] if name in self.definitions else super().persistent_load(name)
 
-    def part_name(self, item: Any) -> str | None:
+    def persistent_id(self, item: Any) -> str | None:
         """Return the name by which calls refer to *item*, or None to encode it inline."""
         if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
             return None
         if isinstance(item, re.Pattern | logging.Logger) or is_unnamed_function(item):
             return self.add_definition(item)
         self.packages.add(type(item).__module__.partition(".")[0])
-        if path := super().part_name(item):
+        if path := super().persistent_id(item):
             return path
         if _plain_data_size(item) < LARGE_VALUE_BYTES:
             return None
@@ -224,16 +228,16 @@ class _FunctionsByName:
 
     def get(self, key: tuple[str, str]) -> Callable[..., Any] | None:
         """Return the function for a ``(module, name)`` *key*, or None if there is none."""
-        function = loaded(*key)
+        function = imported_attribute(*key)
         if function is None or isinstance(function, type) or not callable(function):
             return None
         if isinstance(function, MethodType):
             function = self._class_methods.setdefault(function, function)
         cls = type(function)
-        shape = self._encoder.by_class.setdefault(cls, Functions(cls))
-        if type(shape) is not Functions:
+        rebuilder = self._encoder.by_class.setdefault(cls, FunctionRebuilder(cls))
+        if type(rebuilder) is not FunctionRebuilder:
             return None
-        shape.names[id(function)] = key
+        rebuilder.names[id(function)] = key
         self._encoder.definitions[":".join(key)] = function
         return function  # type: ignore[no-any-return]  # checked by callable()
 

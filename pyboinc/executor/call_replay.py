@@ -85,9 +85,7 @@ class Replay:
             return
         id_file.unlink()
         program_copy.is_job = True
-        instance = slave.Instance(str(self._slot), slave.Classes(()))
-        instance.max_output = sys.maxsize
-        slave.begin(instance)
+        slave.set_current(slave.Instance(str(self._slot), slave.ModuleRegistry(()), sys.maxsize))
         status = 1
         try:
             function.runner.compute(on_error=self._open_debugger)

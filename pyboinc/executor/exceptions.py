@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeGuard
 
-from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import PyboincError, RejectedResult
 
 
@@ -27,7 +27,7 @@ def rebuild_exception(encoded: tuple[Any, ...]) -> BaseException:
     program silently, as ``SystemExit`` does.
     """
     module, name, arguments, attributes, traceback_text = encoded
-    cls = loaded(module, name)
+    cls = imported_attribute(module, name)
     if _is_exception_class(cls):
         error = _make_exception(cls, arguments)
         error.__dict__.update(attributes)

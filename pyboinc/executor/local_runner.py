@@ -67,7 +67,7 @@ class LocalRunner:
         if own_files:
             own_files.begin()
         records = self._execute_calls(job, own_files, on_error)
-        slave.begin(job)
+        slave.set_current(job)
         if job.alter_output is not None:  # an injected fault: a wrong result
             alter, job.alter_output = job.alter_output, None
             records = [_alter_result(record, alter) for record in records]
@@ -87,12 +87,12 @@ class LocalRunner:
         records: list[CallRecord] = []
         output_bytes = 0
         for number, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
-            slave.begin(CallInstance(job, number, len(calls)))
+            slave.set_current(CallInstance(job, number, len(calls)))
             self.streams.begin(key)
             outcome = self._execute_call(content, key, recorder, on_error)
             printed = ("", "") if is_replay else _take_printed()
             logged = own_files.logs.take() if own_files else {}
-            reads, seeds_drawn = recorder.take(), self.streams.drawn()
+            reads, seeds_drawn = recorder.take(), self.streams.used_seeds()
             record = CallRecord(outcome.kind, outcome.value, reads, seeds_drawn, printed, logged)
             records.append(record)
             if len(calls) > 1:

@@ -21,7 +21,7 @@ from typing import Any
 
 from pyboinc import disk
 from pyboinc.app.shown_values import PICKLE_MARK, SEAL_BYTES
-from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import RejectedResult
 
 _PROTOCOL = 5
@@ -99,7 +99,7 @@ class _Pickler(pickle.Pickler):
 def is_unnamed_function(value: Any) -> bool:
     """Whether *value* is a function that can't be looked up by name, such as a lambda."""
     is_function = type(value) is types.FunctionType
-    return is_function and loaded(value.__module__, value.__qualname__) is not value
+    return is_function and imported_attribute(value.__module__, value.__qualname__) is not value
 
 
 def _rebuild_function(

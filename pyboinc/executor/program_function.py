@@ -31,9 +31,9 @@ from pyboinc.reuse.call_recorder import Reads, read_by_program
 from pyboinc.reuse.function_keys import function_name, reach
 from pyboinc.reuse.object_keys import Reached, digest, text_of
 from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
+from pyboinc.slave.calls import EDITION_FILE
 from pyboinc.slave.calls.call_runner import KEY_BYTES
 from pyboinc.slave.calls.random_streams import Streams, generators_in, state_digest
-from pyboinc.slave.calls.script import EDITION_FILE
 from pyboinc.users_files import users_file
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 from pyboinc.worker.program_copy import ProgramCopy

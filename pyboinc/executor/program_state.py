@@ -22,11 +22,15 @@ from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Reached, closure_of, is_importable
 from pyboinc.slave.calls import by_value
 from pyboinc.slave.calls.portable_paths import encode_path
-from pyboinc.slave.calls.random_streams import class_names, is_generator, module_of_generator
+from pyboinc.slave.calls.random_streams import (
+    generator_class_names,
+    is_generator,
+    module_of_generator,
+)
 from pyboinc.users_files import is_users_file
 
 _MAX_PATH_LENGTH = 1000
@@ -99,7 +103,7 @@ class _Pickler(pickle.Pickler):
         if not is_generator(value):
             return None
         name = module_of_generator(value) or self._generators.get(id(value), "")
-        return (name, *class_names(value)) if name else None
+        return (name, *generator_class_names(value)) if name else None
 
     def reducer_override(self, value: Any) -> Any:
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
@@ -130,7 +134,8 @@ class _Pickler(pickle.Pickler):
 def _can_import(definition: FunctionType | type) -> bool:
     """Whether another process can find a function or class by its name."""
     module = definition.__module__
-    return loaded(module, definition.__qualname__) is definition and is_importable(module)
+    found = imported_attribute(module, definition.__qualname__)
+    return found is definition and is_importable(module)
 
 
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:

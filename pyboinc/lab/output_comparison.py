@@ -16,14 +16,14 @@ from pyboinc.app.output_rules import Undecided
 from pyboinc.backends.lab.door_client import pack
 from pyboinc.codec.agreement import close_to
 from pyboinc.codec.load_context import LoadContext
+from pyboinc.codec.rebuilders import Rebuilder
 from pyboinc.codec.registry import Registry
-from pyboinc.codec.shapes import Shape
 from pyboinc.errors import RejectedResult
 
 _AGREE, _DIFFER = b"agree", b"differ"
 
 
-class _ListOfParts(Shape):
+class _ListOfParts(Rebuilder):
     """Decodes each instance of one class as a list of the class name and the instance's parts."""
 
     __slots__ = ()
@@ -59,13 +59,13 @@ class _ListOfParts(Shape):
 class _AnyClass(Registry):
     """A registry that accepts any class name without importing the class."""
 
-    def find_shape(self, module: str, name: str) -> Shape:
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder:
         return _ListOfParts(f"{module}:{name}")
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         return name
 
-    def method(self, instance: Any, name: str) -> Any:
+    def bound_method(self, instance: Any, name: str) -> Any:
         return [instance, name]
 
 

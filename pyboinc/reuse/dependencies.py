@@ -15,7 +15,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from pyboinc.codec.class_checks import slots_of
-from pyboinc.slave.code_names import names_in
+from pyboinc.slave.program import names_in
 from pyboinc.users_files import is_users_file, users_file
 
 _FUNCTION_WRAPPERS: dict[type, tuple[str, ...]] = {

@@ -27,7 +27,7 @@ from hashlib import blake2b, sha256
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.calls.random_streams import is_generator
 from pyboinc.users_files import users_file
@@ -216,7 +216,7 @@ class Reached:
         is_function = isinstance(item, types.FunctionType)
         if not is_users(module):
             self._add_package(module.partition(".")[0])
-            if not is_function or loaded(module, item.__qualname__) is item:
+            if not is_function or imported_attribute(module, item.__qualname__) is item:
                 return f"{module}:{getattr(item, '__qualname__', '')}"
         if isinstance(item, types.ModuleType):
             return module
@@ -261,7 +261,7 @@ class Reached:
         """Register the function's defaults as a variable if the program may have mutated them."""
         values = [value for value in function.__defaults__ or () if not callable(value)]
         is_mutable = any(type(value) not in PLAIN_TYPES for value in values)
-        has_name = loaded(function.__module__, function.__qualname__) is function
+        has_name = imported_attribute(function.__module__, function.__qualname__) is function
         if has_name and is_mutable:
             variable = str(function.__module__), f"{function.__qualname__}.__defaults__"
             self.variables[variable] = function.__defaults__

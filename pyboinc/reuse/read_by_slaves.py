@@ -20,7 +20,7 @@ from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.listener import may_be_data
 from pyboinc.reuse.path_keys import PathKeys
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.slave import READ_BY_SLAVES
+from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
 
 _GONE = "is gone"

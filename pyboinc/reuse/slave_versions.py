@@ -22,7 +22,8 @@ from pyboinc.app.path_expressions import optional_paths
 from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
-from pyboinc.slave.program import OUTSIDE_FOLDER, PACKAGE_FILE, SEARCH_PATH_FILE
+from pyboinc.slave.files import OUTSIDE_DIRECTORY
+from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 
 _NO_NEW_NAMES: Mapping[str, str] = MappingProxyType({})
 
@@ -34,7 +35,7 @@ _MEMBER_DESCRIPTIONS = {
 
 def _key_of_member(name: str, data: bytes) -> str:
     """Return the key of a file in an archive."""
-    return data.decode() if name.startswith(f"{OUTSIDE_FOLDER}/") else source_digest(name, data)
+    return data.decode() if name.startswith(f"{OUTSIDE_DIRECTORY}/") else source_digest(name, data)
 
 
 def _are_equivalent(first: str | None, second: str | None) -> bool:
@@ -83,7 +84,7 @@ def _display_name(member: str) -> str:
     """Return the name that messages use for an archive member."""
     if member in _MEMBER_DESCRIPTIONS:
         return _MEMBER_DESCRIPTIONS[member]
-    name = member.removeprefix(f"{OUTSIDE_FOLDER}/")
+    name = member.removeprefix(f"{OUTSIDE_DIRECTORY}/")
     # An archive drops the leading slash of an absolute path, so it looks like a module's name.
     is_absolute = name != member and "/" in name and os.path.isdir(os.path.dirname(f"/{name}"))
     return f"/{name}" if is_absolute else name

@@ -254,7 +254,7 @@ def _fill_containers(old: dict[str, Any], new: dict[str, Any], classes: _Classes
     decoded = contents
     if not names.keys().isdisjoint(_ids_within(contents.values())):
         classes.objects_by_name = old
-        classes.part_name = lambda item: names.get(id(item))
+        classes.persistent_id = lambda item: names.get(id(item))
         data = codec.encode(contents, "the variables", classes, _BUDGET)
         decoded = codec.decode(data, classes, _BUDGET)
     for name in names.values():
@@ -313,7 +313,7 @@ class _Classes(codec.Registry):
 
     objects_by_name: Mapping[str, Any] = MappingProxyType({})
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Return the object of this *name*."""
         return self.objects_by_name[name]
 

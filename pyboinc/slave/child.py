@@ -50,7 +50,7 @@ def join(program: Program, slot: str) -> None:
         from pyboinc.slave.boinc_api import Task
 
         task = Task(slot, is_child=True)
-    slave.begin(slave.Instance(slot, program.classes, task))
+    slave.set_current(slave.create_instance(slot, program.classes, task))
 
 
 sys.meta_path.append(Finder)

@@ -14,7 +14,8 @@ import ast
 import sys
 
 from pyboinc.errors import NoMasterHere
-from pyboinc.slave import MASTER_MARK, read
+from pyboinc.slave import MASTER_MARK
+from pyboinc.slave.files import read_bytes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ def run_rest(module: ModuleType, code: CodeType, error: BaseException) -> None:
     path, failed_line = code.co_filename, _line_of(code, error)
     is_past_master_call = isinstance(error, NoMasterHere)
     _record_error(module, failed_line, error)
-    for statement in ast.parse(read(path)).body:
+    for statement in ast.parse(read_bytes(path)).body:
         if statement.lineno <= failed_line:
             continue
         if is_past_master_call and not _is_definition(statement):

@@ -1,8 +1,10 @@
 """Records the plain variables of the user's modules, to detect values that slaves do not get.
 
 A *slave* (the process that computes a job) imports each module from its file, so it does not see
-what the *master* (the submitting program) assigned at run time.  The first local slave records its
-variables, and ``master/module_comparison.py`` compares them.  Volunteers' computers record nothing.
+what the *master* (the submitting program) assigned at run time.  The first slave on the user's own
+computer writes a record, and ``master/module_comparison.py`` compares it with the master's values:
+
+    {"settings": {"STEPS": "1000", "Model.rate": "0.5"}}
 """
 
 from __future__ import annotations
@@ -13,7 +15,8 @@ import sys
 from reprlib import Repr
 from types import FunctionType
 
-from pyboinc.slave.code_names import names_in
+from pyboinc.slave import MASTER_MARK
+from pyboinc.slave.program import names_in
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -35,7 +38,7 @@ def plain_variables(module: ModuleType) -> dict[str, str]:
     reprs = {
         name: _short_repr.repr(item)
         for name, item in _variables(module)
-        if type(item) in _PLAIN_TYPES and "__" not in name
+        if type(item) in _PLAIN_TYPES and "__" not in name  # not __doc__, __file__ and the like
     }
     # Default reprs contain an address, which differs between processes.
     return {name: text for name, text in reprs.items() if " at 0x" not in text}
@@ -53,35 +56,36 @@ def _variables(module: ModuleType) -> Iterator[tuple[str, Any]]:
             yield f"{name}.{attribute}", item
 
 
-def write_variables(descriptor: int, master_mark: str) -> None:
-    """Write the module variables that the slave may read, as JSON, to the file *descriptor*.
-
-    The master's own module is recognised by the attribute named *master_mark*.
-    """
+def variables_record() -> bytes:
+    """Return a line of JSON with the module variables that the running slave may read."""
     main = sys.modules["__main__"]
-    path = getattr(main, "__file__", None)
-    if path is None:
-        return  # a pool's job that was submitted from a notebook
-    folder = os.path.join(os.path.dirname(path), "")
-    variables_by_module = {}
-    for module_name, module in list(sys.modules.items()):
-        if module is main or not str(getattr(module, "__file__", "")).startswith(folder):
-            continue
-        used_names = set(vars(main)) | _names_read(main)
-        if not hasattr(module, master_mark):  # of the master's, only what the slave uses counts
-            used_names |= _names_read(module)
-        variables_by_module[module_name] = {
-            name: text
-            for name, text in plain_variables(module).items()
-            if name.rpartition(".")[2] in used_names and not _is_expected_to_differ(text, folder)
-        }
-    os.write(descriptor, json.dumps(variables_by_module).encode() + b"\n")
+    if getattr(main, "__file__", None) is None:
+        return b""
+    directory = os.path.dirname(str(main.__file__))
+    used_by_main = set(vars(main)) | _names_read(main)
+    record = {}
+    for name, module in list(sys.modules.items()):
+        is_users = str(getattr(module, "__file__", "")).startswith(directory + os.sep)
+        if is_users and module is not main:
+            # The functions in the master's own module do not run in a slave.
+            used_by_module = set() if hasattr(module, MASTER_MARK) else _names_read(module)
+            record[name] = _comparable_variables(module, used_by_main | used_by_module, directory)
+    return json.dumps(record).encode() + b"\n"
 
 
-def _is_expected_to_differ(text: str, folder: str) -> bool:
-    """Return whether the repr *text* is an initial value, or has a path in the slave's *folder*."""
-    # A slash takes the place of the closing quote, so that the folder itself matches too.
-    return text in _INITIAL_VALUES or folder in text[:-1] + "/"
+def _comparable_variables(module: ModuleType, used: set[str], directory: str) -> dict[str, str]:
+    """Return the *used* variables of *module* that should have the same value as in the master.
+
+    That excludes paths into *directory*, because each slave has its own copy of the program.
+    """
+    directory_in_repr = repr(directory)[1:-1]  # with backslashes escaped
+    return {
+        name: text
+        for name, text in plain_variables(module).items()
+        if name.rpartition(".")[2] in used
+        and text not in _INITIAL_VALUES
+        and directory_in_repr not in text
+    }
 
 
 def _names_read(namespace: Any) -> set[str]:

@@ -15,26 +15,20 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 from types import CodeType, ModuleType
 
 import pyboinc
-from pyboinc.errors import ConfigurationError, NoMasterHere
-from pyboinc.slave import Classes, read, write
-from pyboinc.slave.code_names import names_in
+from pyboinc.errors import NoMasterHere
+from pyboinc.slave import ModuleRegistry
+from pyboinc.slave.files import EXECUTOR_DIRECTORY, copy_or_link, read_bytes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from collections.abc import Iterator, Sequence
-    from typing import Any, BinaryIO
+    from typing import Any
 
 PACKAGE_FILE = ".package"
 """The archive member that names the package containing the slave on the author's computer."""
 
 SEARCH_PATH_FILE = ".searched"
 """The archive member that lists additional directories to search for modules."""
-
-OUTSIDE_FOLDER = ".outside"
-"""The archive folder with digests of files that the slave uses locally but that are not sent."""
-
-PARTS_FOLDER = ".parts"
-"""The archive folder with everything that the jobs of an ``Executor`` need."""
 
 SLAVE_NAMES = frozenset(
     [
@@ -47,12 +41,6 @@ SLAVE_NAMES = frozenset(
     ]
 )
 """The functions that a slave imports from pyboinc."""
-
-_MAX_COPY_BYTES = 1 << 20
-"""Data files up to this size are copied into the working directory; larger ones are linked."""
-
-_ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
-"""Unpacked files are made writable on Windows, which can not delete read-only files."""
 
 _TYPES_MODULE = "app_types"
 _READ_ERRORS = (SyntaxError, ValueError, OSError)
@@ -125,7 +113,7 @@ class Program:
         self._import_path = list(dict.fromkeys(import_path))  # without duplicates
         modules = [name for name, spec in self.specs.items() if spec.origin != self.path]
         # The search path is included, because the master needs it to decode the output.
-        self.classes = Classes([*modules, *search_path])
+        self.classes = ModuleRegistry([*modules, *search_path])
         self._main_spec = self._make_main_spec()
         self.data_files = _data_files(self)
         self._omits_imports = False  # it uses pyboinc's functions without importing them
@@ -234,7 +222,7 @@ def _find_modules(directory: str, package: Sequence[str] = ()) -> Iterator[tuple
 def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]:
     """Yield (qualified name, spec) for each module, if *directory* was originally a package."""
     try:
-        package = read(os.path.join(directory, PACKAGE_FILE)).decode().split(".")
+        package = read_bytes(os.path.join(directory, PACKAGE_FILE)).decode().split(".")
     except FileNotFoundError:
         return
     for depth in range(1, len(package) + 1):
@@ -250,7 +238,7 @@ def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]
 def _search_path(directory: str) -> list[str]:
     """Return the additional module folders in *directory*, each with a trailing slash."""
     try:
-        return read(os.path.join(directory, SEARCH_PATH_FILE)).decode().split("\n")
+        return read_bytes(os.path.join(directory, SEARCH_PATH_FILE)).decode().split("\n")
     except FileNotFoundError:
         return []
 
@@ -274,11 +262,13 @@ def _data_files(program: Program) -> list[str]:
     module_paths = {spec.origin for spec in program.specs.values()} | {program.path}
     paths = []
     for folder, subfolders, files in os.walk(program.directory, onerror=_raise):
-        subfolders[:] = [name for name in subfolders if name not in ("__pycache__", PARTS_FOLDER)]
+        subfolders[:] = [
+            name for name in subfolders if name not in ("__pycache__", EXECUTOR_DIRECTORY)
+        ]
         for name in files:
             if name not in (PACKAGE_FILE, SEARCH_PATH_FILE):
                 paths.append(os.path.join(folder, name))
-    sources = [read(path) for path in paths if path in module_paths]
+    sources = [read_bytes(path) for path in paths if path in module_paths]
 
     def is_data(path: str) -> bool:
         if path not in module_paths:
@@ -308,88 +298,14 @@ def place_data(program: Program, directory: str) -> None:
                 copy_or_link(source, os.path.join(directory, relative))
 
 
-def copy_or_link(source: str, target: str) -> None:
-    """Copy a small *source* to *target*, or link a large one, unless *target* exists."""
-    if os.path.exists(target):
-        return
-    status = os.stat(source)
-    temporary = target + ".pyboinc.tmp"
-    try:
-        os.makedirs(os.path.dirname(target), exist_ok=True)
-        _discard(temporary)  # left over if an earlier slave was killed at this point
-        if status.st_size > _MAX_COPY_BYTES:
-            try:
-                os.symlink(source, temporary)
-            except OSError:  # on Windows, only some users may create symlinks
-                pass
-        if not os.path.lexists(temporary):
-            write(temporary, read(source))
-            os.chmod(temporary, status.st_mode | 0o200)
-        os.replace(temporary, target)
-    except (FileExistsError, NotADirectoryError):
-        pass  # the slave created a file in the place of a parent directory
-
-
 def compile_file(path: str) -> CodeType:
-    return compile(read(path), path, "exec", dont_inherit=True)
+    return compile(read_bytes(path), path, "exec", dont_inherit=True)
 
 
-def unpack(archive: str | BinaryIO, directory: str) -> None:
-    """Extract the zip *archive* into *directory*, skipping files that are already up to date.
-
-    Files are read-only, because jobs share them, and keep their executable bit.  Several processes
-    may unpack concurrently.  A killed process may leave ``.unpacked.PID.tmp`` next to *directory*.
-    Raises :class:`~pyboinc.errors.ConfigurationError` if the archive can not be extracted.
-    """
-    import zipfile
-
-    try:
-        with zipfile.ZipFile(archive) as zip_file:
-            for member in zip_file.infolist():
-                if member.is_dir() or member.filename.startswith(OUTSIDE_FOLDER + "/"):
-                    continue
-                original_mode = member.external_attr >> 16
-                is_executable = original_mode & 0o100
-                mode = (0o555 if is_executable else 0o444) | _ADDED_PERMISSIONS
-                _unpack_file(directory, member.filename, zip_file.read(member), mode)
-    except OSError as error:
-        raise ConfigurationError(
-            f"the slave's archive {archive} can not be used: {error}; mend that and run it again"
-        ) from error
-    except (zipfile.BadZipFile, ValueError) as error:
-        raise ConfigurationError(
-            f"the slave's archive {archive} can not be used: {error}; remove it, and run the same "
-            "command: it will be packed anew"
-        ) from error
-
-
-def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
-    """Write the member *name* atomically into *directory*, unless it already has this content."""
-    parts = name.split("/")
-    if any(part in ("", ".", "..") for part in parts) or "\\" in name or "\0" in name:
-        raise ValueError(f"a member named {name!r}")
-    path = os.path.join(directory, *parts)
-    try:
-        if read(path) == data:
-            if os.stat(path).st_mode & 0o777 != mode:
-                os.chmod(path, mode)
-            return
-    except OSError:
-        pass  # missing or unreadable: write it
-    os.makedirs(os.path.dirname(path), exist_ok=True)
-    temporary = os.path.join(os.path.dirname(directory), f".unpacked.{os.getpid()}.tmp")
-    _discard(temporary)  # a killed process with the same pid may have left a read-only file
-    try:
-        write(temporary, data)
-        os.chmod(temporary, mode)
-        os.replace(temporary, path)
-    except OSError:
-        _discard(temporary)
-        raise
-
-
-def _discard(path: str) -> None:
-    try:
-        os.unlink(path)
-    except OSError:
-        pass  # best effort; this must not mask an earlier error
+def names_in(code: CodeType) -> set[str]:
+    """Return the global, attribute and import names used by *code* and its nested functions."""
+    names = set(code.co_names)
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            names |= names_in(constant)
+    return names

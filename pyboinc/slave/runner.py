@@ -21,7 +21,8 @@ from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import stdout
-from pyboinc.slave.program import Program, place_data, unpack
+from pyboinc.slave.files import unpack
+from pyboinc.slave.program import Program, place_data
 from pyboinc.slave.remedies import remedy
 
 TYPE_CHECKING = False
@@ -43,9 +44,9 @@ def run(program: Program) -> int:
     ending = "ended"
     instance = slave.current()
     try:
-        os.makedirs(instance.files, exist_ok=True)  # already exists after a restart
-        os.chdir(instance.files)
-        place_data(program, instance.files)
+        os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
+        os.chdir(instance.working_directory)
+        place_data(program, instance.working_directory)
         try:
             program.execute()
         finally:
@@ -56,7 +57,7 @@ def run(program: Program) -> int:
         ending = "called sys.exit(0)"
     except BaseException as error:  # noqa: BLE001  # whatever a slave raises ends the job
         status = 1
-        _print_error(error, program.directory, instance.files)
+        _print_error(error, program.directory, instance.working_directory)
     if "threading" in sys.modules:
         _join_threads()
     if status == 0 and not instance.has_returned:
@@ -151,10 +152,10 @@ def start(slot: str, name: str, task: Task | None, max_output: int | None = None
     os.environ[IN_SLOT] = slot
     program = Program(os.path.join(slot, PROGRAM), name)
     program.install()
-    instance = slave.Instance(slot, program.classes, task)
+    instance = slave.create_instance(slot, program.classes, task)
     if max_output is not None:
         instance.max_output = max_output
-    slave.begin(instance)
+    slave.set_current(instance)
     if task is not None:
         stdout.send_to_stderr()
     return run(program)

@@ -1,15 +1,15 @@
-"""Records the random seeds of the first local jobs, to detect jobs that share a seed.
+"""Records the random seeds of a job, so that the submitting program can detect shared seeds.
 
 If a job seeds its generator with a constant, all jobs draw the same numbers, and nothing in the
-results reveals it.  The emulator therefore provides a file for these records, which
-``master/seed_comparison.py`` reads.  Volunteers' computers have no such file.
+results reveals it.  The first jobs that run on the user's own computer therefore record a digest of
+each seed, and ``master/seed_comparison.py`` warns if different inputs have a digest in common.
 """
 
 from __future__ import annotations
 
-import os
 import sys
 from hashlib import blake2b
+from random import Random
 from zlib import crc32
 
 from pyboinc.slave.calls.random_seeds import numpy_seed_sequence
@@ -21,15 +21,14 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any
 
 
-def write_seeds(descriptor: int, job_input: bytes) -> None:
-    """Write one line to the file *descriptor* for each distinct seed in this process.
+def seeds_record(job_input: bytes) -> bytes:
+    """Return a line "checksum digest" for each distinct seed in this process.
 
-    Each line includes a checksum of *job_input*, because the same job may run twice.
+    The checksum is that of *job_input*, because the same job may run twice.
     """
     digests = {_seed_digest(generator) for generator in _generators()}
     checksum = crc32(job_input)
-    lines = [b"%08x %s\n" % (checksum, digest) for digest in sorted(digests)]
-    os.write(descriptor, b"".join(lines))
+    return b"".join(b"%08x %s\n" % (checksum, digest) for digest in sorted(digests))
 
 
 def _generators() -> list[Any]:
@@ -43,18 +42,24 @@ def _generators() -> list[Any]:
 
 
 def _seed_digest(generator: Any) -> bytes:
-    """Return a digest that is the same for generators with the same seed.
+    return blake2b(repr(_seed_of(generator)).encode(), digest_size=8).hexdigest().encode()
 
-    Mersenne Twister generators do not keep their seed, so their state is hashed instead.  Apart
-    from the position, that state changes only once every few hundred numbers.
+
+def _seed_of(generator: Any) -> Any:
+    """Return a value that is the same for generators with the same seed.
+
+    A Mersenne Twister does not keep its seed, so the words of its state stand in for it.  They
+    change only once every few hundred numbers.
     """
-    if hasattr(generator, "getstate"):  # random.Random; [:-1] drops the position
-        seed: Any = generator.getstate()[1][:-1]
-    elif hasattr(generator, "initial_seed"):  # torch.Generator
-        seed = generator.initial_seed()
-    elif hasattr(generator, "get_state"):  # numpy's RandomState
-        seed = generator.get_state(legacy=False)["state"]["key"].tolist()
-    else:
-        sequence = numpy_seed_sequence(getattr(generator, "_bit_generator", generator))
-        seed = getattr(sequence, "entropy", id(generator)), getattr(sequence, "spawn_key", ())
-    return blake2b(repr(seed).encode(), digest_size=8).hexdigest().encode()
+    if isinstance(generator, Random):
+        *words, _position = Random.getstate(generator)[1]
+        return words
+    if hasattr(generator, "initial_seed"):  # torch
+        return generator.initial_seed()
+    bit_generator = getattr(generator, "_bit_generator", generator)  # numpy
+    if hasattr(generator, "get_state") and type(bit_generator).__name__ == "MT19937":
+        return bit_generator.state["state"]["key"].tolist()  # a RandomState has no seed sequence
+    sequence = numpy_seed_sequence(bit_generator)
+    if not hasattr(sequence, "entropy"):
+        return id(generator)  # the seed is unknown
+    return sequence.entropy, sequence.spawn_key

@@ -29,7 +29,7 @@ from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, RejectedArchive, SlaveError
 from pyboinc.slave import runner
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, open_archive
-from pyboinc.slave.program import unpack
+from pyboinc.slave.files import unpack
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

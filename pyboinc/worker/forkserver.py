@@ -24,6 +24,7 @@ from functools import partial
 
 from pyboinc import slave
 from pyboinc.in_slave import IN_SLOT
+from pyboinc.slave.emulated_instance import SEED_RECORDS, EmulatedInstance
 from pyboinc.slave.program import Program
 from pyboinc.slave.runner import run as run_slave
 from pyboinc.slave.stdout import send_to_stderr
@@ -99,7 +100,7 @@ def _enter_slot(slot: str) -> None:
     """Change to *slot*, and point the environment that the slave will inherit at it."""
     os.chdir(slot)
     os.environ[IN_SLOT] = slot
-    os.environ["HOME"] = f"{slot}/{slave.FILES_FOLDER}"
+    os.environ["HOME"] = f"{slot}/{slave.FILES_DIRECTORY}"
     if len(slot) > MAX_SLOT_PATH_LENGTH and processes.LINUX:
         os.environ["TMPDIR"] = f"/proc/{os.getpid()}/cwd"  # a short alias for the slot
     else:
@@ -176,9 +177,7 @@ class _ForkingStarter:
 
 
 def _begin_instance(program: Program, slot: str, max_output: int) -> None:
-    instance = slave.Instance(slot, program.classes)
-    instance.max_output = max_output
-    slave.begin(instance)
+    slave.set_current(EmulatedInstance(slot, program.classes, max_output))
 
 
 def _run_forked_slave(
@@ -211,7 +210,7 @@ def _run(program: Program, fault: str | None, salt: int) -> int:
 
 
 def _is_emulator_slot(slot: str) -> bool:
-    return os.path.exists(f"{slot}/../../{slave.SEED_NOTES}")
+    return os.path.exists(f"{slot}/../../{SEED_RECORDS}")
 
 
 def _resets_after_fork() -> list[Callable[[], object]]:

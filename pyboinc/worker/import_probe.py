@@ -18,10 +18,11 @@ from tempfile import TemporaryDirectory
 
 from pyboinc.errors import BackendError
 from pyboinc.in_slave import IN_SLOT
-from pyboinc.slave import FILES_FOLDER, MASTER_MARK, VARIABLE_NOTES
-from pyboinc.slave.code_names import names_in
-from pyboinc.slave.module_variables import write_variables
-from pyboinc.slave.program import Program, place_data, unpack
+from pyboinc.slave import FILES_DIRECTORY
+from pyboinc.slave.emulated_instance import VARIABLE_RECORDS
+from pyboinc.slave.files import unpack
+from pyboinc.slave.module_variables import variables_record
+from pyboinc.slave.program import Program, names_in, place_data
 from pyboinc.worker import processes
 
 _MAX_SECONDS = 10.0
@@ -51,7 +52,7 @@ def variables_in_slave(directory: Path, archive: Path, slave: str, *modules: str
             finally:
                 if process.poll() is None:
                     os.killpg(process.pid, signal.SIGKILL)
-        return Path(slot, VARIABLE_NOTES).read_bytes()
+        return Path(slot, VARIABLE_RECORDS).read_bytes()
     return b""
 
 
@@ -62,8 +63,8 @@ def _write_variables(archive: str, slave: str, *modules: str) -> None:
     unpack(archive, f"{slot}/program")
     program = Program(f"{slot}/program", slave)
     program.install()
-    os.mkdir(FILES_FOLDER)
-    os.chdir(FILES_FOLDER)
+    os.mkdir(FILES_DIRECTORY)
+    os.chdir(FILES_DIRECTORY)
     place_data(program, os.getcwd())
     names = names_in(program.code) if program.code else set()
     for name in modules:
@@ -71,8 +72,7 @@ def _write_variables(archive: str, slave: str, *modules: str) -> None:
             variables = vars(import_module(name))
             for key in names & variables.keys():
                 vars(program.main).setdefault(key, variables[key])
-    with open(f"{slot}/{VARIABLE_NOTES}", "wb") as notes:
-        write_variables(notes.fileno(), MASTER_MARK)
+    Path(slot, VARIABLE_RECORDS).write_bytes(variables_record())
     os.killpg(0, signal.SIGKILL)  # also kills any process that the modules started
 
 

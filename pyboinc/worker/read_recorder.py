@@ -20,8 +20,8 @@ import sys
 import time
 from hashlib import blake2b
 
-from pyboinc import slave
 from pyboinc.app.content_key import content_key
+from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class ReadRecorder:
         state_folder = slot.rsplit("/", 3)[0]  # a slot is STATE/local/slots/N
         real_slots_folder = os.path.dirname(os.getcwd())  # with symbolic links resolved
         self._job_directory = os.path.dirname(state_folder) + "/"
-        self._record_folder = f"{state_folder}/{slave.READ_BY_SLAVES}"
+        self._record_folder = f"{state_folder}/{READ_BY_SLAVES}"
         self._ignored_prefixes = (f"{state_folder}/", f"{real_slots_folder}/", *_SYSTEM_PATHS)
         self._start_time_ns = time.clock_gettime_ns(_FILE_CLOCK)
         self._read_paths: set[str] = set()
@@ -126,7 +126,7 @@ class ReadRecorder:
         if not self._has_entry(path, suffix):
             os.makedirs(self._record_folder, 0o700, exist_ok=True)
             content = os.fsencode(f"{self._stored_name(path)}\0{key}\0")
-            slave.write(self._entry_path(path, suffix), content)
+            write_bytes(self._entry_path(path, suffix), content)
 
     def _entry_path(self, path: str, suffix: str) -> str:
         digest = blake2b(os.fsencode(self._stored_name(path)), digest_size=16).hexdigest()

@@ -18,7 +18,7 @@ from typing import Literal
 import pyboinc
 from pyboinc.errors import BackendError
 from pyboinc.log import log
-from pyboinc.slave import program as slave_program
+from pyboinc.slave import files as slave_files
 from pyboinc.worker import processes
 from pyboinc.worker.boot import END_MESSAGE_START, EXIT_SYSTEM_FAILED
 from pyboinc.worker.channel import open_channel
@@ -96,7 +96,7 @@ class Worker:
     def start(self, request: RunRequest) -> None:
         """Queue an instance, to run after those submitted before it."""
         if request.archive not in self._unpacked:
-            slave_program.unpack(request.archive, request.program_folder)
+            slave_files.unpack(request.archive, request.program_folder)
             self._unpacked.add(request.archive)
         self._started[request.name] = request
         self._channel.send(("run", vars(request)))

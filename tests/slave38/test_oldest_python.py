@@ -132,7 +132,7 @@ def test_what_is_hostile_is_refused() -> None:
 
 
 def test_what_can_not_travel_is_said_at_once() -> None:
-    """Codec: an output that can not travel names the attribute at fault."""
+    """Codec: an output that cannot be sent names the attribute at fault."""
     with pytest.raises(EncodeError, match="parts"):
         codec.encode(Everything(Point(1, 2), Colour.RED, datetime.datetime.min, [lambda: 0]))
 

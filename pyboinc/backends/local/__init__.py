@@ -42,7 +42,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.faults import format_faults
 from pyboinc.jobdir import JobDirectory, copies, locks, ownership
 from pyboinc.log import say
-from pyboinc.slave import SEED_NOTES, VARIABLE_NOTES
+from pyboinc.slave.emulated_instance import SEED_RECORDS, VARIABLE_RECORDS
 from pyboinc.worker.channel import open_channel
 from pyboinc.worker.worker import Isolation
 
@@ -67,9 +67,9 @@ class LocalBackend(Backend):
         self._local_folder = directory.state / "local"
         self._slots_folder = f"{self._local_folder}/slots"
         self._database_path = self._local_folder / "project.sqlite"
-        self.seeds = self._local_folder / SEED_NOTES
+        self.seeds = self._local_folder / SEED_RECORDS
         if not self._has_shared_server() and not settings.is_served:  # else clients do the jobs
-            self.variables = self._local_folder / VARIABLE_NOTES
+            self.variables = self._local_folder / VARIABLE_RECORDS
         self._batches: dict[str, int] = {}
         self._archives: Mapping[str, str] = {}
         self._server: ServerConnection | None = None

@@ -38,7 +38,7 @@ from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.spool import read_input
 from pyboinc.log import log
 from pyboinc.project import ClientState, Output, Report, Result, ServerState
-from pyboinc.slave import SEED_NOTES, VARIABLE_NOTES
+from pyboinc.slave.emulated_instance import SEED_RECORDS, VARIABLE_RECORDS
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import has_begun
 from pyboinc.worker.worker import EndedInstance
@@ -85,7 +85,7 @@ class InstanceRunner:
         self._faults = faults
         self._slots_folder = f"{state_folder}/local/slots"
         with suppress(OSError):  # the disk may be full, and the file is not vital
-            for name in (SEED_NOTES, VARIABLE_NOTES):
+            for name in (SEED_RECORDS, VARIABLE_RECORDS):
                 Path(state_folder, "local", name).write_bytes(b"")
         self._archives_folder = f"{state_folder}/bundles"
         self._spool = spool

@@ -15,7 +15,7 @@ import sys
 from types import CellType, CodeType, FunctionType
 
 from pyboinc import codec
-from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.class_checks import imported_attribute
 
 from .portable_paths import decode_path
 
@@ -97,7 +97,7 @@ def function_of_script(name: str, code: CodeType, *defaults: Any) -> Any:
 
     A function defined under ``if __name__ == "__main__"`` is missing, and is rebuilt from *code*.
     """
-    function = loaded("__main__", name)
+    function = imported_attribute("__main__", name)
     if function is None:
         function = make_function(code, "__main__", name, True)
         function.__defaults__, function.__kwdefaults__ = defaults

@@ -17,20 +17,18 @@ import os
 import sys
 
 from pyboinc import codec, slave
-from pyboinc.codec.class_checks import loaded
+from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
 from pyboinc.in_slave import IN_SLOT
+from pyboinc.slave.files import read_bytes, write_atomically
 from pyboinc.slave.files_left import files_in, report_new_files
 from pyboinc.slave.remedies import remedy
 
-from . import PLAIN_TYPES, portable_paths
+from . import DEFINITIONS_FILE, PLAIN_TYPES, SHARED_VALUES_DIRECTORY, VARIABLES_FILE, portable_paths
 from .by_value import SIGNED_BUDGET
 from .random_streams import generators_in, seed_for_call
 from .script import (
-    DEFINITIONS_FILE,
-    SHARED_VALUES_FOLDER,
-    VARIABLES_FILE,
     VariableReader,
     import_program,
     skipped_lines,
@@ -91,7 +89,7 @@ def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
     return dict(zip(value, new_items)) if cls is dict else cls(new_items)
 
 
-class CallClasses(slave.Classes):
+class CallClasses(slave.ModuleRegistry):
     """The codec registry for calls and their results.
 
     It allows the classes of the user's *modules*, the classes in *installed* (from packages) and,
@@ -121,7 +119,7 @@ class CallClasses(slave.Classes):
             if colon and not isinstance(definition, type):
                 self.add_function(module, qualified_name, definition)
 
-    def part(self, name: str) -> Any:
+    def persistent_load(self, name: str) -> Any:
         """Return the definition, path or large value that a call refers to as *name*.
 
         A large value is decoded afresh each time, because a call may modify it.
@@ -135,7 +133,7 @@ class CallClasses(slave.Classes):
         folder = self.shared_values_folder
         if not os.path.isdir(folder) or name not in os.listdir(folder):
             raise Refusal("a part of a call that is neither in the input nor in the archive")
-        return self.decode(slave.read(os.path.join(folder, name)), SIGNED_BUDGET)
+        return self.decode(read_bytes(os.path.join(folder, name)), SIGNED_BUDGET)
 
     def call(self, encoded_call: Call, key: bytes, function: Callable[..., Any]) -> Any:
         """Run one call and return its result.
@@ -164,7 +162,7 @@ class CallClasses(slave.Classes):
     def for_objects(self) -> CallClasses:
         """Return a registry for results with objects, limited to what the master accepts."""
         registry = CallClasses(self.modules, self._installed, None, self.program_folder)
-        registry.part_name = self._encode_path
+        registry.persistent_id = self._encode_path
         return registry
 
     def for_plain_values(self) -> codec.Registry:
@@ -173,7 +171,7 @@ class CallClasses(slave.Classes):
         It also rejects paths inside the job's folder, which vary between jobs and must be encoded.
         """
         registry = codec.Registry({})
-        registry.part_name = self._refuse_path
+        registry.persistent_id = self._refuse_path
         return registry
 
     def _encode_path(self, value: Any) -> str | None:
@@ -195,9 +193,9 @@ class CallInstance(slave.Instance):
     """
 
     def __init__(
-        self, job: Any, number: int, total: int, classes: slave.Classes | None = None
+        self, job: Any, number: int, total: int, classes: slave.ModuleRegistry | None = None
     ) -> None:
-        super().__init__(job.slot, classes or job.classes, job.task)
+        super().__init__(job.slot, classes or job.classes)
         self._job, self._number, self._total = job, number, total
 
     def send_trickle_up(self, text: str) -> None:
@@ -216,10 +214,13 @@ class CallInstance(slave.Instance):
 
     def save_checkpoint(self, state: Any) -> None:
         if self._total == 1:
-            super().save_checkpoint(state)
+            self._checkpoints().save_checkpoint(state)
 
     def load_checkpoint(self) -> Any:
-        return super().load_checkpoint() if self._total == 1 else None
+        return self._checkpoints().load_checkpoint() if self._total == 1 else None
+
+    def _checkpoints(self) -> slave.Instance:
+        return slave.create_instance(self.slot, self.classes, self._job.task)
 
 
 def split_keys(keys: bytes) -> list[bytes]:
@@ -244,7 +245,7 @@ def _write_files(attachments: Mapping[str, bytes], program_folder: str, job_fold
         if not path.startswith(os.path.join(job_folder, "")):
             raise SlaveError("a file of a call is not in the folder of the job: " + name)
         os.makedirs(os.path.dirname(path), exist_ok=True)
-        slave.write_atomically(path, content)
+        write_atomically(path, content)
 
 
 def do_calls(
@@ -256,18 +257,18 @@ def do_calls(
     this code.  *archive* is the folder of the unpacked archive.
     """
     os.environ.setdefault(IN_SLOT, job.slot)
-    job_folder = os.path.join(os.path.abspath(job.slot), slave.FILES_FOLDER)
+    job_folder = os.path.join(os.path.abspath(job.slot), slave.FILES_DIRECTORY)
     manifest, program_folder = import_program(archive, job_folder)
     reader = VariableReader(program_folder)
-    function, initializer = reader.read(slave.read(os.path.join(archive, VARIABLES_FILE)))
-    definitions, installed = reader.read(slave.read(os.path.join(archive, DEFINITIONS_FILE)))
+    function, initializer = reader.read(read_bytes(os.path.join(archive, VARIABLES_FILE)))
+    definitions, installed = reader.read(read_bytes(os.path.join(archive, DEFINITIONS_FILE)))
     streams = reader.streams(manifest["generator_states"])
 
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
     classes = CallClasses(manifest["modules"], installed, definitions, program_folder, job_folder)
     classes.attachments = attachments
-    classes.shared_values_folder = os.path.join(archive, SHARED_VALUES_FOLDER)
+    classes.shared_values_folder = os.path.join(archive, SHARED_VALUES_DIRECTORY)
     _write_files(attachments, program_folder, job_folder)
 
     working_directory = os.getcwd()
@@ -296,7 +297,7 @@ def _run_calls(
     results: list[Any] = []
     exceptions: dict[int, EncodedException] = {}
     for index, (key, call) in enumerate(zip(keys, calls)):
-        slave.begin(CallInstance(job, index, len(calls), classes))
+        slave.set_current(CallInstance(job, index, len(calls), classes))
         streams.begin(key)
         try:
             result = classes.call(call, key, function or _call_first_argument)
@@ -402,7 +403,7 @@ def _format_traceback(error: BaseException, program_folder: str) -> str:
 
 def _exception_arguments(error: Any, classes: CallClasses) -> Any:
     """Return the arguments from which the master rebuilds *error*."""
-    group_class = loaded("builtins", "BaseExceptionGroup")  # since Python 3.11
+    group_class = imported_attribute("builtins", "BaseExceptionGroup")  # since Python 3.11
     if group_class is not None and isinstance(error, group_class):
         members = [_encode_exception(member, classes) for member in error.exceptions]
         return (error.message, *members)

@@ -20,9 +20,10 @@ from types import ModuleType
 
 from pyboinc import codec
 from pyboinc.errors import NoMasterHere
-from pyboinc.slave import read
-from pyboinc.slave.program import PARTS_FOLDER, compile_file, copy_or_link
+from pyboinc.slave.files import copy_or_link, read_bytes
+from pyboinc.slave.program import compile_file
 
+from . import FILES_DIRECTORY, MANIFEST_FILE
 from .by_value import Unpickler
 from .missing_packages import stand_in_for
 from .portable_paths import absolute_path, relative_name
@@ -34,30 +35,6 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from importlib.machinery import ModuleSpec
     from typing import Any
 
-MANIFEST_FILE = f"{PARTS_FOLDER}/about"
-"""Describes how to import the script: folders, arguments, environment and modules."""
-
-VARIABLES_FILE = f"{PARTS_FOLDER}/state"
-"""The pickled function, and the variables that the program has set."""
-
-DEFINITIONS_FILE = f"{PARTS_FOLDER}/things"
-"""The pickled functions and classes that the calls refer to."""
-
-FILES_FOLDER = f"{PARTS_FOLDER}/files"
-"""The script, its modules, and the files that it reads."""
-
-SUMMARY_FILE = f"{PARTS_FOLDER}/told"
-"""The summary of the archive's content that was shown to the user."""
-
-SHARED_VALUES_FOLDER = f"{PARTS_FOLDER}/shared"
-"""Large values that many calls share."""
-
-LIBRARY_FOLDER = f"{PARTS_FOLDER}/library"
-"""The copy of PyBOINC's volunteer-side code that runs the calls."""
-
-EDITION_FILE = f"{PARTS_FOLDER}/edition"
-"""Hashes of everything that the function depends on, which identify its version (*edition*)."""
-
 
 def import_program(archive: str, job_folder: str) -> tuple[dict[str, Any], str]:
     """Import the user's script and modules from the unpacked *archive*.
@@ -65,8 +42,8 @@ def import_program(archive: str, job_folder: str) -> tuple[dict[str, Any], str]:
     Their files are first copied into *job_folder*.  Returns the archive's manifest and the
     program's folder, which corresponds to the job directory on the user's computer.
     """
-    manifest = codec.decode(read(os.path.join(archive, MANIFEST_FILE)), codec.Registry({}))
-    _copy_files(os.path.join(archive, FILES_FOLDER), job_folder, manifest["executable"])
+    manifest = codec.decode(read_bytes(os.path.join(archive, MANIFEST_FILE)), codec.Registry({}))
+    _copy_files(os.path.join(archive, FILES_DIRECTORY), job_folder, manifest["executable"])
     program_folder = absolute_path(manifest["job_directory"], job_folder)
 
     def path_of(name: str) -> str:
@@ -136,7 +113,7 @@ def run_statements(module: ModuleType, path: str) -> None:
     skipped.  The variables that it would have set are supplied by the archive.
     """
     flags = compile_file(path).co_flags & _FUTURE_FLAGS
-    for statement in ast.parse(read(path)).body:
+    for statement in ast.parse(read_bytes(path)).body:
         code = compile(ast.Module([statement], []), path, "exec", flags, dont_inherit=True)
         try:
             exec(code, module.__dict__)
@@ -205,7 +182,7 @@ class VariableReader:
     def streams(self, states: Mapping[str, str]) -> Streams:
         """Return the `Streams` of the loaded generators, with the submitter's *states*."""
         streams = Streams({name: item for (name, *_), item in self.generators.items()})
-        streams.states.update(states)
+        streams.digests.update(states)
         return streams
 
 

@@ -23,14 +23,12 @@ from pyboinc.codec.class_checks import (
     class_attribute,
     dataclass_fields,
     defaults_of_newer_fields,
-    find_objection,
     full_name,
     has_builtin_hash,
     has_dataclass_state,
     has_extra_fields,
     hashed_fields,
-    is_enum,
-    loaded,
+    imported_attribute,
     safe_repr,
     slots_of,
 )
@@ -44,7 +42,7 @@ _MAX_FREE_ATTRIBUTES = 16
 """Of a plain object; any other state is charged, as a pickle could copy it into many objects."""
 
 
-class Shape:
+class Rebuilder:
     """The base class of shapes: how to build and inspect instances of one class."""
 
     def __init__(self, cls: type, trusted: bool) -> None:
@@ -94,7 +92,7 @@ class Shape:
     def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
         if type(attributes) is not dict or not self.cls.__dictoffset__:
             raise Refusal(f"{self.name} does not take these attributes")
-        has_only_dict = type(self) is Instance and not self.slots
+        has_only_dict = type(self) is InstanceRebuilder and not self.slots
         if not has_only_dict or len(attributes) > _MAX_FREE_ATTRIBUTES:
             context.charge_items(len(attributes))
         context.check_attribute_names(attributes)
@@ -158,7 +156,7 @@ class Shape:
         return list(self.attributes(instance).values())
 
 
-class Refused(Shape):
+class RefusingRebuilder(Rebuilder):
     """A known class that can not be rebuilt; any attempt raises `Refusal` with the reason."""
 
     def __init__(self, cls: type, reason: str) -> None:
@@ -172,7 +170,7 @@ class Refused(Shape):
         raise Refusal(self.reason)
 
 
-class Instance(Shape):
+class InstanceRebuilder(Rebuilder):
     """A pure Python class: a plain class, a dataclass, a class with slots, or a mixture."""
 
     def __init__(self, cls: type, trusted: bool) -> None:
@@ -195,7 +193,7 @@ class Instance(Shape):
         return [values[name] for name in self.hashed_names]
 
 
-class TupleSubclass(Shape):
+class TupleRebuilder(Rebuilder):
     """A named tuple, or another subclass of tuple."""
 
     def new(self, args: tuple[Any, ...]) -> Any:
@@ -223,7 +221,7 @@ class TupleSubclass(Shape):
         return [*self.builtin_value(instance), *super().children(instance)]
 
 
-class Scalar(Shape):
+class ScalarRebuilder(Rebuilder):
     """A subclass of a number or string type, such as ``class Metres(float)``."""
 
     def __init__(self, cls: type, trusted: bool, base: Any) -> None:
@@ -250,7 +248,7 @@ class Scalar(Shape):
         return float.__float__(instance)
 
 
-class Container(Shape):
+class Container(Rebuilder):
     """A subclass of list or dict.  Later opcodes add its items, using the base type's methods."""
 
     def __init__(self, cls: type, trusted: bool, base: Any) -> None:
@@ -284,7 +282,7 @@ class Container(Shape):
         return [*items, *super().children(instance)]
 
 
-class Enumeration(Shape):
+class EnumRebuilder(Rebuilder):
     """An enum class.  Members are looked up by value or name; only flag combinations are new."""
 
     MEMBER_VALUE_TYPES = (*SCALARS, bool, tuple, type(None))
@@ -306,7 +304,7 @@ class Enumeration(Shape):
                     self.by_value[type(value), value] = member
             except TypeError:  # a tuple with something unhashable in it
                 pass
-        has_enum_hash = cls.__hash__ is loaded("enum", "Enum").__hash__
+        has_enum_hash = cls.__hash__ is imported_attribute("enum", "Enum").__hash__
         has_default_eq = class_attribute(cls, "__eq__") is object.__eq__
         self.is_safe_key = has_builtin_hash(cls) or (has_enum_hash and has_default_eq)
 
@@ -316,7 +314,7 @@ class Enumeration(Shape):
         (value,) = args
         if type(value) not in self.MEMBER_VALUE_TYPES:
             type_name = type(value).__name__
-            raise Refusal(f"a member of {self.name} whose value is a {type_name} can not travel")
+            raise Refusal(f"a member of {self.name} whose value is a {type_name} cannot be sent")
         context.check_key_parts(value)  # before anything hashes it
         member = self.by_value.get((type(value), value))
         return self._combine_flags(value, context) if member is None else member
@@ -354,7 +352,7 @@ class Enumeration(Shape):
         new_member = new_member or class_attribute(self.cls, "__new_member__")
         allocate = getattr(new_member, "__func__", new_member) or object.__new__
         return (
-            issubclass(self.cls, loaded("enum", "Flag"))
+            issubclass(self.cls, imported_attribute("enum", "Flag"))
             and type(self.cls).__module__ == "enum"
             and getattr(missing, "__module__", None) == "enum"
             and allocate in (object.__new__, int.__new__)
@@ -369,7 +367,7 @@ class Enumeration(Shape):
         return ()
 
 
-class Functions(Shape):
+class FunctionRebuilder(Rebuilder):
     """The registered functions of one type.  They are existing objects and are never rebuilt."""
 
     def __init__(self, cls: type) -> None:
@@ -389,11 +387,11 @@ class Functions(Shape):
         if id(instance) in self.names:
             return ()
         if type(instance) is METHOD:
-            return METHOD_SHAPE.children(instance)
+            return METHOD_REBUILDER.children(instance)
         raise Refusal("a function that this job does not name")
 
 
-class Method(Shape):
+class MethodRebuilder(Rebuilder):
     """A bound method: the function is pickled by name, the object by value."""
 
     def attributes(self, instance: Any) -> dict[str, Any]:
@@ -401,10 +399,10 @@ class Method(Shape):
         return {"__func__": instance.__func__, "__self__": instance.__self__}
 
 
-METHOD_SHAPE = Method(METHOD, False)
+METHOD_REBUILDER = MethodRebuilder(METHOD, False)
 
 
-class Partial(Shape):
+class PartialRebuilder(Rebuilder):
     """A `functools.partial`, rebuilt without calling the function that it wraps."""
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
@@ -436,7 +434,7 @@ class Partial(Shape):
         return {**(attributes or {}), "func": function, "args": args, "keywords": keyword_args}
 
 
-class Getter(Shape):
+class GetterRebuilder(Rebuilder):
     """An `operator.itemgetter`, `attrgetter` or `methodcaller`."""
 
     def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
@@ -451,7 +449,7 @@ class Getter(Shape):
         return {"args": instance.__reduce__()[1]}
 
 
-class SparseMatrix(Instance):
+class SparseMatrix(InstanceRebuilder):
     """A scipy sparse matrix in CSR or CSC format.
 
     All indices are validated here, because scipy's compiled code does not check them and would read
@@ -502,30 +500,3 @@ class SparseMatrix(Instance):
         """Return the shape and the arrays of a matrix."""
         values = super().attributes(instance)
         return {name: values[name] for name in self.STATE_NAMES if name in values}
-
-
-_GETTERS = "itemgetter", "attrgetter", "methodcaller"
-
-
-def shape_of(cls: type, trusted: bool = False) -> Shape:
-    """Return the shape of *cls*; a `Refused` one if it can not be rebuilt by value."""
-    if cls is loaded("functools", "partial"):
-        return Partial(cls, False)
-    if cls.__module__ == "operator" and any(cls is loaded("operator", name) for name in _GETTERS):
-        return Getter(cls, False)
-    reason = find_objection(cls, trusted)
-    if reason is not None:
-        return Refused(cls, reason)
-    if cls.__module__.startswith("scipy.sparse.") and cls.__name__ in SparseMatrix.NAMES:
-        return SparseMatrix(cls, False)
-    if is_enum(cls):
-        return Enumeration(cls, trusted)
-    if issubclass(cls, tuple):
-        return TupleSubclass(cls, trusted)
-    for base in (list, dict):
-        if issubclass(cls, base):
-            return Container(cls, trusted, base)
-    for scalar in SCALARS:
-        if issubclass(cls, scalar):
-            return Scalar(cls, trusted, scalar)
-    return Instance(cls, trusted)

@@ -1,0 +1,127 @@
+"""Reads, writes, copies and unpacks the files of a job."""
+
+from __future__ import annotations
+
+import os
+
+from pyboinc.errors import ConfigurationError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
+    from typing import BinaryIO
+
+OUTSIDE_DIRECTORY = ".outside"
+"""The archive folder with digests of files that the slave uses locally but that are not sent."""
+
+EXECUTOR_DIRECTORY = ".parts"
+"""The archive directory with everything that the jobs of an ``Executor`` need."""
+
+READ_BY_SLAVES = "read_by_slaves"
+"""The directory in ``.pyboinc`` in which local slaves record the files that they read."""
+
+_MAX_COPY_BYTES = 1 << 20
+"""Data files up to this size are copied into the working directory; larger ones are linked."""
+
+_ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
+"""Unpacked files are made writable on Windows, which can not delete read-only files."""
+
+
+def read_bytes(path: str) -> bytes:
+    """Return the content of the file *path*."""
+    with open(path, "rb") as file:
+        return file.read()
+
+
+def write_bytes(path: str, data: bytes) -> None:
+    """Write *data* to the file *path*, replacing its content."""
+    with open(path, "wb") as file:
+        file.write(data)
+
+
+def write_atomically(path: str, data: bytes) -> None:
+    """Write the file *path* so that a crash of this process never leaves it half written."""
+    write_bytes(path + ".tmp", data)
+    os.replace(path + ".tmp", path)
+
+
+def copy_or_link(source: str, target: str) -> None:
+    """Copy a small *source* to *target*, or link a large one, unless *target* exists."""
+    if os.path.exists(target):
+        return
+    status = os.stat(source)
+    temporary = target + ".pyboinc.tmp"
+    try:
+        os.makedirs(os.path.dirname(target), exist_ok=True)
+        _discard(temporary)  # left over if an earlier slave was killed at this point
+        if status.st_size > _MAX_COPY_BYTES:
+            try:
+                os.symlink(source, temporary)
+            except OSError:  # on Windows, only some users may create symlinks
+                pass
+        if not os.path.lexists(temporary):
+            write_bytes(temporary, read_bytes(source))
+            os.chmod(temporary, status.st_mode | 0o200)
+        os.replace(temporary, target)
+    except (FileExistsError, NotADirectoryError):
+        pass  # the slave created a file in the place of a parent directory
+
+
+def unpack(archive: str | BinaryIO, directory: str) -> None:
+    """Extract the zip *archive* into *directory*, skipping files that are already up to date.
+
+    Files are read-only, because jobs share them, and keep their executable bit.  Several processes
+    may unpack concurrently.  A killed process may leave ``.unpacked.PID.tmp`` next to *directory*.
+    Raises :class:`~pyboinc.errors.ConfigurationError` if the archive can not be extracted.
+    """
+    import zipfile
+
+    try:
+        with zipfile.ZipFile(archive) as zip_file:
+            for member in zip_file.infolist():
+                if member.is_dir() or member.filename.startswith(OUTSIDE_DIRECTORY + "/"):
+                    continue
+                original_mode = member.external_attr >> 16
+                is_executable = original_mode & 0o100
+                mode = (0o555 if is_executable else 0o444) | _ADDED_PERMISSIONS
+                _unpack_file(directory, member.filename, zip_file.read(member), mode)
+    except OSError as error:
+        raise ConfigurationError(
+            f"the slave's archive {archive} can not be used: {error}; mend that and run it again"
+        ) from error
+    except (zipfile.BadZipFile, ValueError) as error:
+        raise ConfigurationError(
+            f"the slave's archive {archive} can not be used: {error}; remove it, and run the same "
+            "command: it will be packed anew"
+        ) from error
+
+
+def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
+    """Write the member *name* atomically into *directory*, unless it already has this content."""
+    parts = name.split("/")
+    if any(part in ("", ".", "..") for part in parts) or "\\" in name or "\0" in name:
+        raise ValueError(f"a member named {name!r}")
+    path = os.path.join(directory, *parts)
+    try:
+        if read_bytes(path) == data:
+            if os.stat(path).st_mode & 0o777 != mode:
+                os.chmod(path, mode)
+            return
+    except OSError:
+        pass  # missing or unreadable: write it
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    temporary = os.path.join(os.path.dirname(directory), f".unpacked.{os.getpid()}.tmp")
+    _discard(temporary)  # a killed process with the same pid may have left a read-only file
+    try:
+        write_bytes(temporary, data)
+        os.chmod(temporary, mode)
+        os.replace(temporary, path)
+    except OSError:
+        _discard(temporary)
+        raise
+
+
+def _discard(path: str) -> None:
+    try:
+        os.unlink(path)
+    except OSError:
+        pass  # best effort; this must not mask an earlier error
