@@ -76,7 +76,7 @@ class Side:
     def pack(self, slave: str = "app_slave.py") -> str:
         """Pack a slave as it is now, and return the digest of its archive."""
         packed = bundle.pack(self.path, slave)
-        self.directory.keep_bundle(packed.digest, packed.data, packed.external)
+        self.directory.archives.add(packed.digest, packed.data, packed.external)
         record = self.directory.record
         assert record is not None
         record.slaves = sorted({*record.slaves, slave})

@@ -254,7 +254,7 @@ def test_a_second_master(tmp_path: Path) -> None:
     os.mkfifo(place / "first")
     first = place.start()
     with open(place / "first", "w"):  # opens when the first master handles its first result
-        stops(place.run(), 3, f"process {first.pid}", "is at work in", str(place.path))
+        stops(place.run(), 3, f"process {first.pid}", "is running in", str(place.path))
         (place / "first").unlink()
         (place / "first").touch()
     run = finish(first)

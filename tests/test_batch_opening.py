@@ -16,7 +16,7 @@ from scripted import Project, names, run
 from pyboinc import __version__, config, disk, pyboinc_call
 from pyboinc.backends.finding import find_backend
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
-from pyboinc.jobdir import JobDirectory, RunRecord
+from pyboinc.jobdir import JobDirectory, RunRecord, cleaning
 from pyboinc.master import master_faults
 from pyboinc.master.next_command import path_from_here
 
@@ -66,7 +66,7 @@ def stop_at(monkeypatch: pytest.MonkeyPatch, step: str, about: str = "", number:
                 raise Stop
 
     monkeypatch.setattr(disk, "before_step", count)
-    monkeypatch.setattr(JobDirectory, "remove_if_unused", lambda directory: None)
+    monkeypatch.setattr(cleaning, "remove_if_unused", lambda directory: None)
 
 
 # ---------------------------------------------------------------- the first line

@@ -551,9 +551,9 @@ def test_a_directory_that_is_held_is_not_changed(words: list[str], app: Path) ->
     try:
         result = verb(*words, app)
         assert result.exit_code == 3
-        assert f"process {os.getpid()} is at work in {app}" in result.stderr
+        assert f"process {os.getpid()} is running in {app}" in result.stderr
         os.ftruncate(lock, 0)
-        assert "process unknown is at work" in verb(*words, app).stderr
+        assert "process unknown is running" in verb(*words, app).stderr
     finally:
         os.close(lock)
     assert {name: text for name, text in files(app).items() if name != ".pyboinc/lock"} == {

@@ -197,7 +197,7 @@ def test_status_and_errors_beside_a_real_master(tmp_path: Path) -> None:
         ):
             result = verb(*words, app)
             assert result.exit_code == 3, result.output
-            assert f"process {master.pid} is at work in {app}" in result.stderr
+            assert f"process {master.pid} is running in {app}" in result.stderr
             assert f"kill -INT {master.pid}" in result.stderr
         assert typed("run", "app_master.py", cwd=app).returncode == 3
         assert master.poll() is None

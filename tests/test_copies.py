@@ -71,7 +71,7 @@ def test_a_copy_leaves_the_batch_of_its_original_alone(project: Project, directo
         run(other, two_calls, ignore)
     message = str(caught.value)
     assert message.startswith(f"{other} is a copy of {directory}, which is still there")
-    for choice in ("--accept-copy\n", "--fresh\n", "or stop here, and go on in the original"):
+    for choice in ("--accept-copy\n", "--fresh\n", "or continue in the original instead"):
         assert choice in message
     assert project.log == []
     assert {path: path.read_bytes() for path in before if path.name not in ("lock", "log")} == {
@@ -262,7 +262,7 @@ def test_a_directory_is_moved_under_a_running_master(tmp_path: Path, replaced: b
             before = {str(path): path.stat().st_mtime_ns for path in place.path.rglob("*")}
         ended = finish(master)
     assert (ended.code, ended.stdout) == (2, ""), ended
-    assert "was moved or replaced while a master was at work in it" in ended.stderr
+    assert "was moved or replaced while a master was running in it" in ended.stderr
     assert "Traceback" not in ended.stderr
     place.wait_for_processes()
     moved.wait_for_processes()
@@ -290,7 +290,7 @@ def test_a_directory_is_moved_in_the_midst_of_a_step(
             directory.rename(directory.with_name("moved"))
 
     monkeypatch.setattr(disk, "move", move_both)
-    with pytest.raises(JobDirectoryError, match="was moved or replaced while a master was at"):
+    with pytest.raises(JobDirectoryError, match="was moved or replaced while a master was run"):
         run(directory, two_calls, ignore)
     monkeypatch.undo()
     scripted.install(project, monkeypatch)

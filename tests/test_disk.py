@@ -503,7 +503,7 @@ def test_the_lock_is_one_process_s(tmp_path: Path) -> None:
     with pytest.raises(DirectoryBusy) as caught:
         locks.take_lock(path)
     assert str(caught.value) == (
-        f"process {os.getpid()} is at work in {tmp_path / 'job'}; wait until it has ended or stop "
+        f"process {os.getpid()} is running in {tmp_path / 'job'}; wait for it to end or stop "
         f"it (^C, or kill -INT {os.getpid()}; nothing is lost), then run this command again"
     )
     os.close(held)
@@ -605,12 +605,12 @@ def test_a_lock_without_a_number(tmp_path: Path) -> None:
     with open(path, "wb") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         assert locks.lock_holder(path) == 0
-        with pytest.raises(DirectoryBusy, match="process unknown is at work"):
+        with pytest.raises(DirectoryBusy, match="process unknown is running"):
             locks.take_lock(path)
         file.write(b"\xff\n")
         file.flush()
         assert locks.lock_holder(path) == 0
-        with pytest.raises(DirectoryBusy, match="process unknown is at work"):
+        with pytest.raises(DirectoryBusy, match="process unknown is running"):
             locks.take_lock(path)
 
 

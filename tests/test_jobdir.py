@@ -18,9 +18,17 @@ from pyboinc.errors import (
     PyboincError,
     RejectedResult,
 )
-from pyboinc.jobdir import JobDirectory, OutcomeFile, RunRecord, locks, output_of
+from pyboinc.jobdir import (
+    JobDirectory,
+    OutcomeFile,
+    RunRecord,
+    cleaning,
+    locks,
+    output_of,
+    previous,
+)
+from pyboinc.jobdir.archives import read_signed
 from pyboinc.jobdir.compact import CallJobMap
-from pyboinc.jobdir.stored_files import read_signed
 
 
 @pytest.fixture
@@ -124,10 +132,10 @@ def test_locking_removes_what_killed_masters_were_writing(directory: JobDirector
 
 def test_every_file_has_its_place(directory: JobDirectory) -> None:
     """Opening: the state of a batch lies where the head of jobdir.py says, in plain files."""
-    directory.keep_bundle("ab" * 32, b"zip")
+    directory.archives.add("ab" * 32, b"zip")
     put(directory.new, "foreign")
     directory.quarantine("as a test", "foreign")
-    assert directory.set_outcomes_aside({}) == directory.state / "previous/1"
+    assert previous.move_outcomes(directory.path, {}) == directory.state / "previous/1"
     found = {str(path.relative_to(directory.path)) for path in directory.path.rglob("*")}
     assert found == {
         "pyboinc_checkpoint",
@@ -200,17 +208,19 @@ def test_a_link_in_the_place_of_the_record(directory: JobDirectory) -> None:
     """Opening: a file of PyBOINC's own that became a link is damage."""
     (directory.state / "run.json").rename(directory.state / "real")
     (directory.state / "run.json").symlink_to("real")
-    with pytest.raises(DirectoryDamaged, match="not as PyBOINC left it: a symbolic link"):
+    with pytest.raises(DirectoryDamaged, match="is damaged: a symbolic link"):
         looked_at(directory.path)
 
 
 def test_a_record_that_is_gone(directory: JobDirectory) -> None:
     """Opening: a checkpoint or a journal without run.json is damage, not a new batch."""
     (directory.state / "run.json").unlink()
-    with pytest.raises(DirectoryDamaged, match="pyboinc_checkpoint tells of a batch, but .* gone"):
+    with pytest.raises(
+        DirectoryDamaged, match="pyboinc_checkpoint belongs to a batch, but .* gone"
+    ):
         looked_at(directory.path)
     directory.checkpoint.unlink()
-    with pytest.raises(DirectoryDamaged, match="journal tells of a batch, but .* is gone"):
+    with pytest.raises(DirectoryDamaged, match="journal belongs to a batch, but .* is gone"):
         looked_at(directory.path)
 
 
@@ -287,9 +297,9 @@ def test_what_a_user_reads_of_damage(directory: JobDirectory) -> None:
         "restore it, or start a new batch with --fresh",
         "newer record": f"{state}/run.json was written by a newer PyBOINC (format 7; this one "
         "knows 2); upgrade PyBOINC, or start a new batch with --fresh",
-        "no record": f"{path}/pyboinc_checkpoint tells of a batch, but {state}/run.json is gone; "
+        "no record": f"{path}/pyboinc_checkpoint belongs to a batch, but {state}/run.json is gone; "
         "restore it, or start a new batch with --fresh",
-        "link": f"{state}/run.json is not as PyBOINC left it: a symbolic link, not a plain file; "
+        "link": f"{state}/run.json is damaged: a symbolic link, not a plain file; "
         "restore it, or start a new batch with --fresh",
     }
 
@@ -325,7 +335,7 @@ def test_setting_aside_keeps_everything(directory: JobDirectory) -> None:
     """--fresh: everything of the batch lies in previous/N, and nothing where it was."""
     put(directory.new, "1_0.out")
     put(directory.old, "1_1.out")
-    directory.keep_bundle("ab" * 32, b"zip")
+    directory.archives.add("ab" * 32, b"zip")
     (directory.state / "quarantine").mkdir()
     directory.abandon()
     assert directory.record is not None and directory.record.abandoned
@@ -347,14 +357,14 @@ def test_setting_aside_keeps_everything(directory: JobDirectory) -> None:
 def test_a_signature_outlives_its_batch(directory: JobDirectory) -> None:
     """--fresh: a slave that was signed need not be signed again; the last signature counts."""
     archive = directory.bundle_path("ab" * 32)
-    directory.keep_bundle("ab" * 32, b"zip")
+    directory.archives.add("ab" * 32, b"zip")
     with pytest.raises(FileNotFoundError):
         read_signed(archive)
     for number, signed in enumerate([b"with an old key", b"with the new key"]):
         archive.with_suffix(".signed").write_bytes(signed)
         os.utime(archive.with_suffix(".signed"), (number, number))
         directory.set_batch_aside()
-        directory.keep_bundle("ab" * 32, b"zip")
+        directory.archives.add("ab" * 32, b"zip")
     assert read_signed(archive) == b"with the new key"
     disk.remove_tree(directory.state / "previous")
     assert read_signed(archive) == b"with the new key", "pyboinc clean changes nothing"
@@ -413,7 +423,7 @@ def test_the_steps_of_moving_outcomes(
     directory.reconcile_outcomes()
     assert steps == [("restore", "old/1_0.out")]
     del steps[:]
-    directory.set_outcomes_aside(directory.outcomes())
+    previous.move_outcomes(directory.path, directory.outcomes())
     assert steps[-3:] == [
         ("set aside", "new/1_0.out"),
         ("sync", ".pyboinc/previous/1"),
@@ -476,7 +486,9 @@ def test_outcomes_go_to_old_and_back(directory: JobDirectory) -> None:
         directory.reconcile_outcomes()
         assert names(directory.new) == {"1_0.out", "1_2.out"}
         assert names(directory.old) == {"mine.txt"}
-    assert sorted(directory.outcome_files()) == [directory.new / n for n in ("1_0.out", "1_2.out")]
+    assert sorted(cleaning.outcome_paths(directory)) == [
+        directory.new / n for n in ("1_0.out", "1_2.out")
+    ]
 
 
 def test_handled_outcomes_stay_in_old(directory: JobDirectory) -> None:
@@ -578,7 +590,7 @@ def test_outcomes_are_put_by(directory: JobDirectory) -> None:
     """Rerun: outcomes of jobs that are done again are kept in previous/N."""
     put(directory.new, "1_0.out")
     put(directory.old, "1_1.error")
-    kept = directory.set_outcomes_aside(directory.outcomes())
+    kept = previous.move_outcomes(directory.path, directory.outcomes())
     assert names(kept) == {"1_0.out", "1_1.error"}
     assert directory.outcomes() == {}
 
@@ -615,9 +627,9 @@ def test_quarantine_of_what_is_gone(directory: JobDirectory) -> None:
 
 def test_a_bundle_is_kept_once(directory: JobDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
     """Archives: one file for each content, named by it."""
-    directory.keep_bundle("ab" * 32, b"zip")
+    directory.archives.add("ab" * 32, b"zip")
     steps: list[str] = []
     monkeypatch.setattr(disk, "before_step", lambda step, about: steps.append(step))
-    directory.keep_bundle("ab" * 32, b"zip")
+    directory.archives.add("ab" * 32, b"zip")
     assert steps == []
     assert directory.bundle_path("ab" * 32).read_bytes() == b"zip"

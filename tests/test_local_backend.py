@@ -63,7 +63,7 @@ class Project:
             RunRecord("token", "local", 1, "m.py", limits=self.settings.limits.asdict())
         )
         packed = bundle.pack(path, "app_slave.py")
-        self.directory.keep_bundle(packed.digest, packed.data)
+        self.directory.archives.add(packed.digest, packed.data)
         for number in numbers:
             data = codec.encode(number)
             self.directory.spool.append("app_slave.py", packed.digest, 1, {}, data)

@@ -26,7 +26,7 @@ from pyboinc.errors import (
     Interrupted,
     ReplayMismatch,
 )
-from pyboinc.jobdir import JobDirectory, OutcomeFile
+from pyboinc.jobdir import JobDirectory, OutcomeFile, previous
 from pyboinc.jobdir.compact import HandledLog
 from pyboinc.master import handlers, master
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
@@ -330,7 +330,7 @@ def test_a_job_of_an_earlier_phase_is_done_again(project: Project, directory: Pa
     opened.lock()
     opened.load()
     opened.journal.forget([1])
-    opened.set_outcomes_aside({opened.outcome(1, "error"): opened.old})
+    previous.move_outcomes(opened.path, {opened.outcome(1, "error"): opened.old})
     opened.close()
     project.undone["1"].add(1)
     again = [(1, 0), (1, 2), (1, 1), (1, 7), (2, 0), (2, 1), (2, 2)]

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from masters import MASTER, Place, Run, crash
 
-from pyboinc.jobdir import JobDirectory
-from pyboinc.jobdir.ownership import folders_made_here, known_batches
+from pyboinc.jobdir import JobDirectory, cleaning
+from pyboinc.jobdir.ownership import known_batches, owned_directories
 
 ANSWER = "The answer is 14\n"
 
@@ -121,7 +121,7 @@ def test_clean_removes_the_folders_that_pyboinc_has_made(tmp_path: Path) -> None
     assert place.run(environ=crash("make directory", "new")).killed
     for flags in ([], ["--fresh"]):
         assert place.run(*flags).stdout == ANSWER
-    assert folders_made_here(place.path) == {"new"}
+    assert owned_directories(place.path) == {"new"}
     assert verb(place, "clean", "--yes").code == 0
     assert (place / "old").is_dir()
     assert not (place / "new").exists()
@@ -240,7 +240,7 @@ def test_batches_are_known_from_whatever_is_whole(tmp_path: Path) -> None:
 def test_looking_at_a_directory_makes_nothing(tmp_path: Path) -> None:
     """Ownership: who only looks finds no outcomes where there is no folder."""
     directory = JobDirectory(tmp_path, read_only=True)
-    assert directory.outcome_files() == []
+    assert cleaning.outcome_paths(directory) == []
     assert os.listdir(tmp_path) == []
 
 

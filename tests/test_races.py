@@ -28,7 +28,7 @@ from pyboinc.jobdir import JobDirectory, locks
 
 pytestmark = pytest.mark.unmeasured
 
-BUSY = re.compile(r"pyboinc: process (\d+|unknown) is at work in .*\n")
+BUSY = re.compile(r"pyboinc: process (\d+|unknown) is running in .*\n")
 """All that a master says which is not the first."""
 
 
@@ -142,7 +142,7 @@ def test_a_directory_is_cleaned_just_before_it_is_locked(
     directory = JobDirectory(tmp_path)
     directory.lock()
     assert len(removed) == 1
-    directory.check_place()
+    directory.master_lock.verify()
     directory.close()
     shutil.rmtree(tmp_path)
     with pytest.raises(JobDirectoryError, match="is not a directory"):
@@ -169,7 +169,7 @@ def test_a_master_that_comes_while_a_batch_is_cleaned(
     (master,) = came
     assert master.record is None
     assert sorted(os.listdir(master.state)) == [".gitignore", "lock", "made"]
-    master.check_place()
+    master.master_lock.verify()
     master.close()
 
 

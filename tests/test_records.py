@@ -255,10 +255,10 @@ def test_what_damage_is_called(new: New) -> None:
     with pytest.raises(DirectoryDamaged) as caught:
         loaded(path, 3)
     assert str(caught.value) == f"{path} is damaged at call 2; {ways_out}"
-    path.write_bytes(with_crc(b"strange"))
+    path.write_bytes(with_crc(b"calls 1 0") + with_crc(b"strange"))
     with pytest.raises(DirectoryDamaged) as caught:
         read(path)
-    assert str(caught.value) == f"{path} is damaged at byte 17; {ways_out}"
+    assert str(caught.value) == f"{path} is damaged at byte 19; {ways_out}"
 
 
 # ---------------------------------------------------------------- the journal

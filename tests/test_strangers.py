@@ -179,7 +179,7 @@ def test_kinds_of_file(open_place: Path, what: str) -> None:
             assert what in ("setuid", "linked")
         except RejectedResult:
             assert what not in ("setuid", "linked")
-        directory.quarantine("strange", "1_0.out", where=open_place)
+        directory.quarantine("strange", "1_0.out", source=open_place)
         assert not os.path.lexists(path)
 
     unprivileged(act)

@@ -13,7 +13,7 @@ from pyboinc.backends.local.finding_shared_server import refuse_if_running
 from pyboinc.cli.options import confirm, directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import CheckpointMismatch, ConfigurationError, DirectoryDamaged
-from pyboinc.jobdir import JobDirectory, copies
+from pyboinc.jobdir import JobDirectory, cleaning, copies
 from pyboinc.master.next_command import directory_suffix
 
 
@@ -47,7 +47,7 @@ def command(directory: Path, yes: bool) -> None:
             )
         if batch is not None:
             _cancel_jobs(batch)
-        for folder in job_directory.remove_all():
+        for folder in cleaning.remove_all(job_directory):
             echo(f"pyboinc: {folder} holds files of your own and stays", err=True)
     echo("Removed.")
 
@@ -78,7 +78,7 @@ def _describe_jobs(batch: StoredBatch) -> None:
 
 def _describe_files(directory: JobDirectory) -> None:
     """Print which files will be removed."""
-    outcomes = len(directory.outcome_files())
+    outcomes = len(cleaning.outcome_paths(directory))
     echo(f"  pyboinc_checkpoint, and {outcomes} outcomes in new/ and old/")
     files = [Path(folder, name) for folder, _, names in os.walk(directory.state) for name in names]
     echo(f"  .pyboinc, {sum(file.lstat().st_size for file in files):,} bytes")

@@ -13,7 +13,7 @@ import click
 
 from pyboinc.cli.options import JobsAndDirectory, echo, jobs_and_directory_argument
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
-from pyboinc.jobdir import OutcomeFile
+from pyboinc.jobdir import OutcomeFile, previous
 from pyboinc.jobdir.compact import as_ranges, jobs_in
 from pyboinc.master.next_command import RUN_CELL_AGAIN
 from pyboinc.printed import pluralize
@@ -72,4 +72,4 @@ def _mark_for_rerun(
         record.reruns[kind] = as_ranges(sorted(jobs_of_kind))
     batch.directory.save(record)
     batch.directory.journal.forget(jobs)
-    batch.directory.set_outcomes_aside(outcomes)
+    previous.move_outcomes(batch.directory.path, outcomes)

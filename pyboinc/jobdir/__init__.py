@@ -1,6 +1,8 @@
-"""The job directory: its files, who may change them, and how outcomes move from new/ to old/.
+"""The job directory: where a master keeps its jobs on disk, so that it can resume after a crash.
 
-An *outcome* is a job's output or failure report.  A job's number is also called its *sequence*.
+A *master* is the user's program that submits jobs, and a *slave* is a program that computes one.
+Each ``pyboinc_call`` is a *call*, each ``pyboinc_master`` a *phase*, and all jobs of a directory
+are its *batch*.  A job's *outcome* is its output or failure report; its *sequence* is its number.
 
     pyboinc_checkpoint     text: the batch ID, then `key: value` lines
     new/                   outcomes waiting to be handled: <batch>_<sequence>.out or .error
@@ -9,44 +11,42 @@ An *outcome* is a job's output or failure report.  A job's number is also called
     .pyboinc/made          which of new/ and old/ PyBOINC created
     .pyboinc/run.json      the settings of this batch: seed, program, limits
     .pyboinc/spool         the calls, with their inputs
-    .pyboinc/journal       what is committed, and the order in which results were handled
+    .pyboinc/journal       what is committed, and the order in which outcomes were handled
     .pyboinc/changed_by_handlers  users' files that handlers wrote
     .pyboinc/read_by_slaves/  digests of users' files that slaves read outside their directories
-    .pyboinc/variables/    the variables that make_calls set in each phase (pyboinc_master)
-    .pyboinc/bundles/      the slaves' files, an archive for each version of a slave
+    .pyboinc/variables/    the variables that the master set in each phase
+    .pyboinc/bundles/      a zip archive for each version of a slave
     .pyboinc/quarantine/   files that were refused, each with its reason
     .pyboinc/previous/     what --fresh and rerun have set aside
     .pyboinc/<backend>/    belongs to the backend
 
-All other files are the user's, in new/ and old/ too (:mod:`pyboinc.jobdir.ownership`).
-M0 to M13 are the steps of a master in tests/steps.md.  That page describes what a crash in each
-step leaves behind, and how the next run repairs it.
+All other files are the user's, in new/ and old/ too.  docs/internals/protocol.md describes what a
+crash at each step leaves behind, and how the next run repairs it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from contextlib import suppress
+import os
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc import disk
-from pyboinc.errors import DirectoryDamaged, JobDirectoryError, PyboincError, RejectedResult
+from pyboinc.errors import DirectoryDamaged, JobDirectoryError, RejectedResult
 from pyboinc.jobdir import ownership, previous
+from pyboinc.jobdir.archives import ArchiveStore, check_archive
 from pyboinc.jobdir.compact import KINDS, CallJobMap, JobSet
 from pyboinc.jobdir.journal import Journal
 from pyboinc.jobdir.outcomes import (
     ERROR,
     OUTPUT,
+    OutcomeDirectories,
     OutcomeFile,
-    OutcomeFolders,
     output_of,
     read_outcome,
 )
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import FORMAT, RunRecord, check_format, parse_record
 from pyboinc.jobdir.spool import Spool
-from pyboinc.jobdir.stored_files import MAX_STORED_BYTES, check_archive, write_if_changed
 from pyboinc.printed import printable
 
 __all__ = [
@@ -66,45 +66,49 @@ class _Logs(NamedTuple):
     journal: Journal
 
 
-class JobDirectory(OutcomeFolders):
-    """The directory of one master program, and the batch of jobs in it.
+class JobDirectory(OutcomeDirectories):
+    """The directory of one master, and the batch of jobs in it.
 
-    :meth:`lock` keeps other masters out until :meth:`close`.  With *read_only* nothing is modified,
-    so it is safe to use while a master is running.
+    The base class provides the paths (``new``, ``old``, and ``state`` for ``.pyboinc``), the
+    ``master_lock`` and the run ``record``.  With *read_only* nothing is modified, so it is safe to
+    use while a master is running.
     """
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
         super().__init__(path)
         self.read_only = read_only
         self.checkpoint = path / "pyboinc_checkpoint"
+        self.archives = ArchiveStore(self.state / "bundles")
+        #: the number of jobs that the checkpoint counted when it was loaded
         self.jobs_made = 0
+        #: whether this process created ``.pyboinc``
+        self.is_new = False
         self._open_logs: _Logs | None = None
 
     @property
     def spool(self) -> Spool:
-        """The log of every call ever made here, with its input; entry n is job number n."""
+        """The log of every call that created a job here, with its input."""
         return self._logs().spool
 
     @property
     def journal(self) -> Journal:
-        """The log of which calls are committed, and of the order in which results were handled."""
+        """The log of which calls are committed, and of the order in which outcomes were handled."""
         return self._logs().journal
 
     @property
     def program(self) -> CallJobMap:
-        """The mapping between the program's calls and their jobs."""
+        """The calls of the current program, each with its job."""
         return self.journal.program
 
-    def is_handled(self, phase: int) -> bool:
-        """Return whether all results of the phases up to *phase* were handled."""
+    def is_handled_up_to(self, phase: int) -> bool:
+        """Return whether all outcomes of the phases up to *phase* were handled."""
         handled = JobSet(self.journal.handled.jobs)
         return all(job in handled for job in self.program.jobs_up_to(phase))
 
     def _logs(self) -> _Logs:
         if self._open_logs is None:
-            # Opening a log for writing truncates an incomplete tail, which only the lock holder may
-            # do.
-            read_only = self.read_only or not self.is_locked
+            # Opening for writing truncates an incomplete tail, which only the lock holder may do.
+            read_only = self.read_only or not self.master_lock.is_held
             # A master appends a call to the spool before the journal counts it.  Reading the
             # journal first therefore guarantees that the spool has every call that it counts.
             journal = Journal(self.state / "journal", read_only)
@@ -130,18 +134,17 @@ class JobDirectory(OutcomeFolders):
                 "committed; restore it from a backup, or start a new batch with --fresh"
             )
 
-    # Opening the directory (M0 and M1).
-
     def lock(self, make_folders: bool = True) -> None:
-        """Lock the directory; raise :class:`DirectoryBusy` if another process holds the lock.
+        """Keep other masters out until :meth:`close`; raise ``DirectoryBusy`` if one is running.
 
         With *make_folders*, also check new/ and old/, and create them if they are missing.
         """
         if make_folders:
-            ownership.check_outcome_folders(self.path)
-        super().lock()
+            ownership.check_outcome_directories(self.path)
+        self.is_new = not self.state.exists()
+        self.master_lock.acquire()
         if make_folders:
-            ownership.make_outcome_folders(self.path)
+            ownership.claim_job_directory(self.path)
         self._remove_temporaries()
 
     def _remove_temporaries(self) -> None:
@@ -154,40 +157,29 @@ class JobDirectory(OutcomeFolders):
 
     def load(self) -> None:
         """Read what an earlier run recorded; :attr:`record` stays None if there was none."""
-        batch = self._read_checkpoint()
+        job_count = _job_count_in(self.checkpoint)
+        if job_count is not None:
+            self.jobs_made = job_count
         record_path = self.state / "run.json"
         try:
             text = _read_state_file(record_path)
         except FileNotFoundError:
             journal = self.state / "journal"
-            if batch is not None or (journal.exists() and self.journal.call_count):
-                evidence = journal if batch is None else self.checkpoint
+            if job_count is not None or (journal.exists() and self.journal.call_count):
+                evidence = journal if job_count is None else self.checkpoint
                 raise DirectoryDamaged(
-                    f"{evidence} tells of a batch, but {record_path} is gone; restore it, or start "
-                    "a new batch with --fresh"
+                    f"{evidence} belongs to a batch, but {record_path} is gone; restore it, or "
+                    "start a new batch with --fresh"
                 ) from None
             return
         self.record = parse_record(record_path, text)
-
-    def _read_checkpoint(self) -> str | None:
-        """Return the batch ID of the checkpoint, or None if there is none."""
-        try:
-            text = _read_state_file(self.checkpoint).decode("utf-8", "replace")
-        except FileNotFoundError:
-            return None
-        lines = text.splitlines()
-        fields = dict(line.split(": ", 1) for line in lines[1:] if ": " in line)
-        check_format(self.checkpoint, fields.get("format", "damaged"))
-        jobs = fields.get("jobs", "0")
-        self.jobs_made = int(jobs) if jobs.isdecimal() else 0
-        return lines[0]
 
     def begin(self, record: RunRecord) -> None:
         """Start a new batch with *record*.
 
         Any earlier batch must be empty or must already have been set aside.
         """
-        self._close_logs()
+        self.close_logs()
         # Remove the old logs before writing the new record.  In the reverse order, a crash would
         # leave them looking like logs of the new batch.
         for log in ("spool", "journal"):
@@ -195,23 +187,23 @@ class JobDirectory(OutcomeFolders):
         self.save(record)
 
     def name_batch(self, batch: str) -> None:
-        """Record the ID that the backend assigned to this batch (M5).
+        """Record the ID that the backend assigned to this batch.
 
         Raises if new/ or old/ already contains files named like this batch's outcomes.  The batch
         has none yet, so they must be the user's, and would be mistaken for results.
         """
-        for place in (self.new, self.old):
-            if names := ownership.names_of_outcomes(place, {batch}):
+        for directory in (self.new, self.old):
+            if names := ownership.names_of_outcomes(directory, {batch}):
                 raise JobDirectoryError(
-                    f"{place / names[0]} was there before batch {batch}, whose results will be "
-                    "called so: move all files of such names elsewhere and run the same command"
+                    f"{directory / names[0]} was there before batch {batch}, whose results will "
+                    "have such names: move all files like it elsewhere and run the same command"
                 )
         self.run_record.batch = batch
         self.save(self.run_record)
 
     def save(self, record: RunRecord) -> None:
         """Adopt *record* as the run record, and write it durably to ``run.json``."""
-        self.check_place()
+        self.master_lock.verify()
         self.record = record
         if record.batch is not None:
             self.batches.add(record.batch)
@@ -221,7 +213,7 @@ class JobDirectory(OutcomeFolders):
         """Write ``pyboinc_checkpoint``, which states that every call so far has a job."""
         record = self.run_record
         assert record.batch is not None
-        self.check_place()
+        self.master_lock.verify()
         lines = [
             record.batch,
             f"format: {FORMAT}",
@@ -247,35 +239,23 @@ class JobDirectory(OutcomeFolders):
 
         Return None if there is nothing to move.  It is safe to call this again after a crash.
         """
-        self._close_logs()
-        outcomes = {folder: self.outcome_names_in(folder) for folder in (self.new, self.old)}
-        target = previous.set_batch_aside(self.path, outcomes)
+        self.close_logs()
+        target = previous.move_batch(self.path, self.batches)
         if target is not None:
             self._quarantine = Quarantine(self.state / "quarantine")
             self.record = None
             self.jobs_made = 0
         return target
 
-    def set_outcomes_aside(self, outcomes: Mapping[OutcomeFile, Path]) -> Path:
-        """Move *outcomes* from their folders to ``.pyboinc/previous/N``, for ``pyboinc rerun``."""
-        target = previous.make_numbered_folder(self.state)
-        for folder in dict.fromkeys(outcomes.values()):
-            names = [outcome.file for outcome, place in outcomes.items() if place == folder]
-            disk.move_all("set aside", names, folder, target)
-        return target
-
-    # Outcomes (M2 and M8 to M12).
-
     def reconcile_outcomes(self) -> list[OutcomeFile]:
-        """Move the outcomes that need handling to new/, and all others to old/ (M2).
+        """Move the outcomes that need handling to new/, and all others to old/ or to quarantine.
 
-        An outcome can be in the wrong place after a crash, after a restore from backup, or when the
-        program has replaced its calls.  Return the outcomes in old/ whose jobs the program no
-        longer requests.
+        An outcome can be in the wrong directory after a crash, after a restore from backup, or when
+        the program has changed.  Return the outcomes in old/ that the program no longer requests.
         """
         handled = {kind: JobSet() for kind in KINDS}
-        for job, kind, _, _ in self.journal.handled:
-            handled[kind].add(job)
+        for sequence, kind, _, _ in self.journal.handled:
+            handled[kind].add(sequence)
         in_new = self.outcomes_in(self.new)
         if duplicates := sorted(outcome.file for outcome in in_new if self._has_duplicate(outcome)):
             self.quarantine("a second outcome of a job already handled", *duplicates)
@@ -285,7 +265,7 @@ class JobDirectory(OutcomeFolders):
             if is_spooled and self.program.call_of(outcome.sequence) is None:
                 uncalled.append(outcome)
             elif outcome.sequence not in handled[outcome.kind]:
-                # This includes outcomes of jobs missing from the spool, whose numbers the next
+                # This includes outcomes of jobs missing from the spool, whose sequences the next
                 # calls will reuse.  collect_arrivals() quarantines those.
                 to_handle.append(outcome)
         self.move_to_new(to_handle)
@@ -293,91 +273,37 @@ class JobDirectory(OutcomeFolders):
         self.move_to_old([file for file in arrivals if file.sequence in handled[file.kind]])
         return uncalled
 
+    def _has_duplicate(self, outcome: OutcomeFile) -> bool:
+        """Return whether old/ holds a different file with the same name as *outcome* in new/."""
+        old, new = f"{self.old}/{outcome.file}", f"{self.new}/{outcome.file}"
+        return os.path.lexists(old) and not disk.same_file(old, new)
+
     def collect_arrivals(self) -> list[OutcomeFile]:
-        """Return the outcomes in new/ (M8), ordered by job.
+        """Return the outcomes in new/, ordered by sequence.
 
         Outcomes that belong to an earlier batch, or to no job of this one, are quarantined.
         """
-        self.check_place()
-        names = self.outcome_names_in(self.new)
-        jobs = len(self.spool)
-        outcomes = [outcome for outcome in self.of_this_batch(names) if outcome.sequence < jobs]
+        self.master_lock.verify()
+        names = ownership.names_of_outcomes(self.new, self.batches)
+        job_count = len(self.spool)
+        outcomes = [file for file in self.of_this_batch(names) if file.sequence < job_count]
         if foreign := {*names}.difference(outcome.file for outcome in outcomes):
             reason = "no job of this batch has an outcome of this name"
             self.quarantine(reason, *sorted(foreign))
         return sorted(outcomes, key=lambda outcome: (outcome.sequence, outcome.kind))
 
-    # Archives of slave programs.
-
     def bundle_path(self, digest: str) -> Path:
-        """Return the path of the slave archive with the SHA-256 *digest*."""
-        return self.state / "bundles" / f"{digest}.zip"
+        """Return the path of the slave's archive with the SHA-256 *digest*."""
+        return self.archives.path_of(digest)
 
-    def bundle(self, digest: str) -> bytes:
-        """Return the content of the slave archive with the SHA-256 *digest*."""
-        return disk.read_bounded(self.bundle_path(digest), MAX_STORED_BYTES)
-
-    def make(self, path: Path) -> Path:
+    @staticmethod
+    def make(path: Path) -> Path:
         """Create the directory *path* if needed, and return it.  Used by third-party backends."""
         disk.make_directory(path)
         return path
 
-    def keep_bundle(self, digest: str, data: bytes, imports: Collection[str] = ()) -> None:
-        """Store a slave's archive if it is new; *imports* are the external modules it needs.
-
-        The directory is private, because an executor's archive contains the program's variables.
-        """
-        disk.make_private_directory(self.bundle_path(digest).parent)
-        if imports:
-            text = "".join(f"{name}\n" for name in imports)
-            write_if_changed(self._imports_path(digest), text.encode())
-        write_if_changed(self.bundle_path(digest), data)
-
-    def imports_of(self, digest: str) -> list[str]:
-        """Return the external modules that the slave archive with this *digest* imports."""
-        try:
-            return disk.read_bounded(self._imports_path(digest), MAX_STORED_BYTES).decode().split()
-        except FileNotFoundError:
-            return []
-
-    def _imports_path(self, digest: str) -> Path:
-        return self.bundle_path(digest).with_suffix(".imports")
-
-    def remove_all(self) -> list[Path]:
-        """Remove everything that PyBOINC created; return those of new/ and old/ left non-empty.
-
-        ``run.json`` goes first and the checkpoint almost last.  After a crash in between, a master
-        finds a checkpoint without a record, reports damage and changes nothing, while a second
-        `clean` can still tell from the checkpoint which outcomes to remove.
-        """
-        ownership.move_users_files_back(self.path)
-        disk.remove(self.state / "run.json")
-        for path in self.outcome_files():
-            disk.remove(path)
-        own_folders = ownership.folders_made_here(self.path)
-        places = [place for place in (self.new, self.old) if place.is_dir()]
-        for place in places:
-            if place.name in own_folders and not place.is_symlink():
-                disk.remove_empty(place)
-        for name in sorted(disk.listing(self.state)):
-            if name != "lock":
-                disk.remove_tree(self.state / name)
-        disk.remove(self.checkpoint)
-        # Remove the lock last, so that the next master to take one finds an empty directory.
-        disk.remove(self.state / "lock")
-        disk.remove_empty(self.state)
-        disk.sync_directory(self.path)
-        return [place for place in places if place.is_dir() and disk.listing(place)]
-
-    def remove_if_unused(self) -> None:
-        """Remove ``.pyboinc`` if this process created it and no call was committed."""
-        with suppress(PyboincError):  # do not mask the error that is already propagating
-            if self.is_new and self.is_locked and not self.journal.phases:
-                self._close_logs()
-                self.remove_all()
-                self.close()
-
-    def _close_logs(self) -> None:
+    def close_logs(self) -> None:
+        """Close the spool and the journal; they are opened again when needed."""
         if self._open_logs is not None:
             for log in self._open_logs:
                 log.close()
@@ -385,8 +311,20 @@ class JobDirectory(OutcomeFolders):
 
     def close(self) -> None:
         """Close the logs and release the lock."""
-        self._close_logs()
-        super().close()
+        self.close_logs()
+        self.master_lock.release()
+
+
+def _job_count_in(checkpoint: Path) -> int | None:
+    """Return the number of jobs that *checkpoint* counts, or None if the file does not exist."""
+    try:
+        text = _read_state_file(checkpoint).decode("utf-8", "replace")
+    except FileNotFoundError:
+        return None
+    fields = dict(line.split(": ", 1) for line in text.splitlines()[1:] if ": " in line)
+    check_format(checkpoint, fields.get("format", "damaged"))
+    jobs = fields.get("jobs", "0")
+    return int(jobs) if jobs.isdecimal() else 0
 
 
 def _read_state_file(path: Path) -> bytes:
@@ -395,6 +333,5 @@ def _read_state_file(path: Path) -> bytes:
         return disk.read_bounded(path, ownership.MAX_RECORD_BYTES)
     except RejectedResult as refusal:
         raise DirectoryDamaged(
-            f"{path} is not as PyBOINC left it: {refusal}; restore it, or start a new batch "
-            "with --fresh"
+            f"{path} is damaged: {refusal}; restore it, or start a new batch with --fresh"
         ) from None

@@ -1,7 +1,9 @@
 """Compact collections that use only a few bytes per job, because a batch may have a million.
 
-Python tuples and integers would take hundreds of bytes per job.  A *call* is one ``pyboinc_call``
-of the program, a *job* is the work that answers it, and an *outcome* is a job's output or failure.
+Python tuples and integers would take hundreds of bytes per job, so these use arrays.  A *call* is
+one ``pyboinc_call`` of the user's program, and a *phase* is one ``pyboinc_master``, counted from 1.
+A *job* is the work that answers a call; its *outcome* is an output or a failure report.  Calls and
+jobs are both represented by their numbers, counted from 0.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ class HandledOutcome(NamedTuple):
     """An outcome that was passed to the program's handler."""
 
     sequence: int
-    """The job's number."""
+    """The job that the outcome belongs to."""
     kind: str
     calls_made: int
     """The number of calls that the handler made."""
@@ -39,13 +41,13 @@ class HandledLog:
     def __init__(self) -> None:
         self._numbers = array("Q")  # the fields of each HandledOutcome, with the kind as a number
 
-    def append(self, sequence: int, kind: str, calls_made: int, first_call: int) -> None:
+    def append(self, job: int, kind: str, calls_made: int, first_call: int) -> None:
         """Add an outcome; raise ``KeyError`` or ``OverflowError`` for a bad kind or number."""
-        self._numbers += array("Q", (sequence, _KIND_NUMBERS[kind], calls_made, first_call))
+        self._numbers += array("Q", (job, _KIND_NUMBERS[kind], calls_made, first_call))
 
-    def forget(self, sequences: Collection[int]) -> None:
+    def forget(self, jobs: Collection[int]) -> None:
         """Remove the outcomes of these jobs."""
-        remaining = (row for row in self._rows() if row[0] not in sequences)
+        remaining = (row for row in self._rows() if row[0] not in jobs)
         self._numbers = array("Q", chain.from_iterable(remaining))
 
     @property
@@ -72,10 +74,10 @@ class HandledLog:
 
 
 class CallRange(NamedTuple):
-    """Consecutive calls of one phase that map to *length* consecutive jobs, starting at *job*."""
+    """Consecutive calls of one phase that map to *length* consecutive jobs, from *first_job*."""
 
     phase: int
-    job: int
+    first_job: int
     length: int
 
 
@@ -119,7 +121,7 @@ class CallJobMap:
         jobs[call], jobs[other] = jobs[other], jobs[call]
         self._calls[jobs[call]], self._calls[jobs[other]] = call, other
 
-    def first_calls(self, count: int) -> CallJobMap:
+    def truncated_copy(self, count: int) -> CallJobMap:
         """Return a copy that contains only the first *count* calls."""
         calls = deepcopy(self)
         calls.truncate(count)
@@ -139,7 +141,7 @@ class CallJobMap:
         return None if call == _NO_CALL else call
 
     def phase_of(self, job: int) -> int | None:
-        """Return the phase (the nth pyboinc_master, from 1) that requested *job*, or None."""
+        """Return the phase that requested *job*, or None."""
         call = self.call_of(job)
         return None if call is None else self._phases[call]
 

@@ -29,9 +29,9 @@ from pyboinc.errors import CheckpointMismatch, RejectedResult
 from pyboinc.jobdir import JobDirectory, ownership
 
 
-def identity_of(state: Path) -> str:
-    """Return the device and inode of *state* (``.pyboinc``), which no copy shares."""
-    status = os.stat(state)
+def inode_of(state_directory: Path) -> str:
+    """Return the device and inode of *state_directory* (``.pyboinc``), which no copy shares."""
+    status = os.stat(state_directory)
     return f"{status.st_dev}:{status.st_ino}"
 
 
@@ -44,9 +44,11 @@ def original_of(directory: JobDirectory) -> Path | None:
     with suppress(OSError):
         if os.path.samefile(original / ".pyboinc", directory.state):
             return None
+    if _has_same_batch(original, directory):
+        return original
     # Older versions did not record the inode; in that case assume a move.
-    was_moved = record.directory_inode in ("", identity_of(directory.state))
-    return None if was_moved and not _has_same_batch(original, directory) else original
+    was_moved = record.directory_inode in ("", inode_of(directory.state))
+    return None if was_moved else original
 
 
 def _has_same_batch(original: Path, directory: JobDirectory) -> bool:
@@ -58,11 +60,8 @@ def _has_same_batch(original: Path, directory: JobDirectory) -> bool:
         return False
 
 
-def refuse_copy(directory: JobDirectory, go_on: str, begin_anew: str) -> None:
-    """Raise :class:`CheckpointMismatch` if *directory* is a copy.
-
-    The message offers two commands: *go_on* resumes the batch here, *begin_anew* starts a new one.
-    """
+def refuse_copy(directory: JobDirectory, resume_command: str, fresh_command: str) -> None:
+    """Raise :class:`CheckpointMismatch` if *directory* is a copy, offering the two commands."""
     original = original_of(directory)
     if original is None:
         return
@@ -70,11 +69,11 @@ def refuse_copy(directory: JobDirectory, go_on: str, begin_anew: str) -> None:
     if _has_same_batch(original, directory):
         explanation = "which is still there"
     raise CheckpointMismatch(
-        f"{directory.path} is a copy of {original}, {explanation}, and the batch belongs to one of "
-        "them only. Choose:\n"
-        f"  {go_on}\n"
-        "      go on here: the original is gone, or not used any more\n"
-        f"  {begin_anew}\n"
-        "      set the batch aside here, begin a new one, and leave the original's jobs alone\n"
-        "  or stop here, and go on in the original"
+        f"{directory.path} is a copy of {original}, {explanation}. Only one of them can run the "
+        "batch. Choose:\n"
+        f"  {resume_command}\n"
+        "      continue here, if the original is gone or no longer used\n"
+        f"  {fresh_command}\n"
+        "      start a new batch here, and leave the original's jobs alone\n"
+        "  or continue in the original instead"
     )

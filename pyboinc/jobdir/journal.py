@@ -1,26 +1,19 @@
-"""The two logs of a job directory: the spool of calls and the journal of what happened.
+"""The journal, ``.pyboinc/journal``: an append-only log of what a master has committed.
 
-The *spool* (``.pyboinc/spool``) holds every call that was ever made.  Each call is a line of JSON
-and then its input as raw bytes; the line gives their length and CRC-32.  The *journal*
-(``.pyboinc/journal``) is text, with one line per event.  Only the journal commits: a call
-exists once a line of the journal counts it, and a result is handled once a line names it.
+A *master* is the user's program that submits jobs.  Each ``pyboinc_call`` in it is a *call*, each
+``pyboinc_master`` a *phase*.  A call exists once a line counts it, and a job's output or failure
+(its *outcome*) is handled once a line names it.  Every line ends with its CRC-32, not shown here:
 
-    calls 1 100             the first pyboinc_master's make_calls has returned; the
-                            program has made 100 calls
-    handled 17 out 103      the output of job 17 was handled (as recorded, in this
-                            order), and the program had made 103 calls after that
-    forget 17               job 17 is to be done again (``pyboinc rerun``)
-    anew                    a changed program starts a new *edition* of its calls: the lines
-                            above no longer count, but the jobs remain
-    use 1 40 5              its next 5 calls, in phase 1, are the jobs 40 to 44
-    durable 1234            the first 1234 bytes of the journal are on the disk
+    calls 1 100           phase 1 has submitted its jobs; the program has made 100 calls in all
+    handled 17 out 103    the output of job 17 was handled, and then there were 103 calls
+    forget 17             job 17 is to be done again (``pyboinc rerun``)
+    anew                  a changed program starts a new *edition*: the calls above no longer
+                          count, but their jobs remain
+    use 1 40 5            its next 5 calls, in phase 1, are answered by the jobs 40 to 44
+    durable 1234          the first 1234 bytes of the journal are on the disk
 
-Until the first "anew", call n is job n of the spool.  After it, "use" lines map each call to an old
-or a new job.  "anew" and "use" take effect with the next "calls" or "handled" line.
-
-Each line of both logs ends with its CRC-32.  A crash may leave calls in the spool that no line
-counts, and torn (partly written) lines after the last "durable".  Both are removed when the logs
-are opened.  Any other deviation from what was written is damage, and raises an error.
+Until the first "anew", call n is job n.  "anew" and "use" take effect with the next "calls" or
+"handled", so that a crash can't leave half an edition.
 """
 
 from __future__ import annotations
@@ -37,52 +30,140 @@ from pyboinc.jobdir.spool import as_line, is_intact
 _CHUNK_BYTES = 1 << 20
 
 
-class Journal:
-    """The log of what is committed in a job directory."""
+class _State:
+    """What the lines of a journal add up to."""
+
+    def __init__(self) -> None:
+        #: how often a changed program has replaced the calls
+        self.edition = 0
+        #: the calls of this edition, including those that are not yet committed
+        self.program = CallJobMap()
+        #: the number of committed calls in this edition
+        self.call_count = 0
+        #: the number of committed jobs, of all editions
+        self.job_count = 0
+        #: for each phase that has submitted its jobs, the total number of calls at that point
+        self.phases: dict[int, int] = {}
+        #: the outcomes that this edition has handled, in order
+        self.handled = HandledLog()
+        #: for each job that earlier editions handled, its position in their order
+        self.earlier_order: dict[int, int] = {}
+
+    def start_edition(self, program: CallJobMap) -> None:
+        """Replace all calls with those of *program*; the jobs remain."""
+        handled_jobs = dict.fromkeys(chain(self.handled.jobs, self.earlier_order))
+        self.earlier_order = {job: position for position, job in enumerate(handled_jobs)}
+        self.edition += 1
+        self.program = program
+        self.call_count = 0
+        self.phases = {}
+        self.handled = HandledLog()
+
+    def assign_jobs(self, call_count: int, phase: int | None) -> list[CallRange]:
+        """Return the calls up to *call_count* that are about to be committed, with their jobs.
+
+        Calls that have no job yet get the next unused ones, in *phase* (by default the first).
+        """
+        if call_count == self.call_count:
+            return []
+        if call_count > len(self.program):
+            self.program.add(self.job_count, phase or 1, call_count - len(self.program))
+        if call_count != len(self.program):
+            raise ValueError(call_count)
+        ranges = list(self.program.ranges(self.call_count))
+        self.job_count = max(self.job_count, *(calls.first_job + calls.length for calls in ranges))
+        return ranges
+
+    def count_phase(self, phase: int, call_count: int) -> None:
+        """Commit the calls up to *call_count* as those that *phase* submitted."""
+        self.phases[phase] = self.call_count = call_count
+
+    def count_outcome(self, job: int, kind: str, call_count: int) -> None:
+        """Add a handled outcome, and commit the calls up to *call_count* as its handler's."""
+        self.handled.append(job, kind, call_count - self.call_count, self.call_count)
+        self.call_count = call_count
+
+
+class _Replay:
+    """Applies the lines of an existing journal to *state*."""
+
+    def __init__(self, state: _State) -> None:
+        self._state = state
+        self._is_edition_pending = False
+        self._pending_calls: list[CallRange] = []
+        self._forgotten_jobs: set[int] = set()
+
+    def apply(self, line: bytes) -> bool:
+        """Apply *line*; return False if it takes effect only with a later line."""
+        match line.split(b" ")[:-1]:
+            case [b"handled", job, kind, call_count]:
+                self.drop_forgotten()
+                self._apply_pending()
+                self._state.assign_jobs(int(call_count), self._state.program.phase_of(int(job)))
+                self._state.count_outcome(int(job), kind.decode(), int(call_count))
+            case [b"calls", phase, call_count]:
+                self._apply_pending()
+                self._state.assign_jobs(int(call_count), int(phase))
+                self._state.count_phase(int(phase), int(call_count))
+            case [b"forget", job]:
+                self._forgotten_jobs.add(int(job))
+            case [b"anew"]:
+                self._is_edition_pending = True
+                return False
+            case [b"use", phase, job, length]:
+                self._pending_calls.append(CallRange(int(phase), int(job), int(length)))
+                return False
+            case [b"durable", _]:
+                pass
+            case _:
+                raise ValueError(line)
+        return True
+
+    def _apply_pending(self) -> None:
+        if self._is_edition_pending:
+            self._is_edition_pending = False
+            self.drop_forgotten()
+            self._state.start_edition(CallJobMap())
+        for calls in self._pending_calls:
+            self._state.program.add(calls.first_job, calls.phase, calls.length)
+        self._pending_calls.clear()
+
+    def drop_forgotten(self) -> None:
+        """Apply the "forget" lines so far together, because each pass copies all outcomes."""
+        if self._forgotten_jobs:
+            self._state.handled.forget(self._forgotten_jobs)
+            self._forgotten_jobs = set()
+
+
+class Journal(_State):
+    """The journal in the file *path*.  Opening it removes what a crash left incomplete."""
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
+        super().__init__()
         self._log = ReadOnlyLog(path) if read_only else AppendLog(path)
-        self.phases: dict[int, int] = {}
-        """For each phase whose make_calls has returned, the total number of calls at that point."""
-        self.handled = HandledLog()
-        """The outcomes that were handled, in the recorded order."""
-        self.call_count = 0
-        """The number of committed calls of the current program."""
-        self.job_count = 0
-        """The number of committed entries in the spool."""
-        self.edition = 0
-        """The number of times that a changed program has replaced its calls."""
-        self.program = CallJobMap()
-        """The program's calls, including those of this run that are not yet committed."""
-        self.earlier_order: dict[int, int] = {}
-        """Maps each job handled in an earlier edition to its position in the handling order."""
-        self._pending_anew = False  # an "anew" was read, and takes effect with a later line
-        self._pending_uses: list[CallRange] = []  # likewise for "use" lines
-        self._has_durable_mark = False  # a "durable" was appended since the last sync
-        self._pending_forgotten: set[int] = set()
-        self._load()
+        self._is_synced = False
+        self._log.truncate(self._replay())
+        self.sync()
 
-    def _load(self) -> None:
-        """Apply the lines up to the first corrupt one, and truncate the rest.
-
-        A crash may leave corrupt lines at the end.  But if an intact "durable" line follows them,
-        they had been synced, so no crash can explain them and damage is reported.
-        """
-        intact_bytes, is_torn = 0, False
-        for position, line in self._lines():
+    def _replay(self) -> int:
+        """Apply the lines up to the first corrupt one; return how many bytes took effect."""
+        replay = _Replay(self)
+        committed_bytes = 0
+        lines = self._lines()
+        for position, line in lines:
             if not is_intact(line):
-                is_torn = True
-                # If the newline before a "durable" is damaged, the two lines are read as one.
-                line = line[line.rfind(b"durable") :]
-            if is_torn:
-                if line.startswith(b"durable") and is_intact(line):
-                    raise self._damaged(intact_bytes)
-                continue
-            if self._apply(line.split(b" ")[:-1]):
-                intact_bytes = position + len(line) + 1
-        self._apply_forgotten()
-        self._log.truncate(intact_bytes)
-        self._log.sync()
+                # A crash can corrupt only unsynced lines, and those precede no "durable".
+                remaining_lines = chain([line], (later for _, later in lines))
+                if any(map(_ends_with_durable, remaining_lines)):
+                    raise self._damaged_error(committed_bytes)
+                break
+            try:
+                if replay.apply(line):
+                    committed_bytes = position + len(line) + 1
+            except (ValueError, KeyError, OverflowError):
+                raise self._damaged_error(position) from None
+        replay.drop_forgotten()
+        return committed_bytes
 
     def _lines(self) -> Iterator[tuple[int, bytes]]:
         """Yield the offset and content of each newline-terminated line."""
@@ -94,132 +175,60 @@ class Journal:
                 yield position, line
                 position += len(line) + 1
 
-    def _apply(self, words: list[bytes]) -> bool:
-        """Apply a line; return False for "anew" and "use", which stay pending until later."""
-        try:
-            match words:
-                case [b"handled", sequence, kind, count]:
-                    self._apply_forgotten()
-                    self._add_calls(int(count), self.program.phase_of(int(sequence)))
-                    self._add_outcome(int(sequence), kind.decode(), int(count))
-                case [b"calls", phase, count]:
-                    self._add_calls(int(count), int(phase))
-                    self.phases[int(phase)] = self.call_count = int(count)
-                case [b"forget", sequence]:
-                    self._pending_forgotten.add(int(sequence))
-                case [b"anew"]:
-                    self._pending_anew = True
-                    return False
-                case [b"use", phase, job, count]:
-                    self._pending_uses.append(CallRange(int(phase), int(job), int(count)))
-                    return False
-                case [b"durable", _]:
-                    pass
-                case _:
-                    raise ValueError(words)
-        except (ValueError, KeyError, OverflowError):
-            raise self._damaged(self._log.size) from None
-        return True
-
-    def _add_calls(self, count: int, phase: int | None) -> list[CallRange]:
-        """Commit the calls up to number *count*, and return the newly committed ones.
-
-        Unless "use" lines assigned jobs to them, they get the next unused jobs, in *phase*.
-        """
-        if self._pending_anew:
-            self._apply_forgotten()
-            self._replace_program(CallJobMap())
-        if count == self.call_count:
-            return []
-        for use in self._pending_uses:
-            self.program.add(use.job, use.phase, use.length)
-        self._pending_uses.clear()
-        if count > len(self.program):
-            self.program.add(self.job_count, phase or 1, count - len(self.program))
-        if count != len(self.program):
-            raise ValueError(count)
-        new_ranges = list(self.program.ranges(self.call_count))
-        self.job_count = max(self.job_count, *(calls.job + calls.length for calls in new_ranges))
-        return new_ranges
-
-    def _replace_program(self, program: CallJobMap) -> None:
-        """Replace all earlier calls with those of *program*; the jobs remain."""
-        self._pending_anew = False
-        self.edition += 1
-        self.program = program
-        self.phases = {}
-        handled_jobs = dict.fromkeys(chain(self.handled.jobs, self.earlier_order))
-        self.earlier_order = {job: place for place, job in enumerate(handled_jobs)}
-        self.handled = HandledLog()
-        self.call_count = 0
-
-    def _apply_forgotten(self) -> None:
-        """Apply the pending "forget" lines together, because each pass copies the whole log."""
-        if self._pending_forgotten:
-            self.handled.forget(self._pending_forgotten)
-            self._pending_forgotten = set()
-
-    def _damaged(self, position: int) -> DirectoryDamaged:
+    def _damaged_error(self, position: int) -> DirectoryDamaged:
         return DirectoryDamaged(
             f"{self._log.path} is damaged at byte {position}; restore it from a backup, or start "
             "a new batch with --fresh"
         )
 
-    def _append(self, text: bytes) -> None:
-        if not self._has_durable_mark:
-            # All earlier lines are synced.  The mark tells a later _load() that corruption in them
-            # is real damage, not the result of a crash.
-            self._has_durable_mark = True
-            if self._log.size:
-                self._append(b"durable %d" % self._log.size)
-        self._log.append(as_line(text))
-
     def begin_edition(self, program: CallJobMap) -> None:
-        """Record that a changed program replaces its calls with those in *program*.
-
-        This takes effect with :meth:`commit_calls`, which must follow.
-        """
+        """Record that *program* replaces the calls so far; :meth:`commit_calls` must follow."""
         self._append(b"anew")
-        self._replace_program(program)
+        self.start_edition(program)
 
-    def commit_calls(self, phase: int, count: int) -> None:
-        """Record that *phase*'s make_calls has returned; the program has made *count* calls."""
-        self._append_uses(count, phase)
-        self._append(b"calls %d %d" % (phase, count))
-        self.phases[phase] = self.call_count = count
+    def commit_calls(self, phase: int, call_count: int) -> None:
+        """Record durably that *phase* has submitted its jobs, making *call_count* calls in all."""
+        self._append_uses(self.assign_jobs(call_count, phase))
+        self._append(b"calls %d %d" % (phase, call_count))
+        self.count_phase(phase, call_count)
         self.sync()
 
-    def add_handled(self, sequence: int, kind: str, calls: int) -> None:
+    def add_handled(self, job: int, kind: str, call_count: int) -> None:
         """Record that an outcome was handled; durable after :meth:`sync`."""
-        self._append_uses(calls, self.program.phase_of(sequence))
-        self._append(b"handled %d %s %d" % (sequence, kind.encode(), calls))
-        self._add_outcome(sequence, kind, calls)
+        self._append_uses(self.assign_jobs(call_count, self.program.phase_of(job)))
+        self._append(b"handled %d %s %d" % (job, kind.encode(), call_count))
+        self.count_outcome(job, kind, call_count)
 
-    def _append_uses(self, count: int, phase: int | None) -> None:
-        """Commit the new calls and, after an "anew", record which jobs they map to."""
-        new_ranges = self._add_calls(count, phase)
-        if self.edition:
-            for call_range in new_ranges:
-                self._append(b"use %d %d %d" % call_range)
-
-    def _add_outcome(self, sequence: int, kind: str, calls: int) -> None:
-        """Add a handled outcome; *calls* is the total number of calls after its handler ran."""
-        self.handled.append(sequence, kind, calls - self.call_count, self.call_count)
-        self.call_count = calls
-
-    def forget(self, sequences: Iterable[int]) -> None:
-        """Record that these jobs are to be done and handled again."""
-        forgotten = set(sequences)
-        for sequence in sorted(forgotten):
-            self._append(b"forget %d" % sequence)
+    def forget(self, jobs: Iterable[int]) -> None:
+        """Record durably that *jobs* are to be done and handled again."""
+        forgotten = set(jobs)
+        for job in sorted(forgotten):
+            self._append(b"forget %d" % job)
         self.handled.forget(forgotten)
         self.sync()
+
+    def _append_uses(self, ranges: Iterable[CallRange]) -> None:
+        if self.edition:
+            for calls in ranges:
+                self._append(b"use %d %d %d" % calls)
+
+    def _append(self, text: bytes) -> None:
+        if self._is_synced and self._log.size:
+            self._log.append(as_line(b"durable %d" % self._log.size))
+        self._is_synced = False
+        self._log.append(as_line(text))
 
     def sync(self) -> None:
         """Make every line appended so far durable."""
         self._log.sync()
-        self._has_durable_mark = False
+        self._is_synced = True
 
     def close(self) -> None:
         """Close the file."""
         self._log.close()
+
+
+def _ends_with_durable(line: bytes) -> bool:
+    """Return whether *line* ends with an intact "durable"; the newline before it may be damaged."""
+    _, word, rest = line.rpartition(b"durable")
+    return bool(word) and is_intact(word + rest)

@@ -1,7 +1,7 @@
 """Reads and moves *outcomes*: the files that hold a job's output or its failure report.
 
-Outcomes wait in new/ until handled, then move to old/.  A job's number is called its *sequence*.
-Labels such as M9 refer to the table of steps in tests/steps.md.
+An outcome waits in new/ until the user's program has handled it, and then moves to old/.  It is
+named after its batch, its job's number (the *sequence*) and its kind: ``12_0.out``, ``12_1.error``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pyboinc import disk
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import ownership
 from pyboinc.jobdir.compact import KINDS
-from pyboinc.jobdir.locks import LockedDirectory
+from pyboinc.jobdir.master_lock import MasterLock
 from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import RunRecord
@@ -32,7 +32,7 @@ _WINDOW_BITS_FOR_GZIP = 31  # this value makes zlib expect a gzip header
 
 
 class OutcomeFile(NamedTuple):
-    """The file of an outcome: its name, the job's number, and ``out`` or ``error``."""
+    """The file of an outcome: its name, the job's sequence, and ``out`` or ``error``."""
 
     file: str
     sequence: int
@@ -44,13 +44,16 @@ class OutcomeFile(NamedTuple):
         return self.file.rpartition(".")[0]
 
 
-class OutcomeFolders(LockedDirectory):
-    """The new/ and old/ folders of a job directory; :attr:`record` describes its batch."""
+class OutcomeDirectories:
+    """The directories new/ and old/ in the job directory *path*."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(path)
+        self.path = path
+        self.state = path / ".pyboinc"
         self.new = path / "new"
         self.old = path / "old"
+        self.master_lock = MasterLock(path)
+        #: describes the current batch; None if there is none
         self.record: RunRecord | None = None
         self._quarantine = Quarantine(self.state / "quarantine")
 
@@ -62,7 +65,7 @@ class OutcomeFolders(LockedDirectory):
 
     @property
     def batch_number(self) -> int:
-        """The number that the emulated or real project assigned to the batch; 0 if none."""
+        """The number that the project assigned to the batch; 0 if none."""
         return int(self.record.batch or 0) if self.record is not None else 0
 
     @cached_property
@@ -70,18 +73,9 @@ class OutcomeFolders(LockedDirectory):
         """The IDs of this batch and of all earlier batches in this directory."""
         return ownership.known_batches(self.path)
 
-    def outcome_names_in(self, place: Path) -> list[str]:
-        """Return the names of the outcomes in *place*, new/ or old/, of all :attr:`batches`."""
-        return ownership.names_of_outcomes(place, self.batches)
-
-    def _has_duplicate(self, outcome: OutcomeFile) -> bool:
-        """Return whether old/ holds a different file with the same name as *outcome* in new/."""
-        old, new = f"{self.old}/{outcome.file}", f"{self.new}/{outcome.file}"
-        return os.path.lexists(old) and not disk.same_file(old, new)
-
-    def outcomes_in(self, place: Path) -> Iterator[OutcomeFile]:
-        """Yield the outcomes of this batch in the directory *place*, which need not exist."""
-        return self.of_this_batch(self.outcome_names_in(place))
+    def outcomes_in(self, directory: Path) -> Iterator[OutcomeFile]:
+        """Yield the outcomes of this batch in *directory*, which need not exist."""
+        return self.of_this_batch(ownership.names_of_outcomes(directory, self.batches))
 
     def of_this_batch(self, names: Iterable[str]) -> Iterator[OutcomeFile]:
         """Yield the outcomes of this batch among these file *names*."""
@@ -94,57 +88,45 @@ class OutcomeFolders(LockedDirectory):
         """Return the outcome file of this *kind* for job *sequence*, whether or not it exists."""
         return OutcomeFile(f"{self.run_record.batch}_{sequence}.{kind}", sequence, kind)
 
-    def outcome_files(self) -> list[Path]:
-        """Return the paths of all outcomes in new/ and old/, of all :attr:`batches`.
-
-        A link or directory with such a name is the user's, because PyBOINC creates only plain
-        files.
-        """
-        places = (self.new, self.old)
-        paths = [place / name for place in places for name in self.outcome_names_in(place)]
-        return [path for path in paths if path.is_file() and not path.is_symlink()]
-
     def outcomes(self) -> dict[OutcomeFile, Path]:
-        """Return every outcome of this batch with its folder, which is new/ or old/."""
-        # A master may move an outcome between the folders while they are being listed, so list new/
-        # both before and after old/.  A folder may be missing if --fresh or `clean` is running, or
-        # if a copy omitted empty folders.
+        """Return every outcome of this batch with its directory, which is new/ or old/."""
+        # A master may move an outcome while the directories are being listed, so list new/ both
+        # before and after old/.
         new_before = dict.fromkeys(self.outcomes_in(self.new), self.new)
         in_old = dict.fromkeys(self.outcomes_in(self.old), self.old)
         new_after = dict.fromkeys(self.outcomes_in(self.new), self.new)
         return new_before | new_after | in_old
 
-    def folder_of(self, outcome: OutcomeFile) -> Path:
-        """Return the folder of *outcome*: old/ if the file exists there, otherwise new/."""
+    def directory_of(self, outcome: OutcomeFile) -> Path:
+        """Return the directory of *outcome*: old/ if the file exists there, otherwise new/."""
         return self.old if os.path.lexists(f"{self.old}/{outcome.file}") else self.new
 
-    def read(self, outcome: OutcomeFile, limit: int) -> bytes:
-        """Return the bytes of an outcome (M9); see :func:`disk.read_bounded`."""
-        if outcome.kind == ERROR:
-            limit = MAX_FAILURE_BYTES
-        path = f"{self.folder_of(outcome)}/{outcome.file}"
+    def read(self, outcome: OutcomeFile, max_output: int) -> bytes:
+        """Return the content of an outcome; raise ``RejectedResult`` if it is too large."""
+        limit = MAX_FAILURE_BYTES if outcome.kind == ERROR else max_output
+        path = f"{self.directory_of(outcome)}/{outcome.file}"
         return gunzip_if_compressed(disk.read_bounded(path, limit), limit)
 
     def move_to_old(self, outcomes: Iterable[OutcomeFile]) -> None:
-        """Move handled outcomes from new/ to old/ (M12), if they are still there."""
+        """Move handled outcomes from new/ to old/, if they are still there."""
         self._move("retire", outcomes, self.new, self.old)
 
     def move_to_new(self, outcomes: Iterable[OutcomeFile]) -> None:
         """Move outcomes from old/ back to new/, so that they are handled."""
         self._move("restore", outcomes, self.old, self.new)
 
-    def _move(self, step: str, outcomes: Iterable[OutcomeFile], source: Path, target: Path) -> None:
-        """Move those of *outcomes* that exist.
+    def _move(self, verb: str, outcomes: Iterable[OutcomeFile], source: Path, target: Path) -> None:
+        """Move those of *outcomes* that exist; *verb* names the action in error messages.
 
-        The folders are not synced: if a crash undoes a move, the next run repeats it.
+        The directories are not synced: if a crash undoes a move, the next run repeats it.
         """
-        self.check_place()
+        self.master_lock.verify()
         for outcome in outcomes:
             with suppress(FileNotFoundError):
-                disk.move(step, f"{source}/{outcome.file}", f"{target}/{outcome.file}")
+                disk.move(verb, f"{source}/{outcome.file}", f"{target}/{outcome.file}")
 
     def discard(self, outcomes: Iterable[OutcomeFile]) -> None:
-        """Delete outcomes from both folders, because their jobs will be redone."""
+        """Delete outcomes from both directories, because their jobs will be redone."""
         for outcome in outcomes:
             disk.remove(self.old / outcome.file)
             disk.remove(self.new / outcome.file)
@@ -154,15 +136,14 @@ class OutcomeFolders(LockedDirectory):
         disk.publish(self.new / self.outcome(sequence, ERROR).file, failure)
 
     def deliver_all(self, failures: Mapping[int, bytes]) -> None:
-        """Write several failure reports, keyed by job number, into new/."""
-        disk.publish_all(
-            {self.new / self.outcome(job, ERROR).file: data for job, data in failures.items()}
-        )
+        """Write several failure reports, keyed by sequence, into new/."""
+        files = {self.outcome(sequence, ERROR).file: data for sequence, data in failures.items()}
+        disk.publish_all({self.new / name: data for name, data in files.items()})
 
-    def quarantine(self, reason: str, *names: str, where: Path | None = None) -> None:
-        """Move the files *names* from new/ (or *where*) to quarantine, recording *reason*."""
-        self.check_place()
-        self._quarantine.add([(where or self.new) / name for name in names], reason)
+    def quarantine(self, reason: str, *names: str, source: Path | None = None) -> None:
+        """Move the files *names* from new/ (or *source*) to quarantine, recording *reason*."""
+        self.master_lock.verify()
+        self._quarantine.add([(source or self.new) / name for name in names], reason)
 
 
 def output_of(directory: Path, name: str, limit: int) -> bytes | None:
@@ -175,10 +156,10 @@ def read_outcome(directory: Path, name: str, limit: int = MAX_FAILURE_BYTES) -> 
 
     Return None if the file is missing, or if a master would refuse it.
     """
-    # Check new/ twice, because a master may be moving the file between the folders.
-    for place in ("new", "old", "new"):
+    # Check new/ twice, because a master may be moving the file between the directories.
+    for subdirectory in ("new", "old", "new"):
         with suppress(FileNotFoundError, RejectedResult):
-            data = disk.read_bounded(directory / place / name, limit)
+            data = disk.read_bounded(directory / subdirectory / name, limit)
             return gunzip_if_compressed(data, limit)
     return None
 

@@ -45,15 +45,19 @@ class Quarantine:
         """Move *files* into quarantine, all with the same *reason*."""
         disk.make_directory(self._path)
         self._read_earlier_files()
-        reserved = [path for path in files if self._reserve_room(path)]
-        for path in set(files).difference(reserved):
-            self._remove(path, reason)
-        targets = {path: self._reserve_path(path.name) for path in reserved}
+        kept = [path for path in files if self._take_room(path)]
+        for path in set(files).difference(kept):
+            self._delete(path, reason)
+        targets = {path: self._take_name(path.name) for path in kept}
+        # Write the reasons first, so that a crash leaves no file without one.
         explanation = f"{reason!a}\n".encode()
         disk.publish_all({_path_of_reason(target): explanation for target in targets.values()})
-        moved = [path for path, target in targets.items() if self._move(path, target)]
+        moved = [path for path, target in targets.items() if _try_move(path, target)]
         if moved:
             disk.sync_directory(self._path)
+            self._report(moved, reason)
+
+    def _report(self, moved: Sequence[Path], reason: str) -> None:
         for path in moved[:_MAX_FILES_SHOWN]:
             say(f"pyboinc: set {path.name!a} aside in {self._path}: {reason!a}")
         if len(moved) > _MAX_FILES_SHOWN:
@@ -64,71 +68,72 @@ class Quarantine:
         if not self._has_read_earlier_files:
             self._taken_names.update(disk.listing(self._path))
             outcomes = [name for name in self._taken_names if OUTCOME_NAME.match(name)]
-            self._bytes_kept = sum(_disk_usage(self._path / name) for name in outcomes)
+            self._bytes_kept = sum(_disk_usage(self._path / name) or 0 for name in outcomes)
             self._has_read_earlier_files = True
 
-    def _reserve_room(self, path: Path) -> bool:
+    def _take_room(self, path: Path) -> bool:
         """Count *path* against the limits if it fits, and return whether it does.
 
         The limits apply only to regular files that are named like outcomes.
         """
-        size = _disk_usage(path) if OUTCOME_NAME.fullmatch(path.name) else 0
-        if not size:
+        size = _disk_usage(path) if OUTCOME_NAME.fullmatch(path.name) else None
+        if size is None:
             return True
-        if f"{path.name}.{MAX_FILES_OF_ONE_NAME}" in self._taken_names:
-            return False
-        if self._bytes_kept + size > MAX_BYTES_KEPT:
+        last_name = f"{path.name}.{MAX_FILES_OF_ONE_NAME}"  # see _take_name()
+        if last_name in self._taken_names or self._bytes_kept + size >= MAX_BYTES_KEPT:
             return False
         self._bytes_kept += size
         return True
 
-    def _remove(self, path: Path, reason: str) -> None:
+    def _delete(self, path: Path, reason: str) -> None:
         disk.remove(path)
         self._times_removed[path.name] += 1
         times = self._times_removed[path.name]
         is_power_of_ten = str(times).rstrip("0") == "1"
-        if is_power_of_ten:
+        if is_power_of_ten:  # report the 1st, 10th, 100th time, so that junk can't flood the log
             say(
-                f"pyboinc: removed {path.name!a}: {reason!a}; enough of it is in {self._path} "
+                f"pyboinc: removed {path.name!a}: {reason!a}; {self._path} holds enough examples "
                 f"({times} removed so far)"
             )
 
-    def _reserve_path(self, name: str) -> Path:
-        """Reserve a free path for a file called *name*."""
+    def _take_name(self, name: str) -> Path:
+        """Return a free path for a file called *name*: NAME, then NAME.2, NAME.3 and so on."""
         # The name may already be as long as the file system allows, so truncate it to leave room
         # for a number and ".reason".
         base = os.fsdecode(os.fsencode(name)[:_MAX_NAME_BYTES])
-        reserved, number = base, 1
-        while reserved in self._taken_names:
+        candidate, number = base, 1
+        while candidate in self._taken_names:
             number += 1
-            reserved = f"{base}.{number}"
-        self._taken_names.add(reserved)
-        return self._path / reserved
+            candidate = f"{base}.{number}"
+        self._taken_names.add(candidate)
+        return self._path / candidate
 
-    def _move(self, path: Path, target: Path) -> bool:
-        try:
-            disk.move("quarantine", path, target)
-            return True
-        except FileNotFoundError:  # another process just removed it
-            disk.remove(_path_of_reason(target))
-            return False
-        except JobDirectoryError:
-            # A read-only directory can be renamed, but not moved to another parent.
-            if not path.is_dir() or path.is_symlink():
-                raise
+
+def _try_move(path: Path, target: Path) -> bool:
+    """Move *path* to *target*, and return whether it arrived there."""
+    try:
+        disk.move("quarantine", path, target)
+    except FileNotFoundError:  # another process just removed it
+        disk.remove(_path_of_reason(target))
+        return False
+    except JobDirectoryError:
+        if not path.is_dir() or path.is_symlink():
+            raise
+        # A read-only directory can't be moved to another parent, but it can be renamed.
         hidden = path.with_name(f".refused-{target.name}")
         disk.move("quarantine", path, hidden)
-        say(f"pyboinc: {path.name!a} can not be moved; it stays as {hidden!a}")
+        say(f"pyboinc: {path.name!a} cannot be moved; it stays as {hidden!a}")
         return False
+    return True
 
 
-def _disk_usage(path: Path) -> int:
-    """Return the disk usage of a regular file (at least 1), or 0 for anything else."""
+def _disk_usage(path: Path) -> int | None:
+    """Return the bytes that a regular file occupies, or None for anything else."""
     try:
         status = os.lstat(path)
     except OSError:
-        return 0
-    return status.st_blocks * _BYTES_PER_BLOCK + 1 if stat.S_ISREG(status.st_mode) else 0
+        return None
+    return status.st_blocks * _BYTES_PER_BLOCK if stat.S_ISREG(status.st_mode) else None
 
 
 def _path_of_reason(kept: Path) -> Path:

@@ -1,26 +1,14 @@
-"""The two logs of a job directory: the spool of calls and the journal of what happened.
+"""The spool, ``.pyboinc/spool``: an append-only log of every call that created a job.
 
-The *spool* (``.pyboinc/spool``) holds every call that was ever made.  Each call is a line of JSON
-and then its input as raw bytes; the line gives their length and CRC-32.  The *journal*
-(``.pyboinc/journal``) is text, with one line per event.  Only the journal commits: a call
-exists once a line of the journal counts it, and a result is handled once a line names it.
+A *call* (``pyboinc_call``) names a *slave*, the program that computes the job, and its input.  Its
+position in the spool, from 0, is its *sequence*.  Each call is stored as a header line of JSON that
+ends with its own CRC-32, followed by the raw input and a newline::
 
-    calls 1 100             the first pyboinc_master's make_calls has returned; the
-                            program has made 100 calls
-    handled 17 out 103      the output of job 17 was handled (as recorded, in this
-                            order), and the program had made 103 calls after that
-    forget 17               job 17 is to be done again (``pyboinc rerun``)
-    anew                    a changed program starts a new *edition* of its calls: the lines
-                            above no longer count, but the jobs remain
-    use 1 40 5              its next 5 calls, in phase 1, are the jobs 40 to 44
-    durable 1234            the first 1234 bytes of the journal are on the disk
+    {"call":0,"bytes":5,"crc32":"3610a686","slave":"s.py","bundle":"9f","phase":1,"limits":{}} CRC
+    hello
 
-Until the first "anew", call n is job n of the spool.  After it, "use" lines map each call to an old
-or a new job.  "anew" and "use" take effect with the next "calls" or "handled" line.
-
-Each line of both logs ends with its CRC-32.  A crash may leave calls in the spool that no line
-counts, and torn (partly written) lines after the last "durable".  Both are removed when the logs
-are opened.  Any other deviation from what was written is damage, and raises an error.
+A call only exists once the journal has counted it.  Those that a crash left uncounted are removed
+by :meth:`Spool.load`.  Any other deviation from what was written is damage, and raises an error.
 """
 
 from __future__ import annotations
@@ -41,12 +29,14 @@ from pyboinc.errors import DirectoryDamaged
 
 _USUAL_HEADER_BYTES = 512
 _MAX_HEADER_BYTES = 65536
-"""The maximum length of the header line that precedes an input."""
 
 _CHUNK_BYTES = 1 << 20
 """The number of bytes read at a time."""
 
 _JSON = json.JSONEncoder(separators=(",", ":"), default=float)
+
+# Parsing a million headers as JSON is slow.  This pattern reads the fields that differ from call to
+# call, and captures the rest, which is the same for most calls and can therefore be cached.
 _HEADER_PATTERN = re.compile(rb'\{"call":([0-9]+),"bytes":([0-9]+),"crc32":"([0-9a-f]{8})",(.*)')
 
 
@@ -55,12 +45,12 @@ class SpooledCall:
     """A call in the spool, without its input."""
 
     sequence: int
-    """The call's position in the spool, from 0, which is also its job's number."""
     slave: str
     """The name of the slave's file."""
     bundle: str
     """The SHA-256 of the slave's archive."""
     phase: int
+    """Which ``pyboinc_master`` of the program made the call, from 1."""
     limits: Mapping[str, Any]
     """The limits given in this call, excluding the defaults that apply to all jobs."""
     offset: int
@@ -99,10 +89,10 @@ def _read_call(log: AppendLog, position: int, sequence: int) -> SpooledCall:
         line, newline, _ = log.read(position, _MAX_HEADER_BYTES).partition(b"\n")
     header = _HEADER_PATTERN.fullmatch(line.rpartition(b" ")[0])
     if newline and header and is_intact(line):
-        number, size, crc32, shared_fields = header.groups()
+        stored_sequence, size, crc32, shared_fields = header.groups()
         offset = position + len(line) + 1
         with suppress(ValueError, KeyError, TypeError):
-            if int(number) == sequence:
+            if int(stored_sequence) == sequence:
                 fields = _parse_shared_fields(shared_fields)
                 return SpooledCall(sequence, *fields, offset, int(size), crc32.decode())
     raise _damaged_error(log, sequence)
@@ -110,7 +100,7 @@ def _read_call(log: AppendLog, position: int, sequence: int) -> SpooledCall:
 
 @lru_cache(64)
 def _parse_shared_fields(text: bytes) -> tuple[str, str, int, Mapping[str, Any]]:
-    """Parse the end of a header, which is the same for most calls of a batch."""
+    """Parse the end of a header, which lacks the opening brace."""
     fields = json.loads(b"{" + text)
     return fields["slave"], fields["bundle"], fields["phase"], fields["limits"]
 
@@ -127,26 +117,26 @@ class Spool:
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
         self._log = ReadOnlyLog(path) if read_only else AppendLog(path)
-        self._starts = array("Q")
+        self._starts = array("Q")  # the offset of each call
         self.archives: dict[str, dict[str, None]] = {}
-        """For each slave, the archives that it was called with, as an ordered set."""
+        """For each slave, the digests of its archives, as an ordered set."""
 
     def __len__(self) -> int:
         return len(self._starts)
 
     def append(
-        self, slave: str, bundle: str, phase: int, limits: Mapping[str, Any], data: bytes
+        self, slave: str, archive: str, phase: int, limits: Mapping[str, Any], data: bytes
     ) -> int:
-        """Append a call and return its sequence number; durable after :meth:`sync`."""
+        """Append a call and return its sequence; durable after :meth:`sync`."""
         sequence = len(self._starts)
         self._starts.append(self._log.size)
-        self.archives.setdefault(slave, {})[bundle] = None
+        self.archives.setdefault(slave, {})[archive] = None
         header = {
             "call": sequence,
             "bytes": len(data),
             "crc32": checksum(data),
             "slave": slave,
-            "bundle": bundle,
+            "bundle": archive,
             "phase": phase,
             "limits": dict(limits),
         }
@@ -212,7 +202,7 @@ class Spool:
         return position
 
     def truncate(self, count: int) -> None:
-        """Cut off the calls from number *count* on, which were never committed."""
+        """Cut off the calls from sequence *count* on, which were never committed."""
         if count < len(self._starts):
             self._log.truncate(self._starts[count])
             del self._starts[count:]

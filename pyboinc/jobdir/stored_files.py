@@ -1,8 +1,7 @@
-"""Reads and writes files named by the SHA-256 of their content, such as slave archives."""
+"""Reads and writes files whose expected content is known, by its bytes or by its SHA-256."""
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -11,22 +10,18 @@ from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, RejectedResult
 
 MAX_STORED_BYTES = 128_000_000
-"""The maximum size of such a file."""
-
-
-def check_archive(archive: Path, digest: str) -> None:
-    """Raise :class:`DirectoryDamaged` unless *archive* has this sha256."""
-    read_verified(archive, digest, "the archive of the slave that was called")
+"""The maximum size of a file that is read back."""
 
 
 def read_verified(path: Path, digest: str, description: str) -> bytes:
-    """Return the content of *path*; raise :class:`DirectoryDamaged` unless it has this sha256."""
-    with suppress(FileNotFoundError, RejectedResult):
+    """Return the content of *path*; raise :class:`DirectoryDamaged` unless it has this *digest*."""
+    with suppress(FileNotFoundError, RejectedResult):  # missing, too large, or not a regular file
         data = disk.read_bounded(path, MAX_STORED_BYTES)
         if sha256(data).hexdigest() == digest:
             return data
     raise DirectoryDamaged(
-        f"{path} is not {description}; restore it from a backup, or start a new batch with --fresh"
+        f"{path} is missing or is not {description}; restore it from a backup, or start a new "
+        "batch with --fresh"
     )
 
 
@@ -37,18 +32,3 @@ def write_if_changed(path: Path, data: bytes) -> None:
             return
     disk.make_directory(path.parent)
     disk.publish(path, data)
-
-
-def read_signed(archive: Path) -> bytes:
-    """Return the signed form of *archive*, as written by ``pyboinc sign``.
-
-    A signature made for an earlier batch is reused.  Raises :class:`FileNotFoundError` if the
-    archive was never signed.
-    """
-    signed = archive.with_suffix(".signed")
-    if not signed.exists():
-        earlier = archive.parents[1].glob(f"previous/*/bundles/{signed.name}")
-        latest = max(earlier, key=os.path.getmtime, default=None)
-        if latest is not None:
-            write_if_changed(signed, disk.read_bounded(latest, MAX_STORED_BYTES))
-    return disk.read_bounded(signed, MAX_STORED_BYTES)

@@ -201,7 +201,7 @@ class LabBatch:
     def add_archive(self, head: Mapping[str, Any], data: bytes) -> None:
         """Store an archive of the code that jobs run."""
         self._require_backend()
-        self._directory.keep_bundle(head["digest"], data)
+        self._directory.archives.add(head["digest"], data)
 
     def add_calls(self, head: Mapping[str, Any], data: bytes) -> None:
         """Append the calls that are not stored yet, and submit the whole range as jobs."""

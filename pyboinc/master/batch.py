@@ -26,7 +26,7 @@ from pyboinc import config
 from pyboinc.backends import Backend
 from pyboinc.disk import crash_point
 from pyboinc.errors import Interrupted
-from pyboinc.jobdir import JobDirectory, OutcomeFile
+from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.log import log, start_log
 from pyboinc.master import master_faults
@@ -125,7 +125,7 @@ class Batch:
         if self.interrupts.is_stop_requested:
             raise self._interruption_error()
         self.directory.write_checkpoint()
-        self.directory.unlock()
+        self.directory.master_lock.suspend()
 
     def open(self, compares_slaves: bool = True) -> None:
         """Lock the directory, start or resume its batch, and sort its outcomes (M0 to M2).
@@ -151,7 +151,7 @@ class Batch:
         self.display.close()
         if hasattr(self, "backend"):
             self.backend.close()
-        self.directory.remove_if_unused()
+        cleaning.remove_if_unused(self.directory)
 
     def _interruption_error(self) -> Interrupted:
         record = self.directory.record  # None, for example, if another master holds the lock

@@ -144,7 +144,7 @@ class BatchOpening:
             limits=settings.limits.asdict(),
             project={} if earlier is None else earlier.project,
             directory=str(directory.path),
-            directory_inode=copies.identity_of(directory.state),
+            directory_inode=copies.inode_of(directory.state),
             restarts=0 if earlier is None else earlier.restarts + 1,
         )
         self._record_settings(record)
@@ -177,7 +177,7 @@ class BatchOpening:
             self.display.note(f"this job directory was {record.directory} before; going on here")
         record.directory, record.directory_inode = (
             str(directory.path),
-            copies.identity_of(directory.state),
+            copies.inode_of(directory.state),
         )
         record.program = relative_program_name(self.program, directory.path) or record.program
         if settings.seed is not None:

@@ -160,7 +160,7 @@ class Calls:
             if not self._bundles_by_slave:
                 # Report faulty validation rules before any job is created.
                 load_user_rules(self._directory.path)
-            self._directory.keep_bundle(bundle.digest, bundle.data, bundle.external)
+            self._directory.archives.add(bundle.digest, bundle.data, bundle.external)
             self._bundles_by_slave[slave] = self._bundles_by_slave[bundle.slave] = bundle
             self._notes += bundle.notes
             self.classes.add(bundle.modules)
@@ -168,7 +168,7 @@ class Calls:
 
     def store_function_bundle(self, bundle: Bundle) -> None:
         """Store the bundle of a function, and allow its classes in inputs and outputs."""
-        self._directory.keep_bundle(bundle.digest, bundle.data, bundle.external)
+        self._directory.archives.add(bundle.digest, bundle.data, bundle.external)
         self._function_bundles[bundle.slave] = bundle
         self.classes.add([*bundle.modules, "__main__"])
 

@@ -124,7 +124,7 @@ class Comparison:
             return True
         # The last phase began only after all earlier phases were fully handled.
         last_phase = max(self.directory.journal.phases)
-        return not self.directory.is_handled(last_phase - 1)
+        return not self.directory.is_handled_up_to(last_phase - 1)
 
     def _handlers_may_differ(self) -> bool:
         """Whether handlers or later phases may make different calls, given the same results."""
@@ -146,7 +146,7 @@ class Comparison:
     def _may_skip_phases(self) -> bool:
         """Whether the program saved a file after a phase and is now looking for that file."""
         directory, handler_log = self.directory, open_handler_log(self.directory)
-        has_ended_phase = directory.is_handled(1) or bool(directory.run_record.reruns)
+        has_ended_phase = directory.is_handled_up_to(1) or bool(directory.run_record.reruns)
         may_have_more_phases = len(directory.journal.phases) > 1 or not handler_log.has_ended()
         return (
             self.previous is not None

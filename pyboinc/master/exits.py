@@ -129,7 +129,7 @@ def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
     """
     if not isinstance(error, OSError):
         return
-    directory.check_place()
+    directory.master_lock.verify()
     if isinstance(error, PyboincError):
         return
     for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):

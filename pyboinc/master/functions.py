@@ -117,7 +117,11 @@ def _open_master(path: Path, settings: Mapping[str, Any], caller: Caller) -> Mas
     had_executors = _wait_for_executors(path)
     if path in _masters and _masters[path].caller.run is not caller.run:
         _masters.pop(path).directory.close()
-    if path in _masters and had_executors and _masters[path].directory.was_changed():
+    if (
+        path in _masters
+        and had_executors
+        and _masters[path].directory.master_lock.has_batch_changed()
+    ):
         earlier = _masters.pop(path)
         earlier.directory.close()
         _masters[path] = Master(path, earlier.arguments, caller, follows_executors=True)

@@ -143,8 +143,8 @@ class OutcomeLoader:
         return False
 
     def _refuse(self, arrival: OutcomeFile, reason: str) -> None:
-        place = self._directory.folder_of(arrival)
-        self._directory.quarantine(reason, arrival.file, where=place)
+        place = self._directory.directory_of(arrival)
+        self._directory.quarantine(reason, arrival.file, source=place)
         refusals = self.refusals.get(arrival.sequence, 0) + 1
         self.refusals[arrival.sequence] = refusals
         if refusals < MAX_REFUSALS:

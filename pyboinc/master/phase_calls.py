@@ -164,7 +164,7 @@ class PhaseCalls:
         """
         journal, recorded = self.directory.journal, self.directory.program
         edition, first = journal.edition, recorded.count_up_to(phase - 1)
-        journal.program = recorded.first_calls(first)
+        journal.program = recorded.truncated_copy(first)
         self.calls.continue_at(phase, first)
         try:
             yield recorded
@@ -185,7 +185,7 @@ class PhaseCalls:
             return
         if len(recorded) > kept_count:
             self.tell(f"{reason}; those with an earlier input keep their result")
-        journal.program = recorded.first_calls(kept_count)
+        journal.program = recorded.truncated_copy(kept_count)
         self.calls.continue_at(1, kept_count)
         self._record_origin(1, journal.edition + 1, skipped_make_calls)
         self.calls.commit(anew=True)

@@ -117,7 +117,7 @@ class Versions:
     """
 
     def __init__(self, directory: JobDirectory) -> None:
-        self._read_archive = directory.bundle
+        self._read_archive = directory.archives.read
         self._replaced = directory.run_record.replacements
         self.current = directory.run_record.archive_to_run
         self._accepted = directory.run_record.equivalent_archives

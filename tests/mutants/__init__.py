@@ -54,6 +54,8 @@ TARGETS = {
             "pyboinc/jobdir/journal.py",
             "pyboinc/disk.py",
             "pyboinc/jobdir/locks.py",
+            "pyboinc/jobdir/master_lock.py",
+            "pyboinc/jobdir/cleaning.py",
         ),
         quick=(
             "tests/test_jobdir.py",

@@ -21,7 +21,7 @@ from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, 
 from pyboinc.backends.boinc.workunit_names import archive_name
 from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult
 from pyboinc.jobdir import JobDirectory, check_archive
-from pyboinc.jobdir.stored_files import read_signed
+from pyboinc.jobdir.archives import read_signed
 from pyboinc.printed import shell_quote
 from pyboinc.slave import archive as slave_archive
 
@@ -58,7 +58,7 @@ class Archives:
                 if not is_staged(self._project, name, len(signed)):
                     stage_file(self._project, name, signed)
             self._staged_names[slave, digest] = name
-            for module in self._directory.imports_of(digest):
+            for module in self._directory.archives.imports_of(digest):
                 self.imports.setdefault(module, slave)
         return name
 

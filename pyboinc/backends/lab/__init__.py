@@ -46,7 +46,7 @@ class LabBackend(Backend):
         self._directory = directory
         self._settings = settings
         # The ID names the job directory so that the lab lets a restarted master take over at once.
-        location = f"{os.uname().nodename} {copies.identity_of(directory.state)}"
+        location = f"{os.uname().nodename} {copies.inode_of(directory.state)}"
         self._client = DoorClient(joined_lab(), f"{checksum(location.encode())}-{os.getpid()}")
         self.first_errors: list[str] = []
         self._counts = Counts()
@@ -124,13 +124,13 @@ class LabBackend(Backend):
         """Upload the code archives that the lab lacks.  *slaves* maps digests to script names."""
         for digest in slaves.keys() - {*self._lab_state["archives"]}:
             self._check_packages(digest, slaves[digest])
-            self._request("archive", {"digest": digest}, self._directory.bundle(digest))
+            self._request("archive", {"digest": digest}, self._directory.archives.read(digest))
             self._lab_state["archives"].append(digest)
 
     def _check_packages(self, digest: str, slave: str) -> None:
         """Raise if the job script *slave* imports a package that no computer of the lab has."""
         modules = self._lab_state["modules"]
-        missing = sorted({*self._directory.imports_of(digest)} - {*(modules or ())})
+        missing = sorted({*self._directory.archives.imports_of(digest)} - {*(modules or ())})
         if missing and modules is not None:
             raise ConfigurationError(
                 f"{slave} imports {', '.join(missing)}, which the lab's computers don't have; its "

@@ -354,7 +354,7 @@ class LocalBackend(Backend):
         """Connect to the shared server; return False if there is none."""
         first_message = {
             "master": os.getpid(),
-            "place": copies.identity_of(self._directory.state),
+            "place": copies.inode_of(self._directory.state),
             "options": asdict(self.options()),
             "given": finding_shared_server.explicit_settings(self._settings),
         }

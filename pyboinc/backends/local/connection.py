@@ -15,7 +15,7 @@ from typing import Protocol, Self
 
 from pyboinc import disk
 from pyboinc.errors import BackendError
-from pyboinc.jobdir import locks
+from pyboinc.jobdir.descriptors import close_in_forks
 from pyboinc.log import log
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel
@@ -100,7 +100,7 @@ class ServerConnection:
     def __init__(
         self, channel: Channel, process: ServerProcess | None = None, lock: int | None = None
     ) -> None:
-        locks.close_in_forks(channel.fileno())  # a fork's copy would keep the server alive
+        close_in_forks(channel.fileno())  # a fork's copy would keep the server alive
         self.channel = channel
         self.process = process
         self._lock = lock

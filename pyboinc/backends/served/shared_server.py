@@ -38,6 +38,7 @@ from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory, copies, locks, ownership
+from pyboinc.jobdir.master_lock import directory_moved_error
 from pyboinc.log import log, start_log
 from pyboinc.printed import shell_quote
 from pyboinc.worker import processes
@@ -85,9 +86,9 @@ class SharedServer:
     def serve(self) -> None:
         """Serve until SIGINT, SIGTERM or SIGHUP."""
         self._options_without_master()  # validates the directory before anything is written
-        ownership.check_outcome_folders(self._path)
+        ownership.check_outcome_directories(self._path)
         disk.make_private_directory(self._local_folder)
-        ownership.make_outcome_folders(self._path)
+        ownership.claim_job_directory(self._path)
         self._lock = finding_shared_server.lock_for_shared_server(self._local_folder)
         # Wait until the project process of an earlier server has exited.
         os.close(wait_for_lock(self._local_folder / "lock"))
@@ -207,7 +208,7 @@ class SharedServer:
 
     def _find_refusal(self, first_message: Mapping[str, Any]) -> errors.PyboincError | None:
         """Return the error that bars this master from the server, or None if it may connect."""
-        if first_message["place"] != copies.identity_of(self._local_folder.parent):
+        if first_message["place"] != copies.inode_of(self._local_folder.parent):
             return errors.DirectoryBusy(
                 f"the socket leads to the server of {self._path}, which is another directory; "
                 "remove .pyboinc/local/channel and standing where the master is"
@@ -233,8 +234,8 @@ class SharedServer:
 
     def _start_process(self, options: ServedOptions, channel_end: socket.socket) -> None:
         """Start the project process, which reads its commands from *channel_end*."""
-        if not locks.is_at(self._lock, self._local_folder / "standing"):
-            raise locks.directory_moved_error(self._path)
+        if not locks.is_open_file_at(self._lock, self._local_folder / "standing"):
+            raise directory_moved_error(self._path)
         self._lifeline, lifeline_end = socket.socketpair()
         listener, lifeline = self._listener.fileno(), lifeline_end.fileno()
         with lifeline_end:

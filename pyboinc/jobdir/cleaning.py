@@ -1,0 +1,96 @@
+"""Removes all that PyBOINC created in a job directory, and none of the user's files.
+
+An *outcome* is a file in new/ or old/ that holds a job's output or failure report.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.errors import PyboincError
+from pyboinc.jobdir import JobDirectory, ownership
+
+_ORIGINAL_DIRECTORY = {"quarantine": "new", "new": "new", "old": "old"}
+"""For each directory that files were set aside in, the directory that they came from."""
+
+
+def remove_all(directory: JobDirectory) -> list[Path]:
+    """Remove PyBOINC's files; return those of new/ and old/ that still hold the user's.
+
+    ``run.json`` goes first and the checkpoint almost last.  After a crash in between, a master
+    finds a checkpoint without a record, reports damage and changes nothing, while a second `clean`
+    can still tell from the checkpoint which outcomes to remove.
+    """
+    _restore_users_files(directory.path)
+    disk.remove(directory.state / "run.json")
+    for path in outcome_paths(directory):
+        disk.remove(path)
+    owned = ownership.owned_directories(directory.path) or set()
+    subdirectories = [path for path in (directory.new, directory.old) if path.is_dir()]
+    for path in subdirectories:
+        if path.name in owned and not path.is_symlink():
+            disk.remove_empty(path)
+    for name in sorted(disk.listing(directory.state)):
+        if name != "lock":
+            disk.remove_tree(directory.state / name)
+    disk.remove(directory.checkpoint)
+    # Remove the lock last, so that the next master to take one finds an empty directory.
+    disk.remove(directory.state / "lock")
+    disk.remove_empty(directory.state)
+    disk.sync_directory(directory.path)
+    return [path for path in subdirectories if path.is_dir() and disk.listing(path)]
+
+
+def remove_if_unused(directory: JobDirectory) -> None:
+    """Remove ``.pyboinc`` if this process created it and submitted no job."""
+    with suppress(PyboincError):  # do not mask the error that is already propagating
+        if directory.is_new and directory.master_lock.is_held and not directory.journal.phases:
+            directory.close_logs()
+            remove_all(directory)
+            directory.close()
+
+
+def outcome_paths(directory: JobDirectory) -> list[Path]:
+    """Return the outcomes of the current batch and of all earlier ones."""
+    paths = [
+        parent / name
+        for parent in (directory.new, directory.old)
+        for name in ownership.names_of_outcomes(parent, directory.batches)
+    ]
+    return list(filter(_is_plain_file, paths))
+
+
+def _restore_users_files(job_directory: Path) -> None:
+    """Move the user's files back to new/ and old/; older versions set them aside with outcomes."""
+    batches = ownership.known_batches(job_directory)
+    for parent in (job_directory / ".pyboinc", *ownership.set_aside_directories(job_directory)):
+        for source, target in _ORIGINAL_DIRECTORY.items():
+            for name in sorted(disk.listing_if_any(parent / source)):
+                file = parent / source / name
+                if not _is_outcome_or_reason(file, batches):
+                    disk.make_directory(job_directory / target)
+                    disk.move("restore", file, _unused_path(job_directory / target / name))
+
+
+def _is_outcome_or_reason(path: Path, batches: set[str]) -> bool:
+    """Return whether *path* is an outcome of *batches*, or says why a file was quarantined."""
+    match = ownership.OUTCOME_NAME.match(path.name)
+    is_outcome = match is not None and match[1] in batches
+    return _is_plain_file(path) and (is_outcome or path.suffix == ".reason")
+
+
+def _is_plain_file(path: Path) -> bool:
+    """Return False for links and directories, which PyBOINC never creates as outcomes."""
+    return path.is_file() and not path.is_symlink()
+
+
+def _unused_path(path: Path) -> Path:
+    """Return *path* if it does not exist, or else an unused path with a numeric suffix."""
+    candidate, number = path, 1
+    while os.path.lexists(candidate):
+        number += 1
+        candidate = path.with_name(f"{path.name}.{number}")
+    return candidate
