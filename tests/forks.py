@@ -37,7 +37,7 @@ HOOKS = Path(__file__).parent / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
 
 WARM = (
-    "app.bundle app.discovery backends.boinc.backend backends.local.emulator backends.local.server "
+    "app.bundle backends.boinc.backend backends.local.emulator backends.local.server "
     "backends.local.store cli.cancel cli.clean cli.config cli.doctor cli.doctor_checks cli.errors "
     "cli.init cli.options cli.replay cli.rerun cli.run cli.status master.exits master.terminal_bar "
     "master.functions master.progress slave.volunteer worker.worker"

@@ -16,7 +16,8 @@ from hypothesis import strategies as st
 
 from pyboinc.app import archive_size
 from pyboinc.app.bundle import pack
-from pyboinc.app.program_files import describe_changes_since, find_program_files
+from pyboinc.app.file_changes import describe_changes_since
+from pyboinc.app.program_files import find_program_files
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 
@@ -74,7 +75,7 @@ def test_a_bundle_holds_the_slave_and_its_modules(job: Path) -> None:
     assert packed.modules == ("app_types", "pkg", "pkg.part")
     assert packed.external == ("numpy",)
     assert packed.preload == ("numpy", "random")
-    assert packed.included == ()
+    assert packed.data_files == ()
     with zipfile.ZipFile(io.BytesIO(packed.data)) as archive:
         assert archive.testzip() is None
         assert archive.read("app_slave.py") == SLAVE.encode()
@@ -108,10 +109,10 @@ def test_files_are_included_by_name_pattern_and_directory(job: Path) -> None:
     """Data travels when it is named; caches and PyBOINC's own files never do."""
     everything = ("data/deep/more.csv", "data/table.csv")
 
-    assert pack(job, "app_slave.py", ["data/table.csv"]).included == ("data/table.csv",)
-    assert pack(job, "app_slave.py", ["data/*.csv", "data/table.csv"]).included == everything[1:]
-    assert pack(job, "app_slave.py", ["data"]).included == everything
-    assert pack(job, "app_slave.py", ["**/*.csv"]).included == everything
+    assert pack(job, "app_slave.py", ["data/table.csv"]).data_files == ("data/table.csv",)
+    assert pack(job, "app_slave.py", ["data/*.csv", "data/table.csv"]).data_files == everything[1:]
+    assert pack(job, "app_slave.py", ["data"]).data_files == everything
+    assert pack(job, "app_slave.py", ["**/*.csv"]).data_files == everything
     assert "new/12_0.out" not in pack(job, "app_slave.py", ["**/*"]).members
 
 
@@ -120,14 +121,14 @@ def test_an_included_module_brings_what_it_imports(job: Path) -> None:
     packed = pack(job, "app_slave.py", ["plugin.py", "app_types.py", "pkg/__init__.py"])
 
     assert packed.modules == ("app_types", "pkg", "pkg.part", "plugin", "helper")
-    assert packed.included == ()
+    assert packed.data_files == ()
 
 
 def test_a_file_that_can_not_be_imported_is_data(job: Path) -> None:
     """my-notes/draft.py is no module's name: it travels as it is."""
     packed = pack(job, "app_slave.py", ["my-notes"])
 
-    assert packed.included == ("my-notes/draft.py",)
+    assert packed.data_files == ("my-notes/draft.py",)
     assert "draft" not in "".join(packed.modules)
 
 
@@ -139,7 +140,7 @@ def test_a_file_that_can_not_be_imported_is_data(job: Path) -> None:
         ("../*.csv", "leads out of the job directory"),
         ("/etc/passwd", "leads out of the job directory"),
         ("a**b/**c", "matches no file|is not a pattern"),
-        ("", "is not a pattern"),
+        ("", "an empty entry"),
     ],
 )
 def test_an_include_that_brings_nothing_is_refused(job: Path, pattern: str, says: str) -> None:
@@ -244,7 +245,7 @@ def test_a_file_that_becomes_executable_is_packed_anew(job: Path) -> None:
 
 def recorded(job: Path, *programs: str, include: tuple[str, ...] = ()) -> dict[str, str]:
     """What the first release kept of the files of these programs."""
-    files = [find_program_files(job, program, include).files for program in programs]
+    files = [find_program_files(job, program, include).files.contents for program in programs]
     return {name: sha256(data).hexdigest() for each in files for name, data in each.items()}
 
 

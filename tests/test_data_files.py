@@ -12,6 +12,7 @@ import pytest
 
 from pyboinc.app import send_policy
 from pyboinc.app.bundle import Bundle, pack
+from pyboinc.app.path_patterns import may_refer_to
 from pyboinc.app.program_files import find_program_files
 from pyboinc.errors import ConfigurationError
 
@@ -54,6 +55,9 @@ def packed(
         ("open('power.txt')", "power.txt"),
         ("open('./power.txt', 'rb')", "power.txt"),
         ("with open(file='power.txt') as f: pass", "power.txt"),
+        ("glob.glob('tables/deep/**', recursive=True)", "tables/deep/c.npy"),
+        ("pd.to_datetime(pd.read_csv('power.txt')['day'])", "power.txt"),
+        ("np.load('tables/a.npy').get('x')", "tables/a.npy"),
         ("FILES = {'power': 'power.txt'}", "power.txt"),
         ("np.load('tables/a.npy')", "tables/a.npy"),
         ("np.load(Path('tables') / 'a.npy')", "tables/a.npy"),
@@ -93,7 +97,7 @@ def test_what_a_slave_names_travels(job: Path, text: str, names: str) -> None:
     """However the name is put together, as far as that can be told from the text."""
     bundle = packed(job, text)
 
-    assert bundle.included == tuple(names.split())
+    assert bundle.data_files == tuple(names.split())
     assert bundle.members == tuple(sorted(["app_slave.py", *names.split()]))
 
 
@@ -104,8 +108,22 @@ def test_one_of_many_names(job: Path) -> None:
         (job / f"tables/{name}.npy").touch()
     loop = f"for name in {names}: "
 
-    assert len(packed(job, f"{loop}np.load(f'tables/{{name}}.npy')").included) == 102
-    assert len(packed(job, f"{loop}np.load('tables/' + name + '.npy')").included) == 102
+    assert len(packed(job, f"{loop}np.load(f'tables/{{name}}.npy')").data_files) == 102
+    assert len(packed(job, f"{loop}np.load('tables/' + name + '.npy')").data_files) == 102
+
+
+def test_repeated_values_of_a_name_hide_no_other(job: Path) -> None:
+    """Only distinct values count against the limit."""
+    text = "name = 'a'\n" * 70 + "name = 'b'\nnp.load(f'tables/{name}.npy')"
+
+    assert packed(job, text).data_files == ("tables/a.npy", "tables/b.npy")
+
+
+@pytest.mark.parametrize("pattern", [".config", "./.config", "../.config", "~/.config"])
+def test_a_path_may_refer_to_a_hidden_file(pattern: str) -> None:
+    """A slave that looked for it in vain may have done something else without it."""
+    assert may_refer_to(pattern, ".config")
+    assert not may_refer_to(pattern, "config")
 
 
 def test_names_with_blanks_travel(job: Path) -> None:
@@ -113,8 +131,8 @@ def test_names_with_blanks_travel(job: Path) -> None:
     (job / "power data.txt").touch()
     command = """subprocess.run('./solve "power data.txt"', shell=True)"""
 
-    assert packed(job, command).included == ("power data.txt", "solve")
-    assert packed(job, "open('power data.txt')").included == ("power data.txt",)
+    assert packed(job, command).data_files == ("power data.txt", "solve")
+    assert packed(job, "open('power data.txt')").data_files == ("power data.txt",)
 
 
 @pytest.mark.parametrize(
@@ -131,6 +149,7 @@ def test_names_with_blanks_travel(job: Path) -> None:
         "np.savetxt(fname='results.csv', X=[])",
         "open(mode='w', file='results.csv')",
         "open('results.csv', 'w')\nopen('results.csv')",
+        "np.savetxt(place_of('results.csv'), [])",
         "def f(name): open(name)",
         "def f(name): open(f'{name}.csv')",
         "def f(a, b): print(f'{a}/{b}', f'{a}{b}', '%s' % a, a + b)",
@@ -150,8 +169,8 @@ def test_what_a_slave_does_not_read_stays(job: Path, text: str) -> None:
     """What it writes, what it only speaks of, and names that may be anything."""
     bundle = packed(job, text)
 
-    assert bundle.included == ()
-    assert not any("takes along" in note for note in bundle.notes)
+    assert bundle.data_files == ()
+    assert not any("is sent with" in note for note in bundle.notes)
 
 
 @pytest.mark.parametrize(
@@ -162,6 +181,7 @@ def test_what_a_slave_does_not_read_stays(job: Path, text: str) -> None:
         ("np.save('a.npy', [1])\nnp.load('a.npy')", ""),
         ("open('in.txt', 'w').write('1')\nsubprocess.run(['solver'])", ""),
         ("open('run.log', 'a').write('1')", ""),
+        ("open('catalog.csv', 'w')", "catalog.csv"),
         ("open('/dev/null', 'w')", ""),
         ("def f(folder): open(f'{folder}/a.txt', 'w')", ""),
         ("os.makedirs('results')", ""),
@@ -187,7 +207,7 @@ def test_a_slave_in_a_folder_names_its_data_from_there_or_from_above(job: Path) 
     """Both ways to start it at home: in its folder, and in the job directory."""
     text = "open('near.txt'), open('slaves/near.txt'), open('power.txt')"
 
-    assert packed(job, text, "slaves/app_slave.py").included == ("power.txt", "slaves/near.txt")
+    assert packed(job, text, "slaves/app_slave.py").data_files == ("power.txt", "slaves/near.txt")
 
 
 def test_a_module_of_the_slave_names_data_too(job: Path) -> None:
@@ -197,7 +217,7 @@ def test_a_module_of_the_slave_names_data_too(job: Path) -> None:
     )
     (job / "helper.py").write_text("open('power.txt')\nfrom slaves.physics import HERE\n")
 
-    assert packed(job, "import helper").included == ("power.txt",)
+    assert packed(job, "import helper").data_files == ("power.txt",)
 
 
 def test_a_program_that_the_slave_starts_brings_its_modules(job: Path) -> None:
@@ -208,7 +228,7 @@ def test_a_program_that_the_slave_starts_brings_its_modules(job: Path) -> None:
 
     bundle = packed(job, "subprocess.run([sys.executable, 'tools/solver.py'])")
 
-    assert bundle.included == ("power.txt", "tools/physics.py", "tools/solver.py")
+    assert bundle.data_files == ("power.txt", "tools/physics.py", "tools/solver.py")
 
 
 @pytest.mark.parametrize(
@@ -230,8 +250,8 @@ def test_what_a_script_names_that_the_slave_starts(job: Path, text: str, names: 
 
     expected = tuple(sorted(["slaves/run", *names.split()]))
 
-    assert packed(job, "os.system('slaves/run 5')").included == expected
-    assert packed(job, "os.system(command)", include=("slaves/run",)).included == expected
+    assert packed(job, "os.system('slaves/run 5')").data_files == expected
+    assert packed(job, "os.system(command)", include=("slaves/run",)).data_files == expected
 
 
 def test_data_in_folders_called_new_and_old(job: Path) -> None:
@@ -242,7 +262,7 @@ def test_data_in_folders_called_new_and_old(job: Path) -> None:
 
     bundle = packed(job, "open('new/table.csv')\nopen('old/1_0.out')", include=("old/*",))
 
-    assert bundle.included == ("new/table.csv", "old/table.csv")
+    assert bundle.data_files == ("new/table.csv", "old/table.csv")
 
 
 def test_a_very_large_file_is_sent_only_when_it_is_included(
@@ -253,10 +273,10 @@ def test_a_very_large_file_is_sent_only_when_it_is_included(
 
     bundle = packed(job, "open('power.txt')")
 
-    assert bundle.included == ()
+    assert bundle.data_files == ()
     assert "app_slave.py names power.txt, which is not sent: it has 9 bytes" in bundle.notes[0]
     assert 'include = ["power.txt"]' in bundle.notes[0]
-    assert packed(job, "open('power.txt')", include=("power.txt",)).included == ("power.txt",)
+    assert packed(job, "open('power.txt')", include=("power.txt",)).data_files == ("power.txt",)
 
 
 @pytest.mark.parametrize("include", [(), ("tables",)])
@@ -280,14 +300,14 @@ def test_of_many_files_that_stay_at_home_some_are_named(
         (job / f"tables/{number}.txt").write_text("too much")
     *first, last = packed(job, "open(f'tables/{number}.txt')").notes
     assert len(first) == 5
-    assert last == "app_slave.py names 15 more files that are not sent"
+    assert last == "app_slave.py names 15 more unsent files"
 
 
 def test_what_is_taken_along_is_said(job: Path) -> None:
     """One line, before the first job is made."""
     (note,) = packed(job, "os.walk('tables'), open('power.txt')").notes
 
-    assert note.endswith("along power.txt, tables/a.npy, tables/b.npy and 1 more (50 bytes)")
+    assert note.endswith("with power.txt, tables/a.npy, tables/b.npy and 1 more (50 bytes)")
 
 
 def test_links_and_unreadable_files(job: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
@@ -300,7 +320,7 @@ def test_links_and_unreadable_files(job: Path, tmp_path_factory: pytest.TempPath
 
     bundle = packed(job, "open('in.txt'), open('out.txt'), open('gone.txt')")
 
-    assert bundle.included == ("in.txt",)
+    assert bundle.data_files == ("in.txt",)
     assert "out.txt is a link that leads out of the job directory" in bundle.notes[0]
     assert bundle.notes[0].endswith("; put a copy there")
 
@@ -313,9 +333,9 @@ def test_an_accent_may_be_spelled_in_two_ways(job: Path, on_disk: str, typed: st
     disk = unicodedata.normalize(on_disk, "tables/Köln.csv")  # type: ignore[arg-type]
     (job / disk).touch()
 
-    assert packed(job, f"open({name!r})").included == (name,)
-    assert packed(job, f"open({name!r})", include=("tables/K*",)).included == (name,)
-    assert packed(job, "", include=(name,)).included == (disk,)
+    assert packed(job, f"open({name!r})").data_files == (name,)
+    assert packed(job, f"open({name!r})", include=("tables/K*",)).data_files == (name,)
+    assert packed(job, "", include=(name,)).data_files == (disk,)
 
 
 def test_a_name_that_is_not_utf_8_is_told(job: Path) -> None:
@@ -333,9 +353,12 @@ def test_the_data_of_a_master_is_not_its_slaves(job: Path) -> None:
     (job / "app_master.py").write_text("open('other.txt')\npyboinc_master()\n")
     (job / "run.py").write_text("open('results.csv')\nimport app_master\n")
 
-    assert list(find_program_files(job, "app_slave.py").files) == ["app_slave.py", "power.txt"]
+    assert list(find_program_files(job, "app_slave.py").files.contents) == [
+        "app_slave.py",
+        "power.txt",
+    ]
     for program in "app_master.py", "run.py":
-        assert "other.txt" not in (files := find_program_files(job, program).files)
+        assert "other.txt" not in (files := find_program_files(job, program).files.contents)
         assert "results.csv" not in files
 
 
@@ -360,7 +383,7 @@ def test_what_a_master_makes_of_results_stays(job: Path, master: str, sent: bool
 
     bundle = packed(job, "subprocess.run(['tool', 'results.csv'])")
 
-    assert bundle.included == (("results.csv",) if sent else ())
+    assert bundle.data_files == (("results.csv",) if sent else ())
 
 
 @pytest.mark.parametrize(
@@ -374,7 +397,7 @@ def test_what_a_module_of_the_master_makes_is_sent_if_it_is_named(
     (job / "app_master.py").write_text("import report\npyboinc_master()\nreport.save()")
     (job / "report.py").write_text("def save(): open('results.csv', 'w')")
 
-    assert packed(job, text).included == tuple(sent.split())
+    assert packed(job, text).data_files == tuple(sent.split())
 
 
 @pytest.mark.parametrize(
@@ -387,6 +410,8 @@ def test_what_a_module_of_the_master_makes_is_sent_if_it_is_named(
         ("open(shared.SETTINGS['report'], 'w')\nos.path.exists(shared.OUT)", False),
         ("open(shared.SETTINGS.get('report'), 'w')", False),
         ("open(shared.OUT, 'w')\nnp.loadtxt(shared.OUT)", True),
+        ("def path(): return shared.OUT\nopen(path())\nopen(shared.OUT, 'w')", True),
+        ("def save(to):\n    open(to, 'w')\n    return to\nprint(save(shared.OUT))", False),
         ("open(shared.OUT, 'w')\nnames = [shared.OUT]", True),
     ],
 )
@@ -398,13 +423,13 @@ def test_a_shared_module_may_name_the_masters_output(job: Path, master: str, sen
     (job / "shared.py").write_text(setting)
     (job / "app_master.py").write_text(f"import shared\npyboinc_master()\n{master}")
 
-    assert packed(job, "import shared").included == (("results.csv",) if sent else ())
+    assert packed(job, "import shared").data_files == (("results.csv",) if sent else ())
 
 
 def test_what_a_master_prints_to_is_not_sent(job: Path) -> None:
     """``python app_master.py > results.csv`` makes no other slave of one that reads all tables."""
     packed(job, "glob.glob('*.csv')")
-    text = "from pyboinc.app.bundle import pack\nprint(*pack('.', 'app_slave.py').included)"
+    text = "from pyboinc.app.bundle import pack\nprint(*pack('.', 'app_slave.py').data_files)"
 
     with (job / "results.csv").open("w") as results:
         subprocess.run([sys.executable, "-c", text], cwd=job, stdout=results, check=True)

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from pyboinc.app.discovery import Discovery
-from pyboinc.app.imports import ALL_MODULES, Import, imports_in
+from pyboinc.app.imports import Import, imports_in
+from pyboinc.app.program_modules import ProgramModules
 from pyboinc.app.syntax import parse
 from pyboinc.errors import ConfigurationError
 
@@ -35,7 +35,7 @@ def job(tmp_path: Path) -> Job:
 
 
 def modules_of(directory: Path, program: str = "app_slave.py") -> list[str]:
-    return list(Discovery(directory, program).modules)
+    return list(ProgramModules(directory, program).local)
 
 
 # ---------------------------------------------------------------- reading one file
@@ -99,7 +99,7 @@ def test_packages_whose_modules_are_looked_for_are_read() -> None:
         "pkgutil.iter_modules(d.__path__); pkgutil.iter_modules(); import_module(f'{name}.x')\n"
     )
 
-    names = [one.module for one in read(text, "pkg") if one.names == (ALL_MODULES,)]
+    names = [one.module for one in read(text, "pkg") if one.loads_any_submodule]
 
     wanted = "one two.three four five pkg six pkg plugins pkg a.b pkg.d"
     assert names == wanted.split()
@@ -156,10 +156,10 @@ def test_a_doubtful_escape_is_no_business_of_ours() -> None:
 
 def test_a_slave_without_imports_is_alone(job: Job) -> None:
     """BOINC's design document writes slaves that import nothing at all."""
-    found = Discovery(job({"app_slave.py": "x = 1"}), "app_slave.py")
+    found = ProgramModules(job({"app_slave.py": "x = 1"}), "app_slave.py")
 
-    assert list(found.files) == ["app_slave.py"]
-    assert found.modules == {}
+    assert list(found.files.contents) == ["app_slave.py"]
+    assert found.local == {}
 
 
 def test_everything_that_is_imported_is_found(job: Job) -> None:
@@ -294,10 +294,10 @@ def test_the_jobs_own_directories_hold_no_modules(job: Job) -> None:
     """new/, old/ and the like are PyBOINC's, also if a program imports such a name."""
     files = {"app_slave.py": "import new, old.x", "new/__init__.py": "", "old/x.py": ""}
 
-    found = Discovery(job(files), "app_slave.py")
+    found = ProgramModules(job(files), "app_slave.py")
 
-    assert found.modules == {}
-    assert found.external == ["new", "old"]
+    assert found.local == {}
+    assert found.external.packages == ["new", "old"]
 
 
 def test_names_are_matched_in_their_exact_case(job: Job) -> None:
@@ -318,7 +318,7 @@ def test_a_slave_in_a_sub_directory_finds_both_directories(job: Job) -> None:
         }
     )
 
-    found = Discovery(directory, "slaves/app_slave.py").modules
+    found = ProgramModules(directory, "slaves/app_slave.py").local
 
     assert found == {
         "app_types": directory / "app_types.py",
@@ -331,7 +331,7 @@ def test_a_module_in_both_directories_is_refused(job: Job) -> None:
     files = {"slaves/app_slave.py": "import both", "slaves/both.py": "", "both/__init__.py": ""}
 
     with pytest.raises(ConfigurationError, match=r"there are .*slaves/both\.py and .*rename one"):
-        Discovery(job(files), "slaves/app_slave.py")
+        ProgramModules(job(files), "slaves/app_slave.py")
 
 
 # ---------------------------------------------------------------- what is not local
@@ -344,7 +344,7 @@ def test_a_module_in_both_directories_is_refused(job: Job) -> None:
 def test_our_own_slow_module_is_loaded_ahead(job: Job, names: str, ahead: list[str]) -> None:
     """Emulator: a slave that imports all of PyBOINC's names is as quick as others."""
     directory = job({"app_slave.py": f"from pyboinc import {names}"})
-    assert Discovery(directory, "app_slave.py").preload == ahead
+    assert ProgramModules(directory, "app_slave.py").external.preload == ahead
 
 
 def test_foreign_modules_are_told_apart(job: Job) -> None:
@@ -360,10 +360,10 @@ def test_foreign_modules_are_told_apart(job: Job) -> None:
         }
     )
 
-    found = Discovery(directory, "app_slave.py")
+    found = ProgramModules(directory, "app_slave.py")
 
-    assert found.external == ["numpy", "sklearn", "scipy"]
-    assert found.preload == [
+    assert found.external.packages == ["numpy", "sklearn", "scipy"]
+    assert found.external.preload == [
         "random",
         "xml.etree",
         "numpy",
@@ -377,35 +377,35 @@ def test_foreign_modules_are_told_apart(job: Job) -> None:
 
 def test_a_local_module_goes_before_an_installed_one(job: Job) -> None:
     """As Python does it: a numpy.py in the job directory is what `import numpy` means."""
-    found = Discovery(job({"app_slave.py": "import numpy", "numpy.py": ""}), "app_slave.py")
+    found = ProgramModules(job({"app_slave.py": "import numpy", "numpy.py": ""}), "app_slave.py")
 
-    assert list(found.modules) == ["numpy"]
-    assert found.external == []
+    assert list(found.local) == ["numpy"]
+    assert found.external.packages == []
 
 
 def test_a_mere_directory_does_not_hide_an_installed_module(job: Job) -> None:
     """A directory of data called numpy/ or json/ is no package: the real module goes first."""
     files = {"app_slave.py": "import numpy, json, data.part", "numpy/x.txt": "", "json/x.txt": ""}
 
-    found = Discovery(job({**files, "data/part.py": ""}), "app_slave.py")
+    found = ProgramModules(job({**files, "data/part.py": ""}), "app_slave.py")
 
-    assert list(found.modules) == ["data.part"]
-    assert found.external == ["numpy"]
+    assert list(found.local) == ["data.part"]
+    assert found.external.packages == ["numpy"]
 
 
 def test_a_local_namesake_of_the_standard_library_is_refused(job: Job) -> None:
     """Whether a slave got random.py or the real one would depend on the order of imports."""
     with pytest.raises(ConfigurationError, match=r"random\.py has the name of .* rename the file"):
-        Discovery(job({"app_slave.py": "import random", "random.py": ""}), "app_slave.py")
+        ProgramModules(job({"app_slave.py": "import random", "random.py": ""}), "app_slave.py")
 
 
 def test_a_namesake_that_python_never_takes_is_no_trouble(job: Job) -> None:
     """Builtin and frozen modules go before any file, so time.py and os.py are never meant."""
-    found = Discovery(
+    found = ProgramModules(
         job({"app_slave.py": "import time, os", "time.py": "", "os.py": ""}), "app_slave.py"
     )
 
-    assert found.modules == {}
+    assert found.local == {}
 
 
 def test_a_compiled_module_is_refused(job: Job) -> None:
@@ -413,7 +413,7 @@ def test_a_compiled_module_is_refused(job: Job) -> None:
     directory = job({"app_slave.py": "import fast", "fast.cpython-311-x86_64-linux-gnu.so": ""})
 
     with pytest.raises(ConfigurationError, match="imports fast, which is compiled"):
-        Discovery(directory, "app_slave.py")
+        ProgramModules(directory, "app_slave.py")
     assert modules_of(job({"fast.py": ""})) == ["fast"]
 
 
@@ -427,8 +427,10 @@ def test_the_program_may_be_named_in_any_way_that_leads_to_it(job: Job, tmp_path
     link.symlink_to(directory)
 
     for name in ("app_slave.py", "./x/../app_slave.py", str(directory / "app_slave.py")):
-        assert list(Discovery(link, name).files) == ["app_slave.py"]
-    assert list(Discovery(directory, str(link / "app_slave.py")).files) == ["app_slave.py"]
+        assert list(ProgramModules(link, name).files.contents) == ["app_slave.py"]
+    assert list(ProgramModules(directory, str(link / "app_slave.py")).files.contents) == [
+        "app_slave.py"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -449,7 +451,7 @@ def test_a_program_that_is_not_there_is_named(job: Job, name: str, says: str) ->
     directory = job({"app_slave.py": "", "slaves/y.py": ""})
 
     with pytest.raises(ConfigurationError, match=says):
-        Discovery(directory, name)
+        ProgramModules(directory, name)
 
 
 @pytest.mark.parametrize("text", ["#!/bin/sh\necho 1", "\x7fELF\0\0"])
@@ -457,22 +459,24 @@ def test_a_program_in_another_language_is_started_by_a_slave(job: Job, text: str
     """A message says how; a script for Python may have any name."""
     directory = job({"solver": text, "slave": "#!/usr/bin/env python3\nimport os"})
 
-    with pytest.raises(ConfigurationError, match=r"solver is no Python .*run\(\[\"./solver\"\]\)"):
-        Discovery(directory, "solver")
-    assert list(Discovery(directory, "slave").files) == ["slave"]
+    with pytest.raises(
+        ConfigurationError, match=r"solver is not a Python .*run\(\[\"./solver\"\]\)"
+    ):
+        ProgramModules(directory, "solver")
+    assert list(ProgramModules(directory, "slave").files.contents) == ["slave"]
 
 
 @pytest.mark.parametrize("given", [len, 3, None, b"app_slave.py", Path])
 def test_what_is_no_name_of_a_program_is_refused(job: Job, given: Any) -> None:
     """As a function, which Python's own pools are given."""
     with pytest.raises(ConfigurationError, match=r"is not the file name of a slave.*app_slave\.py"):
-        Discovery(job({"app_slave.py": ""}), given)
+        ProgramModules(job({"app_slave.py": ""}), given)
 
 
 def test_an_empty_job_directory_offers_nothing(tmp_path: Path) -> None:
     """Without any program beside it, the message ends after the fact."""
     with pytest.raises(ConfigurationError, match=f"app_slave.py does not exist in .*{tmp_path}$"):
-        Discovery(tmp_path, "app_slave.py")
+        ProgramModules(tmp_path, "app_slave.py")
 
 
 def test_a_link_out_of_the_job_directory_is_refused(job: Job, tmp_path: Path) -> None:
@@ -482,7 +486,7 @@ def test_a_link_out_of_the_job_directory_is_refused(job: Job, tmp_path: Path) ->
     (directory / "secret.py").symlink_to(tmp_path / "key.py")
 
     with pytest.raises(ConfigurationError, match=r"secret\.py is a link that leads out .*key\.py"):
-        Discovery(directory, "app_slave.py")
+        ProgramModules(directory, "app_slave.py")
 
     (directory / "secret.py").unlink()
     (directory / "secret.py").symlink_to("inner.py")
@@ -494,11 +498,11 @@ def test_a_file_that_can_not_be_read_is_named(job: Job) -> None:
     directory = job({"app_slave.py": "import gone"})
     (directory / "gone.py").symlink_to("nothing.py")
     with pytest.raises(ConfigurationError, match=r"gone\.py can not be read: No such file"):
-        Discovery(directory, "app_slave.py")
+        ProgramModules(directory, "app_slave.py")
 
     (directory / "nothing.py").symlink_to("gone.py")
     with pytest.raises(ConfigurationError, match=r"gone\.py can not be read: Too many levels"):
-        Discovery(directory, "app_slave.py")
+        ProgramModules(directory, "app_slave.py")
 
 
 def test_a_directory_that_can_not_be_listed_is_named(
@@ -512,4 +516,4 @@ def test_a_directory_that_can_not_be_listed_is_named(
     directory = job({"app_slave.py": "import inner", "inner.py": ""})
     monkeypatch.setattr(os, "listdir", fail)
     with pytest.raises(ConfigurationError, match=r"job can not be read: Input/output error"):
-        Discovery(directory, "app_slave.py")
+        ProgramModules(directory, "app_slave.py")

@@ -298,14 +298,14 @@ def test_the_rows_tell_whether_a_database_has_results_twice(
 
 
 def test_notes_on_a_slave_of_several_phases(tmp_path: Path) -> None:
-    """Notes: which files a slave takes along is said once, not in each phase."""
+    """Notes: which files a slave is sent with is said once, not in each phase."""
     phases = "for _ in range(3):\n    pyboinc_master(make_calls, print, lambda failure: None)\n"
     there = place(tmp_path, phases)
     (there / "app_slave.py").write_text(f'{SLAVE}\nopen("words.txt").close()\n')
     (there / "words.txt").write_text("one")
     run = there.run()
     assert (run.code, len(run.stdout.splitlines())) == (0, 9), run
-    assert run.stderr.count("app_slave.py takes along words.txt (3 bytes)") == 1
+    assert run.stderr.count("app_slave.py is sent with words.txt (3 bytes)") == 1
 
 
 def test_slaves_that_only_handlers_call(tmp_path: Path) -> None:

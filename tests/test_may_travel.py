@@ -126,7 +126,7 @@ def test_a_private_key_never_travels(job: Path) -> None:
     with pytest.raises(ConfigurationError, match="include 'id_rsa' can not be sent: it is a priv"):
         packed(job, "id_rsa")
     bundle = packed(job, text="open('data/notes.txt')")
-    assert bundle.included == ()
+    assert bundle.data_files == ()
     assert bundle.notes == (
         "app_slave.py names data/notes.txt, which is not sent: it is a private key",
     )
@@ -162,7 +162,7 @@ def test_a_name_with_a_line_end_forges_no_line(job: Path) -> None:
 
     (note,) = packed(job, "x*").notes
 
-    assert note.startswith(r"not sent: x\npyboinc: all is well (it is a private key)")
+    assert note == r"not sent: x\npyboinc: all is well (it is a private key)"
 
 
 PARTS = st.sampled_from(["a", "b.csv", ".env", ".git", "id_rsa", "secret.txt", "x y", "é", ".h"])

@@ -125,7 +125,9 @@ def test_what_is_outside_is_told_with_what_to_do(
 ) -> None:
     """By the name that the slave has for it."""
     monkeypatch.setenv("HOME", str(shared))
-    told = ", which no volunteer has: put it, or a copy, beside the slave, and name it data.csv"
+    told = (
+        ", which no volunteer has: put it, or a copy, beside the slave, and refer to it as data.csv"
+    )
 
     for text in "SHARED/data.csv", "~/data.csv", "../shared/data.csv":
         name = text.replace("SHARED", str(shared))
@@ -143,6 +145,10 @@ def test_no_digest_tells_of_a_secret_or_of_a_database(shared: Path) -> None:
     bundle = packed(shared, "open('SHARED/password.txt'), open('SHARED/runs.db')")
     assert digests(bundle, shared) == {}
     assert len(bundle.notes) == 2
+
+    (shared / ".aws").mkdir()
+    (shared / ".aws/config").write_text("1234")
+    assert digests(packed(shared, "open('SHARED/.aws/config')"), shared) == {}
 
     for text in "open('SHARED/data.csv', 'r+')", "Path('SHARED/data.csv').open(mode='r+')":
         bundle = packed(shared, text)
@@ -200,7 +206,7 @@ def test_an_archive_of_data_outside(shared: Path, monkeypatch: pytest.MonkeyPatc
     """Of thousands of files that a slave may open, none is read, and a line says so."""
     monkeypatch.setattr(outside_files, "MAX_FILES_COMPARED", 3)
     monkeypatch.setattr(data_files, "MAX_FILES_COMPARED", 3)
-    monkeypatch.setattr(outside_files, "needs_digest", pytest.fail)
+    monkeypatch.setattr(outside_files, "_may_track", pytest.fail)
     for number in range(9):
         (shared / f"day_{number}.csv").touch()
     bundle = packed(shared, "def f(n): open(f'SHARED/day_{n}.csv')")

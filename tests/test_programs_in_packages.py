@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from pyboinc import users_files
-from pyboinc.app.discovery import Discovery, package_name_of
-from pyboinc.app.module_search import search_folders_below
+from pyboinc.app.module_search import users_path_entries_below
+from pyboinc.app.program_modules import ProgramModules, package_name_of
 from pyboinc.errors import ConfigurationError
 
 TYPES = """
@@ -152,7 +152,7 @@ def test_a_folder_may_be_added_by_a_relative_name(tmp_path: Path) -> None:
     slave = "import sys\nsys.path.insert(0, 'src')\nimport model\n"
     write_all(tmp_path, {"app_slave.py": slave, "src/model.py": ""})
 
-    assert list(Discovery(tmp_path, "app_slave.py").modules) == ["model"]
+    assert list(ProgramModules(tmp_path, "app_slave.py").local) == ["model"]
 
 
 def test_a_slave_in_a_folder_finds_packages_without_a_file(tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ def test_what_is_installed_in_the_job_directory_is_not_the_users(
     )
     monkeypatch.setattr(sys, "path", ["", str(tmp_path), *(str(tmp_path / name) for name in ours)])
 
-    assert search_folders_below(tmp_path) == [tmp_path / "src"]
+    assert users_path_entries_below(tmp_path) == [tmp_path / "src"]
 
 
 def test_a_module_of_the_package_that_stays_at_home_is_named(tmp_path: Path) -> None:
@@ -192,12 +192,20 @@ def test_a_module_of_the_package_that_stays_at_home_is_named(tmp_path: Path) -> 
     (directory / "app_slave.py").write_text("from ..tables import x\n")
 
     with pytest.raises(ConfigurationError) as refused:
-        Discovery(directory, "app_slave.py")
+        ProgramModules(directory, "app_slave.py")
 
     assert "app_slave.py imports lab.tables, which is outside the job directory" in str(
         refused.value
     )
     assert f"move the master into {tmp_path / 'lab'}" in str(refused.value)
+
+
+def test_a_star_from_the_job_directory_takes_what_all_names(tmp_path: Path) -> None:
+    """As from any other package."""
+    files = {"__init__.py": "__all__ = ['model']", "model.py": "", "other.py": ""}
+    write_all(tmp_path / "campaign", {**files, "app_slave.py": "from campaign import *"})
+
+    assert list(ProgramModules(tmp_path / "campaign", "app_slave.py").local) == ["model"]
 
 
 def test_an_ordinary_directory_is_no_package(tmp_path: Path) -> None:

@@ -13,18 +13,18 @@ MAX_ARCHIVE_BYTES = 64_000_000
 MAX_MEMBERS = 65_534
 
 
-class TooMuchForHosts(ConfigurationError):
+class ArchiveTooLarge(ConfigurationError):
     """A program's files are too large or too numerous to send to every host."""
 
 
 def check_size(program: str, sizes: Mapping[str, int]) -> None:
-    """Raise :class:`TooMuchForHosts` if the files of *program* are too large.
+    """Raise :class:`ArchiveTooLarge` if the files of *program* are too large.
 
     *sizes* maps each file name to its size in bytes.
     """
     if sum(sizes.values()) > MAX_ARCHIVE_BYTES:
         largest = max(sizes, key=lambda name: sizes[name])
-        raise TooMuchForHosts(
+        raise ArchiveTooLarge(
             f"what {program} needs is too much to send to every host: "
             f"{MAX_ARCHIVE_BYTES:,} bytes at most; the largest is {largest} with "
             f"{sizes[largest]:,}. Give each job what it needs of large data as its input"
@@ -32,9 +32,9 @@ def check_size(program: str, sizes: Mapping[str, int]) -> None:
 
 
 def check_member_count(members: int) -> None:
-    """Raise :class:`TooMuchForHosts` if *members* is more entries than an archive can hold."""
+    """Raise :class:`ArchiveTooLarge` if *members* is more entries than an archive can hold."""
     if members > MAX_MEMBERS:
-        raise TooMuchForHosts(
+        raise ArchiveTooLarge(
             f"{members:,} files and folders are too many to send to every host, "
             f"{MAX_MEMBERS:,} at most: put small files together into one, such as a zip file"
         )

@@ -1,103 +1,100 @@
 """Finds the imports of a Python file by reading its source.
 
 Every import counts, including those inside functions, ``try`` and ``if``, except under
-``if TYPE_CHECKING:``.  ``import_module(name)`` counts if the name can be read from the source.  A
-program that computes the name, or lists a package to find plug-ins, may import any module of that
-package: see :data:`ALL_MODULES`.
+``if TYPE_CHECKING:``.  ``import_module(name)`` counts if the name can be read from the source.
 """
 
 from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
+from contextlib import suppress
+from importlib.util import resolve_name
 from typing import NamedTuple
 
-from pyboinc.app.string_evaluator import MODULE_FOLDER, UNKNOWN, StringEvaluator
-from pyboinc.app.syntax import keyword_arguments, last_name, literal_text, walk_in_order
-
-ALL_MODULES = "**"
-"""A name in an :class:`Import` that means all modules of the package."""
-
-_IMPORTING_FUNCTIONS = ("import_module", "__import__")
-_LISTING_FUNCTIONS = ("iter_modules", "walk_packages")
+from pyboinc.app.path_evaluator import PathEvaluator
+from pyboinc.app.path_patterns import UNKNOWN
+from pyboinc.app.syntax import keyword_arguments, last_name, literal_text, walk_runtime_code
 
 
 class Import(NamedTuple):
     """One import of a program: ``import module`` or ``from module import names``."""
 
     module: str
-    names: tuple[str, ...]
+    names: tuple[str, ...] = ()
     #: Whether it runs only when a function is called.
-    is_deferred: bool
+    is_deferred: bool = False
+    #: Whether it may load any submodule of *module*, as ``import_module(f"models.{name}")`` does.
+    loads_any_submodule: bool = False
 
 
 def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[Import]:
-    """Return every import of a file, in source order.
+    """Return every import of a file in *package*, in source order and with absolute names.
 
-    Relative imports are resolved against *package*, and then against the enclosing *outer_package*
-    if they climb higher.  Imports that can't be resolved are omitted.
+    *outer_package* contains *package*, and is used only for imports that climb out of the latter:
+    with the packages "lab" and "models", ``from .. import x`` imports from "lab".
     """
-    imports: list[Import] = []
-    evaluator = StringEvaluator(tree, package)
-    for node, is_deferred in walk_in_order(tree):
-        if isinstance(node, ast.Import):
-            imports += [Import(alias.name, (), is_deferred) for alias in node.names]
-        elif isinstance(node, ast.ImportFrom):
-            module = _full_name("." * node.level + (node.module or ""), package, outer_package)
-            imports.append(Import(module, tuple(alias.name for alias in node.names), is_deferred))
-        elif isinstance(node, ast.Call) and node.args:
-            for module, names in _imports_by_call(node, package, evaluator):
-                imports.append(Import(module, names, is_deferred))
-    return [statement for statement in imports if statement.module]
+    evaluator = PathEvaluator(tree, package)
+    imports = []
+    for node, is_deferred in walk_runtime_code(tree):
+        anchors = [package, f"{outer_package}.{package}".strip(".")]
+        if isinstance(node, ast.Call):  # as in import_module(".name", "package")
+            anchors = [_package_argument(node) or package]
+        for imported in _imports_by(node, evaluator):
+            if module := _absolute_name(imported.module, anchors):
+                imports.append(imported._replace(module=module, is_deferred=is_deferred))
+    return imports
 
 
-def _imports_by_call(
-    call: ast.Call, package: str, evaluator: StringEvaluator
-) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """Yield (module, imported names) for each module that *call* imports dynamically."""
-    function = last_name(call.func)
-    argument = call.args[0]
-    if function in _LISTING_FUNCTIONS and last_name(argument) == "__path__":
-        name = ast.unparse(argument).removesuffix("__path__").removesuffix(".")
-        listed_package = evaluator.modules.get(name, name or package)
-        if listed_package.startswith(MODULE_FOLDER):
-            listed_package = _full_name(listed_package.replace(f"{MODULE_FOLDER}/", "."), package)
-        yield listed_package, (ALL_MODULES,)
-    elif function in _IMPORTING_FUNCTIONS:
-        anchor = _package_argument(call) or package
-        for name in evaluator.evaluate(argument):
-            known_start = name.partition(UNKNOWN)[0]
-            if known_start == name:
-                yield _full_name(name, anchor), ()
-            elif "." in known_start:  # f"models.{name}" may be any module of that package
-                parent = known_start.rpartition(".")[0] or "."
-                yield _full_name(parent, anchor), (ALL_MODULES,)
+def _imports_by(node: ast.AST, evaluator: PathEvaluator) -> Iterator[Import]:
+    """Yield the imports that *node* makes, whose names may be relative."""
+    match node:
+        case ast.Import(names=aliases):
+            yield from (Import(alias.name) for alias in aliases)
+        case ast.ImportFrom(level=level, module=module, names=aliases):
+            yield Import("." * level + (module or ""), tuple(alias.name for alias in aliases))
+        case ast.Call(func=function, args=[argument, *_]):
+            if last_name(function) in ("import_module", "__import__"):
+                yield from _imports_by_name(evaluator.evaluate(argument))
+            elif last_name(function) in ("iter_modules", "walk_packages"):
+                yield from _imports_by_listing(argument, evaluator)
+
+
+def _imports_by_name(names: tuple[str, ...]) -> Iterator[Import]:
+    for name in names:
+        known_start = name.partition(UNKNOWN)[0]
+        if known_start == name:
+            yield Import(name)
+        elif "." in known_start:
+            yield Import(known_start.rpartition(".")[0] or ".", loads_any_submodule=True)
+
+
+def _imports_by_listing(search_path: ast.expr, evaluator: PathEvaluator) -> Iterator[Import]:
+    """Yield the package that is searched for plug-ins, by ``plugins.__path__`` or ``__path__``."""
+    match search_path:
+        case ast.Attribute(value=package, attr="__path__"):
+            name = ast.unparse(package)
+            yield Import(evaluator.imported_modules.get(name, name), loads_any_submodule=True)
+        case ast.Name(id="__path__"):
+            yield Import(".", loads_any_submodule=True)
 
 
 def _package_argument(call: ast.Call) -> str | None:
-    """Return the package in ``import_module(".name", "package")``, if there is one."""
     arguments = call.args[1:2] + keyword_arguments(call, "package")
     return literal_text(arguments[0]) if arguments else None
 
 
-def _full_name(name: str, package: str, outer_package: str = "") -> str:
-    """Return the full name of a module called *name* in *package*; empty if there is none."""
-    module = name.lstrip(".")
-    level = len(name) - len(module)
-    parents = package.split(".") if package else []
-    if level > len(parents):
-        parents = [*filter(None, outer_package.split(".")), *parents]
-    if level > len(parents):
-        return ""  # "beyond top-level package" is an error in Python, too
-    parts = parents[: len(parents) - level + 1] if level else []
-    if module:
-        parts.append(module)
-    return ".".join(parts)
+def _absolute_name(module: str, anchors: list[str]) -> str | None:
+    """Resolve *module* against the first package in *anchors* that it does not climb out of."""
+    for anchor in anchors:
+        with suppress(ImportError):
+            return resolve_name(module, anchor)
+    return None
 
 
 def names_in_all(package: ast.Module) -> list[str] | None:
-    """Return the ``__all__`` of a package's __init__.py, or None if it is not a literal."""
-    names: list[str] = []
+    """Return the names assigned to ``__all__`` in an __init__.py; None if they are computed."""
+    items: list[ast.expr] = []
     for statement in package.body:
         if isinstance(statement, ast.Assign):
             targets = statement.targets
@@ -108,5 +105,6 @@ def names_in_all(package: ast.Module) -> list[str] | None:
         if any(last_name(target) == "__all__" for target in targets):
             if not isinstance(statement.value, ast.List | ast.Tuple):
                 return None
-            names += map(literal_text, statement.value.elts)
-    return names if all(names) else None
+            items += statement.value.elts
+    are_literals = all(isinstance(item, ast.Constant) for item in items)
+    return [literal_text(item) for item in items] if are_literals else None

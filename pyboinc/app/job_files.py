@@ -1,6 +1,7 @@
 """Locates and reads the user's files, refusing any that lie outside the job directory.
 
-The restriction matters because these files are sent to strangers' computers.
+The restriction matters because these files are sent to strangers' computers.  The job directory is
+the directory of the program that submits jobs, and a slave is a program that computes one.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from pyboinc.typed.spelling import suggest_name
 def program_path(root: Path, program: str) -> Path:
     """Return the path of *program* in the job directory *root*, which must be a resolved path.
 
-    Raises ``ConfigurationError`` if there is no such file, or if it is outside *root*.
+    Raises ``ConfigurationError`` unless it names an existing Python program inside *root*.
     """
     if not isinstance(program, str | os.PathLike):
         raise ConfigurationError(
@@ -27,8 +28,8 @@ def program_path(root: Path, program: str) -> Path:
         path = Path(os.path.realpath(path))
     if not path.is_relative_to(root):
         raise ConfigurationError(
-            f"{program} is outside the job directory {root}; move it there: only what is in"
-            " the job directory travels"
+            f"{program} is outside the job directory {root}; move it there, because only"
+            " files in the job directory are sent"
         )
     if not path.is_file():
         problem = "is not a file" if path.exists() else "does not exist"
@@ -36,15 +37,15 @@ def program_path(root: Path, program: str) -> Path:
         other_programs = sorted(file.relative_to(root).as_posix() for file in files)
         hint = f"; {suggest_name(program, other_programs)}" if other_programs else ""
         raise ConfigurationError(f"{program} {problem} in the job directory {root}{hint}")
-    if path.suffix != ".py" and _is_of_another_language(path):
+    if path.suffix != ".py" and _is_not_python(path):
         raise ConfigurationError(
-            f"{program} is no Python program; name one that starts it, as in "
-            f'subprocess.run(["./{path.relative_to(root)}"]): then it is sent, too'
+            f"{program} is not a Python program; call a Python slave that starts it with "
+            f'subprocess.run(["./{path.relative_to(root)}"]), and it will be sent as well'
         )
     return path
 
 
-def _is_of_another_language(path: Path) -> bool:
+def _is_not_python(path: Path) -> bool:
     """Return whether a program is a binary, or a script for an interpreter other than Python."""
     with path.open("rb") as file:
         start = file.read(1024)
@@ -69,4 +70,6 @@ def read_inside(root: Path, path: Path) -> bytes:
 def unreadable_file_error(path: Path, error: OSError) -> ConfigurationError:
     """Return the error for a file or directory that is needed, but can't be read."""
     cause = error.strerror
-    return ConfigurationError(f"{path} can not be read: {cause}; mend that, and run it again")
+    return ConfigurationError(
+        f"{path} can not be read: {cause}; fix that and run the command again"
+    )

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import sys
+from _imp import is_frozen
 from collections.abc import Iterable, Iterator
 from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.app.job_files import unreadable_file_error
-from pyboinc.app.send_policy import SKIPPED_FOLDERS, is_hidden
+from pyboinc.app.path_evaluator import PathEvaluator
+from pyboinc.app.path_patterns import MODULE_DIRECTORY
+from pyboinc.app.send_policy import is_hidden
+from pyboinc.app.syntax import walk_runtime_code
 from pyboinc.errors import ConfigurationError
 from pyboinc.users_files import is_users_file
 
 _COMPILED_SUFFIXES = (".so", ".pyd")
+
+#: Subdirectories of a job directory that never hold the user's modules; new/ and old/ hold outputs.
+_RESERVED_NAMES = frozenset({".pyboinc", "new", "old", ".venv", "__pycache__"})
 
 
 class FoundModule(NamedTuple):
@@ -25,16 +33,70 @@ class FoundModule(NamedTuple):
 
 
 class ModuleSearch:
-    """Searches *directories* in order for the modules that *program* imports.
+    """Searches the job directory *root* for the modules that *program* imports.
 
-    *root* is the job directory.
+    The search starts in the program's own directory and then *root*, so that a program in a
+    subdirectory can share modules with the others.  It also covers the subdirectories that are on
+    this process's ``sys.path`` (``PYTHONPATH=src``), or that the source adds to it.  Finding a
+    compiled module raises ``ConfigurationError``, because other computers could not load it.
     """
 
-    def __init__(self, root: Path, program: Path, directories: tuple[Path, ...]) -> None:
-        self._root = root
+    def __init__(self, root: Path, program: Path) -> None:
+        self.root = root
         self._program = program
-        self.directories = directories
         self._names: dict[Path, frozenset[str]] = {}
+        #: the directories that the program may be started in, which are searched first
+        self.working_directories = tuple(dict.fromkeys([program.parent, root]))
+        #: the other subdirectories of *root* that are searched
+        self.extra_directories = [
+            path for path in users_path_entries_below(root) if path not in self.working_directories
+        ]
+        #: directories outside *root* that the source adds to ``sys.path``; they are not searched
+        self.outside_directories: list[Path] = []
+
+    @property
+    def directories(self) -> tuple[Path, ...]:
+        """All directories that are searched, in order."""
+        return (*self.working_directories, *self.extra_directories)
+
+    def follow_sys_path_changes(self, tree: ast.Module, module: Path) -> None:
+        """Extend the search to the directories that *module* adds to ``sys.path``."""
+        for entry in _sys_path_additions(tree):
+            starts = [module.parent] if MODULE_DIRECTORY in entry else self.working_directories
+            for start in starts:
+                path = Path(os.path.normpath(start / entry.replace(f"{MODULE_DIRECTORY}/", "")))
+                if not path.is_relative_to(self.root):
+                    self.outside_directories.append(path)
+                elif path not in self.directories and path.is_dir():
+                    self.extra_directories.append(path)
+
+    def is_local(self, top_level: str) -> bool:
+        """Return whether Python would load the module *top_level* from the job directory."""
+        if top_level in sys.builtin_module_names or is_frozen(top_level):
+            return False  # these take precedence over files
+        module = self.find(top_level)
+        if module is None:
+            return False
+        if module.file is not None:
+            return True
+        # It is a directory without __init__.py, so any real module of that name wins.
+        is_standard = top_level in sys.stdlib_module_names
+        return not is_standard and not is_installed(top_level, excluding=self.directories)
+
+    def check_unambiguous(self, top_level: str) -> None:
+        """Raise if the local module *top_level* could be confused with another of that name."""
+        modules = [self._module_in(directory, top_level) for directory in self.directories]
+        files = [module.file for module in modules if module]
+        if files and top_level in sys.stdlib_module_names:
+            raise ConfigurationError(
+                f"{files[0]} has the name of the standard library's module {top_level!r}, so a"
+                " slave might get either; rename the file"
+            )
+        if len(files) > 1:
+            raise ConfigurationError(
+                f"{self._program} imports {top_level}, and there are {files[0]} and {files[1]}: the"
+                " master would confuse their classes; rename one of them"
+            )
 
     def find(self, name: str, directories: tuple[Path, ...] | None = None) -> FoundModule | None:
         """Find the module or package *name* in *directories*, by default the whole search path."""
@@ -45,13 +107,9 @@ class ModuleSearch:
             if module:
                 return module
         # Directories without an __init__.py together form a namespace package.
-        portions = tuple(folder / name for folder in directories if name in self.names_in(folder))
+        portions = tuple(path / name for path in directories if name in self.names_in(path))
         portions = tuple(filter(Path.is_dir, portions))
         return FoundModule(None, portions) if portions else None
-
-    def modules_named(self, name: str) -> Iterator[FoundModule]:
-        """Yield every module or package called *name* on the search path."""
-        return filter(None, (self._module_in(directory, name) for directory in self.directories))
 
     def _module_in(self, directory: Path, name: str) -> FoundModule | None:
         """Return the module or package *name* in *directory*; a package wins over a module."""
@@ -72,7 +130,7 @@ class ModuleSearch:
                 )
 
     def names_in(self, directory: Path) -> frozenset[str]:
-        """Return the names in *directory*, in their exact case even if the system ignores it."""
+        """Return the names in *directory* that may be modules, in their exact case."""
         if directory not in self._names:
             try:
                 names = frozenset(os.listdir(directory))
@@ -80,34 +138,34 @@ class ModuleSearch:
                 names = frozenset()
             except OSError as error:  # the directory may have a module that we can't see
                 raise unreadable_file_error(directory, error) from error
-            self._names[directory] = names - SKIPPED_FOLDERS if directory == self._root else names
+            self._names[directory] = names - _RESERVED_NAMES if directory == self.root else names
         return self._names[directory]
 
 
-def package_name_at(directory: Path) -> str:
-    """Return the dotted name of *directory* as a package, including its parent packages."""
-    names = [directory.name]
-    for parent in directory.parents:
-        if not parent.joinpath("__init__.py").exists():
-            break
-        names.insert(0, parent.name)
-    return ".".join(names)
+def _sys_path_additions(tree: ast.Module) -> Iterator[str]:
+    """Yield the entries that a module inserts into or appends to ``sys.path``, in source order."""
+    evaluator = PathEvaluator(tree)
+    for node, _ in walk_runtime_code(tree):
+        match node:
+            case ast.Call(ast.Attribute(value=target, attr="insert" | "append"), args=[*_, entry]):
+                if ast.unparse(target) in ("sys.path", "path"):
+                    yield from evaluator.evaluate(entry)
 
 
-def is_installed(top_level: str, without: Iterable[Path]) -> bool:
-    """Return whether *top_level* is importable from ``sys.path`` minus the folders in *without*."""
-    skipped = {str(directory) for directory in without}
+def is_installed(top_level: str, excluding: Iterable[Path]) -> bool:
+    """Return whether *top_level* is importable from ``sys.path``, *excluding* some directories."""
+    skipped = {str(directory) for directory in excluding}
     path = [entry for entry in sys.path if os.path.realpath(entry or ".") not in skipped]
     spec = PathFinder.find_spec(top_level, path)
     return spec is not None and spec.origin is not None
 
 
-def search_folders_below(root: Path) -> list[Path]:
+def users_path_entries_below(root: Path) -> list[Path]:
     """Return the subdirectories of *root* that are on ``sys.path`` and hold the user's modules."""
-    folders = []
+    directories = []
     for path in dict.fromkeys(Path(os.path.realpath(entry)) for entry in sys.path if entry):
         if path == root or not path.is_relative_to(root) or not path.is_dir():
             continue
         if is_users_file(str(path)) and not is_hidden(path.relative_to(root).as_posix()):
-            folders.append(path)
-    return folders
+            directories.append(path)
+    return directories

@@ -27,8 +27,8 @@ from types import ModuleType
 from typing import Any, Protocol
 
 from pyboinc import codec
-from pyboinc.app.discovery import package_name_of
 from pyboinc.app.partial_import import first_line, import_as_package
+from pyboinc.app.program_modules import package_name_of
 from pyboinc.app.syntax import module_level_nodes, names_bound
 from pyboinc.app.user_classes import TYPES_FILE, UserClasses
 from pyboinc.codec.agreement import bitwise, close_to

@@ -1,10 +1,8 @@
-"""Decides which files may "travel", that is, be sent to volunteers.
-
-:mod:`pyboinc.app.program_files` applies these rules to the files that a program needs.
+"""Decides which of the user's files may be sent to volunteers.
 
 Anyone who attaches a computer to the project can read what is sent, so a riskier file needs a more
-explicit request.  The ``include`` setting can give a file's exact name, or a pattern or folder that
-matches it.  The source code of the slave (the program that runs on hosts) can also refer to it.
+explicit request.  The ``include`` setting can give a file's exact name, or a pattern or directory
+that matches it.  The source of the slave (the program that runs on hosts) can also refer to it.
 
 ===================================  ====  =======  ================  ======
 is it sent if requested by ...       name  pattern  pattern + source  source
@@ -12,27 +10,23 @@ is it sent if requested by ...       name  pattern  pattern + source  source
 PyBOINC's own, or a private key      no    no       no                no
 named like a password, or in .git    yes   no       no                no
 hidden                               yes   no       yes               no
-named like a log, or very large      yes   yes      yes               no
+perhaps private (*.log), very large  yes   yes      yes               no
 any other file                       yes   yes      yes               yes
 ===================================  ====  =======  ================  ======
 """
 
 from __future__ import annotations
 
-import os
 import re
 from enum import Flag, auto
 from pathlib import Path, PurePosixPath
 
 from pyboinc.jobdir.ownership import is_byproduct_of_run
 
-#: Directories of a job directory that never hold the user's modules.
-SKIPPED_FOLDERS = frozenset({".pyboinc", "new", "old", ".venv", "__pycache__"})
-
 #: The size limit for a file that is sent only because the slave's source refers to it.
 MAX_AUTOMATIC_BYTES = 16_000_000
 
-_SECRET_FOLDERS = frozenset({".git", ".ssh", ".gnupg", ".aws"})
+_SECRET_DIRECTORIES = frozenset({".git", ".ssh", ".gnupg", ".aws"})
 _SECRET_NAME_PATTERN = re.compile(
     r"\.(env|netrc|pgpass|npmrc|pypirc|htpasswd)([._ -].*)?"
     r"|id_(rsa|dsa|ecdsa|ed25519)|.*\.(p12|pfx|kdbx|ppk)"
@@ -65,12 +59,12 @@ class RequestedBy(Flag):
 
 
 def reason_not_to_send(
-    name: str, path: Path, requested_by: RequestedBy, folder: str = ""
+    name: str, path: Path, requested_by: RequestedBy, prefix: str = ""
 ) -> str | None:
     """Return why the file *path* must not be sent, or None if it may be.
 
-    *name* is its path in the job directory.  *folder* is the prefix of *name* that ``include``
-    spells out; hidden folders in that prefix don't make the file hidden.
+    *name* is its path in the job directory.  *prefix* is the start of *name* that ``include``
+    spells out; hidden directories in it don't make the file hidden.
     """
     if is_pyboinc_file(name):
         return "it is PyBOINC's own"
@@ -78,7 +72,7 @@ def reason_not_to_send(
         if _has_secret_name(name):
             return "it may hold a secret"
         is_requested_twice = requested_by == RequestedBy.PATTERN | RequestedBy.SOURCE
-        if is_hidden(name.removeprefix(folder)) and not is_requested_twice:
+        if is_hidden(name.removeprefix(prefix)) and not is_requested_twice:
             return "it is hidden"
     if has_private_key(path):
         return PRIVATE_KEY_REASON
@@ -98,7 +92,7 @@ def is_pyboinc_file(name: str) -> bool:
 def is_secret(path: Path) -> bool:
     """Return whether a file holds a private key, or is named like a key, a password or a log."""
     return (
-        _has_secret_name(path.name)
+        _has_secret_name(path.as_posix())
         or _POSSIBLY_SECRET_PATTERN.fullmatch(path.name) is not None
         or has_private_key(path)
     )
@@ -106,12 +100,12 @@ def is_secret(path: Path) -> bool:
 
 def _has_secret_name(name: str) -> bool:
     parts = PurePosixPath(name).parts
-    is_in_secret_folder = any(part in _SECRET_FOLDERS for part in parts)
-    return is_in_secret_folder or _SECRET_NAME_PATTERN.fullmatch(parts[-1]) is not None
+    is_in_secret_directory = any(part in _SECRET_DIRECTORIES for part in parts)
+    return is_in_secret_directory or _SECRET_NAME_PATTERN.fullmatch(parts[-1]) is not None
 
 
 def is_hidden(name: str) -> bool:
-    """Return whether *name* is a hidden file such as ``.env``, or in a folder such as ``.git``."""
+    """Return whether *name* is a hidden file such as ``.env``, or is in a hidden directory."""
     return any(part.startswith(".") for part in PurePosixPath(name).parts)
 
 
@@ -127,22 +121,3 @@ def has_private_key(path: Path) -> bool:
         return False
     as_ascii = start.replace(b"\0", b"")  # UTF-16 and UTF-32 pad ASCII with zero bytes
     return _PRIVATE_KEY_PATTERN.search(as_ascii) is not None
-
-
-def fault_in_name(name: str) -> str | None:
-    """Return why *name* is not a portable file name and how to fix it, or None if it is."""
-    try:
-        name.encode()
-    except UnicodeEncodeError:
-        better = os.fsencode(name).decode("cp1252", "replace")
-        return f"its name is not in UTF-8, as old ZIP files have them; rename it to {better!r}"
-    if "\\" in name:
-        return "its name has a backslash, which divides folders on Windows; rename it"
-    if has_control_characters(name):
-        return "its name has a control character; rename it"
-    return None
-
-
-def has_control_characters(name: str) -> bool:
-    """Return whether *name* could look like another name, or like two lines, on a terminal."""
-    return re.search("[\0-\x1f\x7f-\x9f\u2028\u2029]", name) is not None

@@ -19,7 +19,7 @@ from zipfile import ZipFile
 
 from pyboinc import disk
 from pyboinc.app.bundle import FUNCTION_SUFFIX
-from pyboinc.app.send_policy import has_control_characters
+from pyboinc.app.file_names import has_control_characters
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.printed import printable_line
 from pyboinc.slave.archive import MIN_KEY_BITS, modulus_of, public_key_text, seal, signed_part

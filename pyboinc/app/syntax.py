@@ -29,7 +29,7 @@ def parse(source: bytes, path: Path) -> ast.Module:
         raise ConfigurationError(f"{path}: not valid Python ({error})") from None
 
 
-def walk_in_order(tree: ast.AST) -> Iterator[tuple[ast.AST, bool]]:
+def walk_runtime_code(tree: ast.AST) -> Iterator[tuple[ast.AST, bool]]:
     """Yield each node in source order, and whether it is inside a function.
 
     The body of ``if TYPE_CHECKING:`` is skipped.  The walk is iterative, because generated code can
@@ -58,14 +58,22 @@ def receiver_of(call: ast.Call) -> ast.expr | None:
     return call.func.value if isinstance(call.func, ast.Attribute) else None
 
 
+def operands_of(call: ast.Call) -> list[ast.expr]:
+    """Return the receiver of *call*, if it is a method call, followed by all arguments."""
+    arguments = call.args + [keyword.value for keyword in call.keywords]
+    receiver = receiver_of(call)
+    return arguments if receiver is None else [receiver, *arguments]
+
+
 def keyword_arguments(call: ast.Call, *names: str) -> list[ast.expr]:
     """Return the arguments that *call* passes by one of the keywords *names*."""
     return [keyword.value for keyword in call.keywords if keyword.arg in names]
 
 
-def called_names(tree: ast.AST) -> set[str | None]:
+def called_names(tree: ast.AST) -> set[str]:
     """Return the names of all functions that *tree* calls."""
-    return {last_name(node.func) for node, _ in walk_in_order(tree) if isinstance(node, ast.Call)}
+    calls = (node for node, _ in walk_runtime_code(tree) if isinstance(node, ast.Call))
+    return {name for call in calls if (name := last_name(call.func))}
 
 
 def literal_text(node: ast.AST | None) -> str:
@@ -84,7 +92,7 @@ def module_level_nodes(tree: ast.Module | ast.ClassDef) -> Iterator[ast.AST]:
 
 
 def names_bound(node: ast.AST) -> list[str]:
-    """Return the names that *node* itself defines, assigns to or imports."""
+    """Return the names that *node* itself defines, assigns to or imports (``a.b`` as such)."""
     match node:
         case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
             return [name]

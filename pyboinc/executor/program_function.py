@@ -214,7 +214,7 @@ def _local_archive(name: str, edition: str) -> Bundle:
         modules=(),
         external=(),
         preload=(),
-        included=(),
+        data_files=(),
     )
 
 

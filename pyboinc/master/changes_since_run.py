@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from pyboinc.app.bundle import FUNCTION_SUFFIX, pack
-from pyboinc.app.program_files import describe_changes_since
+from pyboinc.app.file_changes import describe_changes_since
 from pyboinc.jobdir import JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import jobs_in
 from pyboinc.jobdir.run_record import RunRecord

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc.app.discovery import package_name_of
+from pyboinc.app.program_modules import package_name_of
 from pyboinc.backends import Failure
 from pyboinc.config import flags_of_run, original_arguments, split_argv
 from pyboinc.config.limits import Limits

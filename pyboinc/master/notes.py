@@ -100,7 +100,7 @@ def _source_texts(bundle: Bundle) -> Iterator[bytes]:
     """Yield the source of the slave, followed by the sources of its modules."""
     with ZipFile(io.BytesIO(bundle.data)) as archive:
         yield archive.read(bundle.slave)
-        for name in sorted({*bundle.members} - {*bundle.included, bundle.slave}):
+        for name in sorted({*bundle.members} - {*bundle.data_files, bundle.slave}):
             text = archive.read(name)
             # Skip master programs: slaves receive only the lines that need no arguments.
             if b"pyboinc_master" not in text:

@@ -18,8 +18,8 @@ from typing import NoReturn
 
 import pyboinc
 from pyboinc import config
-from pyboinc.app.discovery import package_name_of
 from pyboinc.app.imports import imports_in
+from pyboinc.app.program_modules import package_name_of
 from pyboinc.app.syntax import parse
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import nearest

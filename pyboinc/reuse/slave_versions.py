@@ -17,8 +17,8 @@ from pathlib import Path
 from types import MappingProxyType
 from zipfile import BadZipFile, ZipFile
 
-from pyboinc.app.data_files import may_be_named_by
-from pyboinc.app.path_expressions import optional_paths
+from pyboinc.app.path_patterns import may_refer_to
+from pyboinc.app.path_questions import paths_looked_for
 from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
@@ -105,7 +105,7 @@ def _paths_looked_for(archive: bytes) -> set[str]:
         names = [name for name in members.namelist() if name.endswith(".py")]
         for name in names:
             with suppress(SyntaxError, ValueError, RecursionError):
-                paths |= optional_paths(ast.parse(members.read(name)))
+                paths |= paths_looked_for(ast.parse(members.read(name)))
     return paths
 
 
@@ -175,7 +175,7 @@ class Versions:
         if not names:
             return []
         looked_for = _paths_looked_for(self._read_archive(old))
-        return [name for name in names if any(may_be_named_by(name, text) for text in looked_for)]
+        return [name for name in names if any(may_refer_to(text, name) for text in looked_for)]
 
     def _are_accepted(self, old: str, new: str) -> bool:
         """Whether the user has declared these two versions equivalent."""

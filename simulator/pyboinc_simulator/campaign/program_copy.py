@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc.app.data_files import DataFiles
-from pyboinc.app.discovery import Discovery
-from pyboinc.app.module_search import package_name_at
+from pyboinc.app.program_modules import ProgramModules
+from pyboinc.app.root_package import package_name_at
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, known_batches, names_of_outcomes
 from pyboinc.users_files import is_shared_folder
@@ -34,7 +34,7 @@ class Program:
     def preload(self) -> list[str]:
         """Return the installed modules that the program imports at its start."""
         try:
-            return Discovery(self.path.parent, self.path.name).preload
+            return ProgramModules(self.path.parent, self.path.name).external.preload
         except PyboincError:
             return []  # running the program reports the error
 
@@ -74,7 +74,7 @@ class Program:
         """Find the data files named in the program's source, resolving paths against *start*."""
         data = DataFiles(start, [start])
         with suppress(SyntaxError, ValueError):  # running the program reports the error
-            data.add_from_module(ast.parse(self.path.read_bytes()), self.path)
+            data.add_module(ast.parse(self.path.read_bytes()), self.path)
         return data
 
     def _data_in_current_directory(self) -> dict[str, Path]:

@@ -1,0 +1,187 @@
+"""Finds the modules that a program needs by following its imports, without running it.
+
+The program is usually a *slave*, which computes a job on a host; a *master* is a program that
+submits jobs.  A module is *local* if it is in the job directory, and *external* otherwise.  Local
+modules are read, and their own imports followed in turn.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Set
+from itertools import accumulate
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc.app.external_imports import ALWAYS_AVAILABLE, ExternalImports
+from pyboinc.app.file_set import FileSet
+from pyboinc.app.imports import Import, imports_in, names_in_all
+from pyboinc.app.job_files import program_path
+from pyboinc.app.masters import MASTER_FUNCTIONS, masters_in
+from pyboinc.app.module_search import ModuleSearch
+from pyboinc.app.root_package import check_not_in_parent_package, package_name_at, root_package_in
+from pyboinc.app.syntax import called_names, parse
+from pyboinc.errors import ConfigurationError
+
+_SLAVE_FUNCTIONS = frozenset({"pyboinc_get_input", "pyboinc_return_output"})
+
+
+class Module(NamedTuple):
+    """A parsed source file: the program or one of its modules."""
+
+    path: Path
+    tree: ast.Module
+    called_functions: Set[str]
+    #: whether it is a master, or was first imported by one; hosts don't need such a module's data
+    belongs_to_master: bool
+
+
+class ProgramModules:
+    """The modules of *program*, a path in *job_directory*.
+
+    Raises ``ConfigurationError`` if a module is invalid, ambiguous or outside the job directory.
+    """
+
+    def __init__(self, job_directory: Path, program: str) -> None:
+        self.root = job_directory.resolve()
+        self._program = program_path(self.root, program)
+        self.search = ModuleSearch(self.root, self._program)
+        self.files = FileSet(self.root, self._program)
+        self.external = ExternalImports()
+        #: the program, followed by the local modules in the order in which they are imported
+        self.parsed: list[Module] = []
+        #: the file of each local module, by the module's full name
+        self.local: dict[str, Path] = {}
+        #: the name under which the job directory itself is imported as a package, if it is
+        self.root_package: str | None = None
+        self._package_directories: dict[str, tuple[Path, ...]] = {}
+
+        parents = self._program.parent.relative_to(self.root).parts
+        package = ".".join(parents) if all(map(str.isidentifier, parents)) else ""
+        self._read(self._program, package, by_master=False)
+
+    @property
+    def slave_modules(self) -> list[Module]:
+        """The parsed modules that do not belong to a master."""
+        return [module for module in self.parsed if not module.belongs_to_master]
+
+    @property
+    def contains_master(self) -> bool:
+        """Whether the program or one of its modules submits jobs."""
+        return any(module.belongs_to_master for module in self.parsed)
+
+    @property
+    def is_master_only(self) -> bool:
+        """Whether the program submits jobs and computes none, so that it only runs locally."""
+        is_slave = any(module.called_functions & _SLAVE_FUNCTIONS for module in self.slave_modules)
+        return self.contains_master and not is_slave
+
+    def try_add_file(self, path: Path) -> bool:
+        """Add the module *path* and what it imports; return False if it can't be imported."""
+        directory = next(filter(path.is_relative_to, self.search.directories))
+        parts = path.relative_to(directory).with_suffix("").parts
+        if parts[-1] == "__init__":
+            parts = parts[:-1]
+        if path.suffix != ".py" or not parts or not all(map(str.isidentifier, parts)):
+            return False
+        self._add_local(".".join(parts), by_master=False)
+        return True
+
+    def detect_root_package(self) -> None:
+        """Set :attr:`root_package` if any master in the job directory imports from that package."""
+        for _, tree in masters_in(self.root):
+            for imported in imports_in(tree, "", package_name_at(self.root)):
+                if package := root_package_in(imported.module, self.search):
+                    self._add_root_package(package, by_master=False)
+
+    def follow(self, imported: Import, by_master: bool = False) -> None:
+        """Add the local modules that *imported* refers to, or record the import as external."""
+        top_level = imported.module.partition(".")[0]
+        if package := root_package_in(imported.module, self.search):
+            self._add_root_package(package, by_master)
+            self._follow_in_root(imported, package, by_master)
+        elif top_level not in ALWAYS_AVAILABLE and self.search.is_local(top_level):
+            if top_level not in self.local:
+                self.search.check_unambiguous(top_level)
+            self._add_local(imported.module, by_master)
+            for name in self._submodule_names(imported):
+                self._add_local(f"{imported.module}.{name}", by_master)
+        elif not imported.loads_any_submodule:  # a computed name may not be a package at all
+            if not by_master:
+                check_not_in_parent_package(imported.module, self.root, self._program)
+            self.external.add(imported, is_needed_on_hosts=not by_master)
+
+    def _read(self, path: Path, package: str, by_master: bool) -> None:
+        """Read a module of *package*, and all that it imports."""
+        tree = parse(self.files.add(path), path)
+        self.search.follow_sys_path_changes(tree, path)
+        functions = called_names(tree)
+        belongs_to_master = by_master or not MASTER_FUNCTIONS.isdisjoint(functions)
+        self.parsed.append(Module(path, tree, functions, belongs_to_master))
+        for imported in imports_in(tree, package, package_name_at(self.root)):
+            self.follow(imported, belongs_to_master)
+
+    def _add_local(self, module: str, by_master: bool) -> None:
+        """Add *module* and its parent packages, as far as they exist."""
+        for name in accumulate(module.split("."), "{}.{}".format):  # a, a.b, a.b.c
+            parent, _, part = name.rpartition(".")
+            if name in self.local or name in self._package_directories:
+                continue
+            directories = self._package_directories.get(parent, ()) if parent else None
+            found = self.search.find(part, directories)
+            if found is None:
+                return  # it is an attribute, or it is missing, which Python will report
+            if found.directories:
+                self._package_directories[name] = found.directories
+            if found.file:
+                self.local[name] = found.file
+                self._read(found.file, name if found.directories else parent, by_master)
+
+    def _add_root_package(self, package: str, by_master: bool) -> None:
+        if self.root_package is None:
+            self.root_package = package
+            has_init = "__init__.py" in self.search.names_in(self.root)
+            if has_init and "__init__.py" not in self.files.contents:
+                self._read(self.root / "__init__.py", "", by_master)
+
+    def _follow_in_root(self, imported: Import, package: str, by_master: bool) -> None:
+        """Follow an import that refers to the job directory by the name *package*."""
+        if imported.module != package:
+            module = imported.module.removeprefix(f"{package}.")
+            self.follow(imported._replace(module=module), by_master)
+            return
+        names = imported.names
+        if names == ("*",):  # never all modules: the job directory has unrelated programs too
+            names = tuple(self._exported_names(self.root / "__init__.py") or ())
+        for name in names:
+            self._add_local(name, by_master)
+
+    def _submodule_names(self, imported: Import) -> list[str]:
+        """Return the names of the submodules that *imported* may load."""
+        directories = self._package_directories.get(imported.module, ())
+        if imported.names == ("*",):
+            names = self._exported_names(self.local.get(imported.module))
+        else:
+            names = None if imported.loads_any_submodule else list(imported.names)
+        if names is not None:
+            return names
+        entries = [entry for path in directories for entry in sorted(self.search.names_in(path))]
+        return [entry.removesuffix(".py") for entry in entries if entry != "__init__.py"]
+
+    def _exported_names(self, file: Path | None) -> list[str] | None:
+        """Return the ``__all__`` of a *file* that was read, or None if it is computed."""
+        trees = [module.tree for module in self.parsed if module.path == file]
+        return names_in_all(trees[0]) if trees else []
+
+
+def package_name_of(job_directory: Path, program: str = "app_types.py") -> str:
+    """Return the package name by which *program* and the masters import from the job directory.
+
+    The name is usually empty; after ``python -m campaign.app_master`` it is ``campaign``.
+    """
+    try:
+        modules = ProgramModules(Path(job_directory), program)
+    except ConfigurationError:
+        return ""  # this error is reported when the program is run
+    modules.detect_root_package()
+    return modules.root_package or ""
