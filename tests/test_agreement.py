@@ -240,3 +240,11 @@ def test_naming_one_costs_a_slave_nothing() -> None:
     run = [sys.executable, "-I", "-c", program]
     printed = subprocess.run(run, capture_output=True, text=True, check=True).stdout
     assert printed.split() == ["pyboinc.codec.agreement"]
+
+
+def test_complex_numbers_whose_magnitude_overflows() -> None:
+    """Hostile outputs: such numbers are compared by their parts, and raise nothing."""
+    huge = complex(1.7e308, 1.7e308)
+
+    assert close_to(1e-9)(huge, complex(1.7e308, 1.7000000000001e308))
+    assert not close_to(1e-9)(huge, 1j)

@@ -45,10 +45,12 @@ from pyboinc.codec import (
     RejectedResult,
     arrays,
     decode,
+    dtypes,
     encode,
     explain,
 )
-from pyboinc.codec.class_checks import VALUE_TYPES, full_name
+from pyboinc.codec.class_checks import full_name
+from pyboinc.codec.load_context import VALUE_TYPES
 from pyboinc.codec.rebuilders import RefusingRebuilder
 
 CLASSES = Registry.from_modules([codec_types])
@@ -266,7 +268,7 @@ def forged_array(dtype: str, lengths: bytes, before: bytes = b"") -> bytes:
 def test_without_numpy_arrays_are_refused_in_words(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slave without numpy: an array is refused, and the message says what is missing."""
     without = [pickle.dumps(value, 4) for value in (np.arange(3), np.float64(1), np.dtype("f4"))]
-    monkeypatch.setattr(arrays, "_numpy", None)
+    monkeypatch.setattr(dtypes, "_numpy", None)
     monkeypatch.setitem(sys.modules, "numpy", None)
 
     for data in without:
@@ -362,7 +364,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "stream": (
         Plain(io.StringIO("")),
         (
-            "input.value: _io.StringIO is not a class of yours; "
+            "input.value: _io.StringIO is not one of your own classes; "
             "send what is in the file, or its name and open it where it is used"
         ),
     ),
@@ -413,7 +415,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "pattern": (
         Plain(__import__("re").compile("x")),
-        "input.value: re.Pattern is not a class of yours; send the pattern's text",
+        "input.value: re.Pattern is not one of your own classes; send the pattern's text",
     ),
     "bare name": (
         Plain(NotImplemented),
@@ -422,7 +424,10 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "text": (Plain({"a": "\ud800"}), "input.value['a']: text that is not UTF-8"),
     "integer": (
         Plain([10**5000]),
-        "input.value[0]: an integer of more than 1700 bytes; send hex(it), and read int(text, 16)",
+        (
+            "input.value[0]: an integer of more than 1700 bytes; "
+            "send hex(number), and read it with int(text, 16)"
+        ),
     ),
     "key": (
         Plain({Slots: 1}),
@@ -435,7 +440,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "long key": ({tuple(range(100)): 1}, "input: a key of more than 64 parts"),
     "equal key": (
         [{codec_refused.Hashed(1): 2}],
-        "input[0]: codec_refused.Hashed has its own __hash__ or __eq__: it can not be a key",
+        "input[0]: codec_refused.Hashed has its own __hash__ or __eq__: it cannot be a key",
     ),
     "bad default": (
         Plain(defaultdict(codec_types.plain_values)),
@@ -456,7 +461,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "long double": (np.longdouble(1), "input: numpy type 'f16' cannot be sent: send float64"),
     "bytes alone": (
         np.zeros(2, "V4"),
-        "input: numpy types of nothing but bytes cannot be sent: send bytes",
+        "input: numpy's void type without fields cannot be sent: send bytes",
     ),
     "own new": (
         codec_refused.New(),
@@ -473,18 +478,21 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "own reduce": (
         codec_refused.Reduce(),
         (
-            "input: codec_refused.Reduce would be rebuilt by calling builtins.print "
-            "(its own __reduce__, or a base's says so), which is not done here"
+            "input: the __reduce__ of codec_refused.Reduce calls builtins.print, "
+            "which is not allowed"
         ),
     ),
-    "bare reduce": (codec_refused.Bare(), "input: a bare name cannot be sent (thing)"),
+    "bare reduce": (
+        codec_refused.Bare(),
+        "input: an object that is pickled by its name cannot be sent (thing)",
+    ),
     "keyword new": (
         codec_refused.Keywords(k=1),
         "input: codec_refused.Keywords has its own __new__, which would have to run",
     ),
     "broken": (
         Plain(codec_refused.Broken()),
-        "input.value: can not be pickled: ZeroDivisionError: ...",
+        "input.value: cannot be pickled: ZeroDivisionError: ...",
     ),
     "own getattribute": (
         codec_refused.Getattribute(),
@@ -502,9 +510,8 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "ordered subclass": (
         codec_refused.Ordered(a=1),
         (
-            "input: codec_refused.Ordered would be rebuilt by calling "
-            "codec_refused.Ordered (its own __reduce__, or a base's says so), which is not done "
-            "here; send dict(value)"
+            "input: the __reduce__ of codec_refused.Ordered calls codec_refused.Ordered, "
+            "which is not allowed; send dict(value)"
         ),
     ),
     "named otherwise": (
@@ -527,7 +534,7 @@ REFUSED: dict[str, tuple[Any, str]] = {
     "deep lists": (chain(201, lambda value: [value]), "input[0][0][0]..."),
     "in a set": (
         {codec_types.Frozen(1, 2.0), codec_types.Frozen(1, codec_refused.Hashed(1))},
-        "input: codec_refused.Hashed has its own __hash__ or __eq__: it can not be a key",
+        "input: codec_refused.Hashed has its own __hash__ or __eq__: it cannot be a key",
     ),
     "beside a cycle": (
         [defaultdict(list, a=[circles()["list"][0], {Plain.__name__: {(1,): math}}])],
@@ -550,15 +557,15 @@ REFUSED: dict[str, tuple[Any, str]] = {
     ),
     "hash by hand": (
         {codec_refused.HashedByHand(1)},
-        "input: codec_refused.HashedByHand has its own __hash__ or __eq__: it can not be a key",
+        "input: codec_refused.HashedByHand has its own __hash__ or __eq__: it cannot be a key",
     ),
     "undecorated subclass": (
         {codec_refused.Undecorated(1): 1},
-        "input: codec_refused.Undecorated has its own __hash__ or __eq__: it can not be a key",
+        "input: codec_refused.Undecorated has its own __hash__ or __eq__: it cannot be a key",
     ),
     "resisting": (
         Plain(codec_refused.Resists()),
-        "input.value: can not be pickled: ZeroDivisionError: ...",
+        "input.value: cannot be pickled: ZeroDivisionError: ...",
     ),
     "very deep": (chain(100_000, lambda value: (value,)), "input[0][0][0]..."),
     "opcodes": (
@@ -592,7 +599,7 @@ KINDS = {
     "send the numbers and arrays in it that are needed": lambda: np.poly1d([1, 2]),
     "send its stdout and returncode": lambda: subprocess.CompletedProcess("ls", 0),
     "send its result()": lambda: concurrent.futures.Future(),
-    "make it where it is used": lambda: ast.parse("1"),
+    "create it where it is used": lambda: ast.parse("1"),
 }
 
 
@@ -971,7 +978,7 @@ def test_a_librarys_object_is_refused_with_what_to_send(
     for registry in (CLASSES, None):
         with pytest.raises(EncodeError) as caught:
             encode([inner.Model()], "input", registry)
-        reason = f"input[0]: {module}.Model is not a class of yours"
+        reason = f"input[0]: {module}.Model is not one of your own classes"
         assert str(caught.value).startswith(reason + says if says else reason)
 
 
@@ -981,7 +988,7 @@ def test_a_librarys_object_is_refused_with_what_to_send(
         (["to_dict", "to_numpy"], "; send what its to_numpy() or to_dict() returns"),
         (["to_pydatetime", "to_numpy"], "; send what its to_pydatetime() or to_numpy() returns"),
         (["numpy"], "; send what its numpy() returns"),
-        ([], "; send what it was made with, and make it where it is used"),
+        ([], "; send the arguments that it was created with, and create it where it is used"),
     ],
 )
 def test_a_librarys_table_is_refused_with_what_to_send(
@@ -998,5 +1005,5 @@ def test_a_librarys_table_is_refused_with_what_to_send(
     with pytest.raises(EncodeError) as caught:
         encode({"table": frame()}, "input", CLASSES)
 
-    said = "input['table']: tables_of_others.Frame is not a class of yours"
+    said = "input['table']: tables_of_others.Frame is not one of your own classes"
     assert str(caught.value) == said + says

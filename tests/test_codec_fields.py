@@ -198,7 +198,7 @@ def test_shared_arrays_of_objects_are_unfolded() -> None:
         outer[0] = outer[1] = value
         value = outer
 
-    with pytest.raises(RejectedResult, match="shared parts that unfold to more than"):
+    with pytest.raises(RejectedResult, match="shared references that expand to more than"):
         decode(pickle.dumps(value, 4), CLASSES)
 
 

@@ -135,7 +135,7 @@ def test_data_can_not_call_or_change_a_named_function() -> None:
         with pytest.raises(RejectedResult):
             decode(codec_hostile.pickled(name, use), NAMED)
     call = codec_hostile.call("collections", "defaultdict", name)
-    with pytest.raises(RejectedResult, match="defaultdict with arguments it can not have"):
+    with pytest.raises(RejectedResult, match="invalid arguments for defaultdict"):
         decode(codec_hostile.pickled(call), NAMED)
 
 

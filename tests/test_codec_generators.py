@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from pyboinc.codec import Registry, RejectedResult, decode, encode, same_value
-from pyboinc.codec.generators import of_numpy, parts_of_generator
+from pyboinc.codec.generators import generator_arguments, of_numpy
 
 NOTHING = Registry({})
 
@@ -23,6 +23,7 @@ GENERATORS = {
         for name in ("MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64")
     },
     "of two seeds": np.random.default_rng([3, 4]),
+    "with a larger pool": np.random.default_rng(np.random.SeedSequence(3, pool_size=8)),
     "of the system's seed": np.random.default_rng(),
     "of a number of numpy": np.random.default_rng(np.int64(3)),
     "of lists of seeds": np.random.default_rng([[3, np.uint32(4)], [5]]),
@@ -79,7 +80,7 @@ def test_a_path_is_one_of_this_system() -> None:
 
 def _with(generator: Any, **changed: Any) -> Any:
     """Return how *generator* is written, with other places or numbers in its state."""
-    kind, state, seeds = parts_of_generator(generator)
+    kind, state, seeds = generator_arguments(generator)
     inner = {name: value for name, value in changed.items() if name in state["state"]}
     outer = {name: value for name, value in changed.items() if name not in inner}
     return kind, {**state, "state": {**state["state"], **inner}, **outer}, seeds
@@ -89,10 +90,10 @@ class Written:
     """Something that is written as a generator with these arguments."""
 
     def __init__(self, function: Any, args: Any, state: Any = None) -> None:
-        self.parts_of_generator = (function, args) if state is None else (function, args, state)
+        self.reduced = (function, args) if state is None else (function, args, state)
 
     def __reduce__(self) -> Any:
-        return self.parts_of_generator
+        return self.reduced
 
 
 MT, PHILOX = GENERATORS["MT19937"], GENERATORS["Philox"]
@@ -104,11 +105,12 @@ HOSTILE = {
     "numbers of another size": (of_numpy, _with(MT, key=np.zeros(624, "u8"))),
     "a place beyond a buffer": (of_numpy, _with(PHILOX, buffer_pos=5)),
     "another generator": (of_numpy, _with(MT, bit_generator="BitGenerator")),
-    "another function": (of_numpy, ("seed", *parts_of_generator(MT)[1:])),
+    "another function": (of_numpy, ("seed", *generator_arguments(MT)[1:])),
     "seeds with a pool that takes hours": (of_numpy, ("SeedSequence", 10**6, (1, (), 0))),
     "seeds with a pool of text": (of_numpy, ("SeedSequence", "4", (1, (), 0))),
     "seeds of nothing": (of_numpy, ("SeedSequence", 4, None)),
-    "negative seeds": (of_numpy, (*parts_of_generator(MT)[:2], (-1, (), 0))),
+    "a pool that takes hours": (of_numpy, (*generator_arguments(MT)[:2], (1, (), 0, 10**6))),
+    "negative seeds": (of_numpy, (*generator_arguments(MT)[:2], (-1, (), 0))),
     "a place beyond Python's": (random.Random, (), (3, (*NUMBERS[:-1], 625), None)),
     "a few of Python's": (random.Random, (), (3, NUMBERS[:9], None)),
     "an old state": (random.Random, (), (2, NUMBERS, None)),

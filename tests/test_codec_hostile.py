@@ -23,7 +23,7 @@ from codec_watch import CLASSES, WATCHED, forget_combinations, is_inert, outcome
 
 from pyboinc.codec import Budget, RejectedResult, decode
 from pyboinc.codec.global_names import KNOWN_GLOBALS
-from pyboinc.codec.inspection import inspect_value
+from pyboinc.codec.inspection import validate_value
 from pyboinc.codec.load_context import Refusal
 
 GROUPS = sorted({label.partition(":")[0] for label in PAYLOADS})
@@ -178,7 +178,7 @@ def nested(depth: int) -> Any:
         ({"depth": 10}, (nested(9), 1), (nested(10), 1), "nested more than 10 deep"),
         ({"integer": 20}, 2**159 - 1, 2**159, "an integer of more than 20 bytes"),
         ({"key": 4}, {(1, 2, 3)}, {(1, 2, 3, 4)}, "a key of more than 4 parts"),
-        ({"unfolded": 10}, [[1, 2]] * 2, [[1, 2, 3]] * 3, "shared parts that unfold to more"),
+        ({"unfolded": 10}, [[1, 2]] * 2, [[1, 2, 3]] * 3, "shared references that expand to more"),
         ({"opcodes": 90}, {(1, 2)}, {(n, 2): 1 for n in range(31)}, "more than 90"),
     ],
 )
@@ -202,7 +202,7 @@ def test_the_final_check_finds_what_is_no_value(strange: Any) -> None:
     """Second line: an unknown object or a stand-in is found among items, keys and values."""
     for value in ([0, strange], [{strange: 1}], ({1: strange},)):
         with pytest.raises(Refusal, match="where a value should be"):
-            inspect_value(value, {}, Budget())
+            validate_value(value, {}, Budget(), {})
 
 
 def test_a_dictionary_that_is_there_twice_is_unfolded() -> None:
@@ -210,10 +210,10 @@ def test_a_dictionary_that_is_there_twice_is_unfolded() -> None:
     shared = {1: 2, 3: 4}
     other: list[Any] = [{1: 2}]
 
-    assert inspect_value([shared, shared, {}], {}, Budget(unfolded=12)) == 3 + 4
+    assert validate_value([shared, shared, {}], {}, Budget(unfolded=12), {}) == 3 + 4
     for value in ([shared] * 3, [shared, [shared, {}], [shared, {}]], [other, [*other, {}]] * 2):
-        with pytest.raises(Refusal, match="shared parts that unfold to more than 12 items"):
-            inspect_value(value, {}, Budget(unfolded=12))
+        with pytest.raises(Refusal, match="shared references that expand to more than 12 items"):
+            validate_value(value, {}, Budget(unfolded=12), {})
 
 
 def test_the_parts_of_all_keys_count_together() -> None:

@@ -121,11 +121,11 @@ def test_the_name_of_an_attribute_is_text_whatever_was_read_before() -> None:
 
 
 def test_keys_are_judged_however_many_there_are() -> None:
-    """Data: a list can not be a key, among few pairs or many."""
+    """Data: a list cannot be a key, among few pairs or many."""
     for count in (1, 15, 16, 17, 40):
         pairs = [each for n in range(count) for each in (number(n), number(n))]
         assert load(pickled(table(*pairs))) == {n: n for n in range(count)}
-        with pytest.raises(RejectedResult, match="can not be a key"):
+        with pytest.raises(RejectedResult, match="cannot be a key"):
             load(pickled(table(*pairs, b"]", number(1))))
 
 

@@ -34,7 +34,7 @@ def test_an_object_gets_its_attributes_once() -> None:
     """Objects: what stands in others already can not be changed by bytes that come later."""
     state = table(text("value"), number(1)) + b"b"
     assert decode(pickled(new("codec_types", "Plain"), state), CLASSES) == Plain(1)
-    with pytest.raises(RejectedResult, match=r"attributes of a Plain, twice"):
+    with pytest.raises(RejectedResult, match=r"attributes of a Plain are set twice"):
         decode(pickled(new("codec_types", "Plain"), state, state), CLASSES)
 
 
@@ -58,8 +58,8 @@ def test_numbers_that_share_a_hash_are_counted_from_the_edge_on(far: int, others
     """Time: whole numbers below the modulus have a hash each; from there on they are counted."""
     for key, counted in ((far, True), (EDGE - 1, False), (1 - EDGE, False)):
         context = LoadContext(b"", CLASSES, Budget())
-        context.check_keys([0, 7, key, *others])
-        known = [each for keys in context.keys_by_hash.values() for each in keys]
+        context.keys.check([0, 7, key, *others])
+        known = [each for keys in context.keys.by_hash.values() for each in keys]
         assert (key in known) == counted
         assert 7 not in known
 
@@ -83,7 +83,9 @@ def test_without_dataclasses_a_list_is_no_state(monkeypatch: pytest.MonkeyPatch)
     for loaded in (True, False):
         if not loaded:
             monkeypatch.delitem(sys.modules, "dataclasses")
-        with pytest.raises(RejectedResult, match="Plain has another number of fields"):
+        with pytest.raises(
+            RejectedResult, match="Plain was pickled with a different number of fields"
+        ):
             decode(data, CLASSES)
 
 
@@ -132,7 +134,7 @@ def test_a_uuid_that_says_how_it_was_made(safe: uuid.SafeUUID) -> None:
     value = uuid.UUID(int=5, is_safe=safe)
     assert decode(pickle.dumps(value, 4), CLASSES) == value
     more = pickled(new("uuid", "UUID"), table(text("int"), number(5), text("hex"), number(5)), b"b")
-    with pytest.raises(RejectedResult, match="not the number of a UUID"):
+    with pytest.raises(RejectedResult, match="a UUID without a valid number"):
         decode(more, CLASSES)
 
 
@@ -144,3 +146,17 @@ def test_what_is_nested_too_deep_is_told_so() -> None:
     with pytest.raises(EncodeError) as caught:
         encode(value, "input", CLASSES, Budget(depth=5))
     assert str(caught.value) == "input[0][0][0][0][0]: nested more than 5 deep"
+
+
+def test_sorting_sets_keeps_persistent_ids() -> None:
+    """Results: a path next to a set, or in one, is still sent by its portable name."""
+
+    class Paths(Registry):
+        def __init__(self, directory: str) -> None:
+            super().__init__({})
+            self.persistent_id = lambda item: "data" if item == f"{directory}/data" else None
+            self.persistent_load = lambda name: f"{directory}/{name}"
+
+    data = encode(["/here/data", {"/here/data", 1}], "output", Paths("/here"), in_order=True)
+
+    assert decode(data, Paths("/there")) == ["/there/data", {"/there/data", 1}]

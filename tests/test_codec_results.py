@@ -17,8 +17,9 @@ from scipy import integrate, interpolate, optimize, sparse, stats
 
 from pyboinc import close_to, codec
 from pyboinc.codec import result_classes
+from pyboinc.codec.class_checks import is_result_class
 from pyboinc.codec.rebuilders import RefusingRebuilder
-from pyboinc.codec.registry import is_result_class, rebuilder_for
+from pyboinc.codec.registry import rebuilder_for
 from pyboinc.slave import ModuleRegistry
 
 X = np.arange(1.0, 12.0)
@@ -102,7 +103,7 @@ def test_results_of_other_versions_are_read(module: str, called: str, fields: by
 
 def test_a_result_that_this_version_lacks() -> None:
     """The message says whose version is at fault, and what travels between any two."""
-    told = rf"SpearmanrResult is of another version of scipy than {scipy.__version__}, which is"
+    told = rf"SpearmanrResult does not exist in scipy {scipy.__version__}, which is"
     with pytest.raises(codec.RejectedResult, match=told):
         codec.decode(
             pickled(new("scipy.stats.stats", "SpearmanrResult", LINREGRESS)), ModuleRegistry([])
@@ -193,7 +194,9 @@ def test_a_name_imports_no_module_of_its_choice(monkeypatch: pytest.MonkeyPatch)
     """Only the packages that have results are imported for one, and no module inside them."""
     for module in ("scipy.stats.sampling", "scipy.signal", "scipy.io.wavfile"):
         monkeypatch.delitem(sys.modules, module, raising=False)
-        with pytest.raises(codec.RejectedResult, match=r"is not a class of this job|is of another"):
+        with pytest.raises(
+            codec.RejectedResult, match=r"is not a class of this job|does not exist in"
+        ):
             codec.decode(pickled(new(module, "SomeResult")), ModuleRegistry([]))
         assert module not in sys.modules
 
@@ -201,9 +204,9 @@ def test_a_name_imports_no_module_of_its_choice(monkeypatch: pytest.MonkeyPatch)
 def test_thousands_of_names_for_a_result_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hostile bytes: its package is looked through once, and no name that is made up is kept."""
     asked = []
-    package_of = result_classes._result_package
+    package_of = result_classes.result_package
     monkeypatch.setattr(
-        result_classes, "_result_package", lambda name: asked.append(name) or package_of(name)
+        result_classes, "result_package", lambda name: asked.append(name) or package_of(name)
     )
     classes = ModuleRegistry([])
     fields = number(1) + number(2)

@@ -31,7 +31,16 @@ from hypothesis import strategies as st
 from hypothesis.extra import pandas as tables_of
 
 from pyboinc import bitwise, close_to
-from pyboinc.codec import Budget, EncodeError, RejectedResult, decode, encode, same_value, tables
+from pyboinc.codec import (
+    Budget,
+    EncodeError,
+    RejectedResult,
+    decode,
+    encode,
+    same_value,
+    table_checks,
+    tables,
+)
 from pyboinc.reuse.value_keys import key_of_value
 
 VALUES = codec_tables.values()
@@ -164,23 +173,23 @@ DAY = np.datetime64("2024-01-01", "s")
 LABELS = pd.RangeIndex(2)
 ZERO = np.zeros(2, "i4")
 HONEST: dict[Any, tuple[Any, ...]] = {
-    tables.texts: ("object", "ab", np.ones(2, "i4")),
-    tables.masked: (np.zeros(2), np.zeros(2, "?")),
-    tables.plain: (np.zeros(2),),
-    tables.zoned: (np.array([DAY, DAY]), "Europe/Berlin"),
-    tables.categories: (ZERO, pd.Index(["a", "b"]), False),
-    tables.periods: (np.zeros(2, "i8"), "M"),
-    tables.intervals: (LABELS, LABELS, "left"),
-    tables.index: (np.array(["a", (1, 2)], object), "name", None),
-    tables.steps: (0, 4, 2, None),
-    tables.levels: ((LABELS,), (ZERO,), ("x",)),
-    tables.column: (np.zeros(2), LABELS, "x", (("unit", "K"),)),
-    tables.table: (((ZERO[:1], np.zeros((1, 2))),), LABELS, pd.Index(["a"]), ()),
-    tables.moment: (DAY, None),
-    tables.duration: (np.timedelta64(1, "s"),),
-    tables.period: (1, "M"),
-    tables.interval: (1, 2.5, "left"),
-    tables.missing: ("NaT",),
+    tables.make_string_array: ("object", "ab", np.ones(2, "i4")),
+    tables.make_nullable_array: (np.zeros(2), np.zeros(2, "?")),
+    tables.make_numpy_backed_array: (np.zeros(2),),
+    tables.make_datetime_array: (np.array([DAY, DAY]), "Europe/Berlin"),
+    tables.make_categorical: (ZERO, pd.Index(["a", "b"]), False),
+    tables.make_period_array: (np.zeros(2, "i8"), "M"),
+    tables.make_interval_array: (LABELS, LABELS, "left"),
+    tables.make_index: (np.array(["a", (1, 2)], object), "name", None),
+    tables.make_range_index: (0, 4, 2, None),
+    tables.make_multi_index: ((LABELS,), (ZERO,), ("x",)),
+    tables.make_series: (np.zeros(2), LABELS, "x", (("unit", "K"),)),
+    tables.make_data_frame: (((ZERO[:1], np.zeros((1, 2))),), LABELS, pd.Index(["a"]), ()),
+    tables.make_timestamp: (DAY, None),
+    tables.make_timedelta: (np.timedelta64(1, "s"),),
+    tables.make_period: (1, "M"),
+    tables.make_interval: (1, 2.5, "left"),
+    tables.make_missing_value: ("NaT",),
 }
 
 
@@ -197,7 +206,7 @@ def strange() -> list[Any]:
 def test_each_argument_is_looked_at(function: Any) -> None:
     """Data never runs: whatever stands in the place of an argument, it is refused or inert."""
     honest = HONEST[function]
-    assert set(HONEST) == set(tables.CHECKS)
+    assert {(tables.__name__, each.__name__) for each in HONEST} == set(tables.CONSTRUCTORS)
     assert not refused(encoded(Call(function, honest)))
     assert refused(encoded(Call(function, ()))) and refused(encoded(Call(function, (*honest, 1))))
     for place in range(len(honest)):
@@ -210,9 +219,9 @@ def test_each_argument_is_looked_at(function: Any) -> None:
 
 def encoded(value: Any) -> bytes:
     """What `encode` would write if it looked at nothing."""
-    from pyboinc.codec import table_parts
+    from pyboinc.codec import picklers
 
-    return table_parts.dumps(value)
+    return picklers.dumps(value)
 
 
 def test_changed_tables_are_a_value_or_a_refusal(seed: int) -> None:
@@ -255,16 +264,16 @@ def test_the_budget_counts_texts_and_copies() -> None:
     with pytest.raises(RejectedResult, match="of copies"):
         decode(encode(many), CLASSES, Budget(bytes=100_000))
     numbers = np.zeros(10_000)
-    again = [Call(tables.column, (numbers, pd.RangeIndex(10_000), None, ())) for _ in range(9)]
+    again = [Call(tables.make_series, (numbers, pd.RangeIndex(10_000), None, ())) for _ in range(9)]
     assert len(decode(encoded(again[:2]), CLASSES, Budget(bytes=200_000))) == 2
     with pytest.raises(RejectedResult, match="of copies"):
         decode(encoded(again), CLASSES, Budget(bytes=200_000))
     unsorted = pd.Index(np.arange(90_000)[::-1])
     for call in (
-        Call(tables.categories, (ZERO, unsorted, False)),
-        Call(tables.levels, ((unsorted,), (ZERO,), (None,))),
+        Call(tables.make_categorical, (ZERO, unsorted, False)),
+        Call(tables.make_multi_index, ((unsorted,), (ZERO,), (None,))),
     ):
-        with pytest.raises(RejectedResult, match="90000 categories or labels in no order"):
+        with pytest.raises(RejectedResult, match="90000 unsorted categories or labels"):
             decode(encoded(call), CLASSES)
     text = pd.Series(pd.Categorical(["b"], [str(n) for n in range(90_000, 0, -1)] + ["b"]))
     assert same(text, decode(encode(text), CLASSES))
@@ -282,7 +291,7 @@ REFUSED = {
     "subclass": (
         MyTable({"a": [1]}),
         (
-            "input: test_codec_tables.MyTable is its own kind of pandas.DataFrame: "
+            "input: test_codec_tables.MyTable is a subclass of pandas.DataFrame: "
             "send pandas.DataFrame(value)"
         ),
     ),
@@ -295,20 +304,20 @@ REFUSED = {
     ),
     "label": (
         pd.Series([1], [(re.compile("x"),)], dtype="i8"),
-        "input.index[0][0]: re.Pattern is not a class of yours; send the pattern's text",
+        "input.index[0][0]: re.Pattern is not one of your own classes; send the pattern's text",
     ),
     "sparse": (
         pd.DataFrame({"a": pd.arrays.SparseArray([0, 1])}),
         (
-            "input['a']: pandas.arrays.SparseArray is not a class of yours; "
+            "input['a']: pandas.arrays.SparseArray is not one of your own classes; "
             "send what its to_numpy() returns"
         ),
     ),
     "grouped": (
         pd.Series([1]).groupby([1]),
         (
-            "input: pandas.api.typing.SeriesGroupBy is not a class of yours; "
-            "send what it was made with, and make it where it is used"
+            "input: pandas.api.typing.SeriesGroupBy is not one of your own classes; "
+            "send the arguments that it was created with, and create it where it is used"
         ),
     ),
 }
@@ -333,7 +342,7 @@ def test_what_pickle_writes_of_pandas_is_refused_with_words() -> None:
 def test_a_computer_without_pandas_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     """Messages: where pandas is not installed, a table is refused in one plain sentence."""
     data = encode(VALUES["column"])
-    monkeypatch.setattr(tables, "_pandas", None)
+    monkeypatch.setattr(table_checks, "_pandas", None)
     monkeypatch.setitem(sys.modules, "pandas", None)
 
     with pytest.raises(RejectedResult, match="pandas is not installed here; install it, or send"):

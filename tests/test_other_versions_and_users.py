@@ -23,11 +23,13 @@ from pyboinc.joblib_backend import PyboincBackend
 @pytest.mark.parametrize(("then", "now"), [("A-DEC", "Y-DEC"), ("H", "h"), ("T", "min")])
 def test_periods_of_other_versions_of_pandas(then: str, now: str) -> None:
     """Tables: a year or an hour is one, whatever the version that wrote it calls it."""
-    assert tables.period(5, then) == tables.period(5, now)
-    assert tables.periods([5, 6], then).dtype == tables.periods([5, 6], now).dtype
+    assert tables.make_period(5, then) == tables.make_period(5, now)
+    assert (
+        tables.make_period_array([5, 6], then).dtype == tables.make_period_array([5, 6], now).dtype
+    )
     with pytest.raises(ValueError, match="frequency"):
-        tables.period(5, "no such")
-    assert tables.period(5, "M") == pd.Period("1970-06")
+        tables.make_period(5, "no such")
+    assert tables.make_period(5, "M") == pd.Period("1970-06")
 
 
 def test_a_client_that_can_not_start_the_users_python(tmp_path: Path) -> None:

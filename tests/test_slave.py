@@ -201,7 +201,7 @@ def test_only_the_jobs_own_classes_are_known(monkeypatch: pytest.MonkeyPatch) ->
     assert classes.rebuilder("own_types_not_loaded", "Input") is None
     assert classes.rebuilder("fractions", "Fraction") is None
     assert classes.knows(type(module.Input()))
-    assert not classes.knows(type(7))
+    assert not classes.knows(int)
 
 
 # -- by hand

@@ -101,7 +101,7 @@ def _state_of_generator(value: Any) -> Any:
     if isinstance(value, Random):
         return value.getstate()
     if generators.is_generator_class(type(value)):
-        return generators.parts_of_generator(value)
+        return generators.generator_arguments(value)
     return None
 
 

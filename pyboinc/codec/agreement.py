@@ -18,11 +18,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, List, Tuple
 
-    from pyboinc.codec.inspection import Node
-
     Pairs = List[Tuple[Any, Any]]
 
-_INFINITE = float("inf")
+_INFINITY = float("inf")
 _INTEGER_KINDS = frozenset("iu")  # values of numpy's dtype.kind
 _NUMBER_KINDS = frozenset("iufc")
 
@@ -48,7 +46,7 @@ def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
     """
     for name, value in (("relative", relative), ("absolute", absolute)):
         is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
-        if not is_number or not 0 <= value < _INFINITE:
+        if not is_number or not 0 <= value < _INFINITY:
             raise ConfigurationError(
                 f"close_to: {name} is {value!r:.60}; give a number that is not negative, such as "
                 "close_to(relative=1e-9, absolute=0.0)"
@@ -57,7 +55,7 @@ def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
 
 
 class CloseTo:
-    """An immutable function that compares two values within a tolerance; see `close_to`."""
+    """A function that compares two values within a tolerance; see `close_to`."""
 
     __slots__ = ("absolute", "relative")
 
@@ -80,14 +78,16 @@ class CloseTo:
             if _is_number(first) and _is_number(second):
                 if not self._numbers_agree(first, second):
                     return False
-            elif _is_array(first) and _is_array(second):
+            elif _is_plain_array(first) and _is_plain_array(second):
                 if not self._arrays_agree(first, second):
                     return False
             else:
                 seen.add((id(first), id(second)))
                 kept_alive.append((first, second))
-                if not self._compare_nodes(first, second, unvisited):
+                contents = _paired_contents(first, second)
+                if contents is None:
                     return False
+                unvisited += contents
         return True
 
     def _numbers_agree(self, a: Any, b: Any) -> bool:
@@ -95,10 +95,8 @@ class CloseTo:
             return bool(a == b)
         if a == b:
             return True
-        if complex in (type(a), type(b)):
-            a, b = complex(a), complex(b)
-            if not (abs(a) < _INFINITE and abs(b) < _INFINITE):  # infinite or nan
-                return self._numbers_agree(a.real, b.real) and self._numbers_agree(a.imag, b.imag)
+        if complex in (type(a), type(b)) and not (_is_finite(a) and _is_finite(b)):
+            return self._numbers_agree(a.real, b.real) and self._numbers_agree(a.imag, b.imag)
         if _is_nan(a) or _is_nan(b):
             return _is_nan(a) and _is_nan(b)
         try:
@@ -106,15 +104,17 @@ class CloseTo:
             bound = max(self.relative * max(abs(a), abs(b)), self.absolute)
         except OverflowError:  # an integer too large for a float
             return False
-        return bool(difference <= bound and difference < _INFINITE)
+        return bool(difference <= bound and difference < _INFINITY)
 
     def _arrays_agree(self, a: Any, b: Any) -> bool:
         np = sys.modules["numpy"]
         kinds = {a.dtype.kind, b.dtype.kind}
-        if a.shape != b.shape or not kinds <= _NUMBER_KINDS:
-            from pyboinc.codec.arrays import comparison_key
+        if a.shape != b.shape:
+            return False
+        if not kinds <= _NUMBER_KINDS:
+            from pyboinc.codec.nodes import array_key
 
-            return bool(comparison_key(a) == comparison_key(b))
+            return array_key(a) == array_key(b)
         if kinds <= _INTEGER_KINDS:
             return bool(np.array_equal(a, b))
         common = np.result_type(a, b, np.float64)
@@ -122,24 +122,24 @@ class CloseTo:
         with np.errstate(all="ignore"):
             difference = abs(a - b)
             bound = np.maximum(self.relative * np.maximum(abs(a), abs(b)), self.absolute)
-            close = (difference <= bound) & (difference < _INFINITE)
+            close = (difference <= bound) & (difference < _INFINITY)
         undecided = ~(close | (a == b))  # mostly nan
         return all(map(self._numbers_agree, a[undecided].tolist(), b[undecided].tolist()))
 
-    def _compare_nodes(self, first: Any, second: Any, unvisited: Pairs) -> bool:
-        """Return whether two values have the same structure; add their parts to *unvisited*."""
-        if type(first) is not type(second):
-            return False
-        first_label, first_items, first_pairs = _node_of(first)
-        second_label, second_items, second_pairs = _node_of(second)
-        if first_label != second_label or len(first_items) != len(second_items):
-            return False
-        first_by_key, second_by_key = dict(first_pairs), dict(second_pairs)
-        if first_by_key.keys() != second_by_key.keys():
-            return False
-        unvisited.extend(zip(first_items, second_items))
-        unvisited.extend((value, second_by_key[key]) for key, value in first_by_key.items())
-        return True
+
+def _paired_contents(first: Any, second: Any) -> Pairs | None:
+    """Pair up the contents of two objects; return None if their structures differ."""
+    from pyboinc.codec.nodes import node_without_registry
+
+    if type(first) is not type(second):
+        return None
+    a, b = node_without_registry(first), node_without_registry(second)
+    if a.label != b.label or len(a.ordered) != len(b.ordered):
+        return None
+    a_by_key, b_by_key = dict(a.pairs), dict(b.pairs)
+    if a_by_key.keys() != b_by_key.keys():
+        return None
+    return [*zip(a.ordered, b.ordered), *((a_by_key[key], b_by_key[key]) for key in a_by_key)]
 
 
 def _to_python_number(item: Any) -> Any:
@@ -155,32 +155,19 @@ def _is_number(item: Any) -> bool:
     return type(item) in (int, float, complex)
 
 
+def _is_finite(number: Any) -> bool:
+    """Return whether the magnitude of *number* is neither nan nor too large for a float."""
+    try:
+        return bool(abs(number) < _INFINITY)
+    except OverflowError:
+        return False
+
+
 def _is_nan(number: Any) -> bool:
     return bool(number != number)  # math.isnan fails for huge integers and complex numbers
 
 
-def _is_array(item: Any) -> bool:
+def _is_plain_array(item: Any) -> bool:
     """Return whether *item* is a numpy array without objects or named fields."""
     np: Any = sys.modules.get("numpy")
     return np is not None and type(item) is np.ndarray and item.dtype.kind not in "OV"
-
-
-def _node_of(item: Any) -> Node:
-    """Return the `Node` of *item*, deriving the `Rebuilder` from its class."""
-    from pyboinc.codec import OWN
-    from pyboinc.codec.class_checks import METHOD, VALUE_TYPES
-    from pyboinc.codec.equality import comparison_key_of, node_of
-    from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
-    from pyboinc.codec.rebuilders import RefusingRebuilder
-    from pyboinc.codec.registry import is_result_class, rebuilder_for
-
-    cls: Any = type(item)
-    is_of_library = cls.__module__.partition(".")[0] in ("numpy", "pandas", "pyboinc")
-    if cls in (METHOD, *COLLECTIONS, *MAPPINGS) or (is_of_library and not is_result_class(cls)):
-        return node_of(item, None)
-    rebuilder = OWN.by_class.get(cls) or OWN.rebuilder(cls.__module__, cls.__qualname__)
-    if type(rebuilder) is RefusingRebuilder and cls not in VALUE_TYPES:
-        rebuilder = rebuilder_for(cls)  # a class of an installed package, which the registry knows
-    if rebuilder is None or type(rebuilder) is RefusingRebuilder:
-        return (cls, comparison_key_of(item)), [], []
-    return node_of(item, rebuilder)

@@ -8,29 +8,33 @@ method, property or descriptor of the class.  `enum`, `dataclasses` and `typing`
 from __future__ import annotations
 
 import sys
+from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, WrapperDescriptorType
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any
 
-
-class _Slotted:
-    __slots__ = ("a",)
-
-
-_SLOT_TYPE = type(_Slotted.a)  # type: ignore[attr-defined]  # mypy does not know slots as attributes
-_C_METHOD_TYPE = type(object.__init__)
-_GETSET_TYPE = type(type.__dict__["__dict__"])
-FUNCTION = type(lambda: None)
-METHOD: Any = type((lambda: None).__get__(0))
-
 SCALARS = (str, int, float, bytes, complex)
-
-VALUE_TYPES: set[type] = {*SCALARS, bool, bytearray, range, slice, type(None), type(Ellipsis)}
-"""Leaf types, whose values contain no others.  Library types are added when first constructed."""
 
 _SAFE_HASHES: set[Any] = {object.__hash__, tuple.__hash__} | {base.__hash__ for base in SCALARS}
 _SAFE_EQUALS: set[Any] = {object.__eq__, tuple.__eq__} | {base.__eq__ for base in SCALARS}
+
+_RESULT_PACKAGES = (
+    "numpy.lib",
+    "numpy.linalg",
+    "scipy._lib._util",
+    "scipy.integrate",
+    "scipy.optimize",
+    "scipy.sparse",
+    "scipy.stats",
+    "statistics",
+)
+"""Packages that define *result classes*, the plain record types that their functions return."""
+
+RESULT_SUFFIXES = ("Result", "Results", "Solution", "DenseOutput", "InvHessProduct")
+"""Name suffixes that identify result classes other than named tuples."""
+
+SPARSE_CLASS_NAMES = ("csr_matrix", "csc_matrix", "csr_array", "csc_array")
 
 
 def imported_attribute(module: str, name: str) -> Any:
@@ -57,28 +61,20 @@ def full_name(cls: type) -> str:
     return f"{module}.{cls.__qualname__}"
 
 
-def safe_repr(value: Any) -> str:
-    """Return a short ASCII description of *value* for a log, without calling user code."""
-    if type(value) in SCALARS or value is None:
-        return ascii(value)[:80]
-    return "a " + type(value).__name__
+def why_not_rebuildable(cls: type, trusted: bool = False) -> str | None:
+    """Return why instances of *cls* cannot be rebuilt, or None.
 
-
-def ascii_text(text: str) -> str:
-    """Escape and truncate *text* for a log, without adding quotes."""
-    return ascii(text)[1:-1][:100]
-
-
-def find_objection(cls: type, trusted: bool = False) -> str | None:
-    """Return why *cls* can not be rebuilt, or None.  *trusted* allows __setstate__ and __del__."""
+    A *trusted* class may have ``__setstate__`` and ``__del__``.  The user declares that trust by
+    listing the class in a tuple named ``trusted_setstate`` in its module.
+    """
     if issubclass(cls, BaseException):
         return f"{full_name(cls)} is an exception: send str(error) instead"
     metaclass: Any = type(cls)
     if metaclass.__hash__ is not type.__hash__ or metaclass.__eq__ is not type.__eq__:
         return f"{full_name(cls)} has a metaclass with its own __hash__ or __eq__"
-    if type(class_attribute(cls, "__getattribute__")) is not _C_METHOD_TYPE:
+    if type(class_attribute(cls, "__getattribute__")) is not WrapperDescriptorType:
         return f"{full_name(cls)} has its own __getattribute__"
-    if cls.__dictoffset__ and type(class_attribute(cls, "__dict__")) is not _GETSET_TYPE:
+    if cls.__dictoffset__ and type(class_attribute(cls, "__dict__")) is not GetSetDescriptorType:
         return f"{full_name(cls)} has its own __dict__"
     if is_enum(cls):
         return None
@@ -110,11 +106,11 @@ def _has_built_in_new(cls: type) -> bool:
     if owner in (object, tuple, list, dict, *SCALARS):
         return True
     # A named tuple class defines both __new__ and _make.
-    return issubclass(owner, tuple) and ("_make" in owner.__dict__ or has_extra_fields(owner))
+    return issubclass(owner, tuple) and ("_make" in owner.__dict__ or is_scipy_bunch(owner))
 
 
-def has_extra_fields(cls: type) -> bool:
-    """Return whether *cls* is a scipy named tuple that has attributes besides its tuple fields."""
+def is_scipy_bunch(cls: type) -> bool:
+    """Return whether *cls* is a "tuple bunch" of scipy: a named tuple with extra attributes."""
     return issubclass(cls, tuple) and class_attribute(cls, "_extra_fields") is not None
 
 
@@ -126,7 +122,7 @@ def slots_of(cls: type) -> dict[str, Any]:
     seen_names = set()  # the first definition along the MRO wins
     for base in cls.__mro__:
         for name, value in base.__dict__.items():
-            is_slot = type(value) is _SLOT_TYPE and "__slots__" in base.__dict__
+            is_slot = type(value) is MemberDescriptorType and "__slots__" in base.__dict__
             if is_slot and name not in seen_names:
                 slots[name] = value
             seen_names.add(name)
@@ -151,7 +147,7 @@ def dataclass_fields(cls: type) -> dict[str, Any]:
     return {field.name: field for field in imported_attribute("dataclasses", "fields")(cls)}
 
 
-def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]:
+def fields_with_safe_default(cls: type, slots: dict[str, Any]) -> dict[str, Any]:
     """Return the dataclass fields whose default is used when a pickle lacks them.
 
     A pickle lacks a field if it predates that field.  Only safe defaults qualify:
@@ -174,8 +170,8 @@ def defaults_of_newer_fields(cls: type, slots: dict[str, Any]) -> dict[str, Any]
 
 
 def _is_generated(method: Any) -> bool:
-    """Return whether `dataclasses` generated *method*."""
-    return type(method) is FUNCTION and method.__code__.co_filename == "<string>"
+    """Return whether *method* was compiled from a string, as `dataclasses` compiles its own."""
+    return type(method) is FunctionType and method.__code__.co_filename == "<string>"
 
 
 def hashed_fields(cls: type) -> frozenset[str] | None:
@@ -188,6 +184,25 @@ def hashed_fields(cls: type) -> frozenset[str] | None:
     fields = dataclass_fields(cls)
     for name in fields:
         attribute_type = type(class_attribute(cls, name))
-        if hasattr(attribute_type, "__set__") and attribute_type is not _SLOT_TYPE:
+        if hasattr(attribute_type, "__set__") and attribute_type is not MemberDescriptorType:
             return None  # a property or another descriptor would run
     return frozenset(name for name, field in fields.items() if field.compare or field.hash)
+
+
+def is_result_class(cls: Any) -> bool:
+    """Return whether *cls* is a plain record type returned by numpy, scipy or `statistics`.
+
+    Other classes of these libraries are not rebuilt, because compiled code trusts their contents.
+    """
+    if result_package(cls.__module__) is None:
+        return False
+    is_named_tuple = issubclass(cls, tuple) and class_attribute(cls, "_fields") is not None
+    return is_named_tuple or cls.__name__.endswith((*RESULT_SUFFIXES, *SPARSE_CLASS_NAMES))
+
+
+def result_package(module: str) -> str | None:
+    """Return the entry of `_RESULT_PACKAGES` that contains *module*, or None."""
+    for package in _RESULT_PACKAGES:
+        if f"{module}.".startswith(f"{package}."):
+            return package
+    return None

@@ -1,22 +1,24 @@
 """Serialises numpy's random number generators so that they continue their sequence when loaded.
 
-numpy's own pickles of generators differ between versions, so `encode` writes a call of `of_numpy`
-instead.  The loader validates the arguments, because numpy would read out of bounds if the state
-held an invalid position.
+numpy's own pickles of generators differ between versions, so `encode` writes one of these calls:
+
+    of_numpy("Generator", state, seeds)
+    of_numpy("RandomState", state, None)
+    of_numpy("SeedSequence", pool size, seeds)
+
+*seeds* are the arguments of `_seed_sequence`.  The loader validates everything, because numpy would
+read out of bounds if the state held an invalid position.
 """
 
 from __future__ import annotations
 
-from pyboinc.codec.arrays import import_numpy
-from pyboinc.codec.class_checks import VALUE_TYPES
-from pyboinc.codec.load_context import LoadContext, Refusal
+from pyboinc.codec.dtypes import import_numpy
+from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, Refusal
 from pyboinc.codec.standard_types import Constructor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Iterator
-
-    from pyboinc.codec.inspection import Node
 
 _BIT_GENERATORS = frozenset(["MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64"])
 _GENERATOR_CLASSES = frozenset(
@@ -30,49 +32,50 @@ _MAX_POSITIONS = {"pos": 624, "buffer_pos": 4}
 """The highest valid positions in a generator's buffer, by their key in the state."""
 
 _MAX_SEEDS = 100  # integers in the entropy or the spawn key
-_MIN_POOL_WORDS = 4  # also numpy's default
-_MAX_POOL_WORDS = 64  # mixing the pool takes quadratic time
-_GENERATOR_BYTES = 8_000  # charged to the loader's budget for each generator
+_DEFAULT_POOL_SIZE = 4
+_POOL_SIZES = range(4, 65)  # mixing the pool takes quadratic time
+_GENERATOR_COST = 8_000  # the bytes that one generator counts as in the loader's budget
 
 
-def of_numpy(kind: str, state: Any, seeds: Any) -> Any:
-    """Return the ``numpy.random.Generator``, ``RandomState`` or ``SeedSequence`` with this *state*.
-
-    *seeds* is (entropy, spawn key, number of children spawned) of the seed sequence, or None.  For
-    a ``SeedSequence``, *state* is the pool size.  Stored pickles refer to this function by name.
-    """
-    np = import_numpy()
-    sequence = None
-    if seeds is not None:
+def of_numpy(class_name: str, state: Any, seeds: Any) -> Any:
+    """Rebuild an object of ``numpy.random``.  Stored pickles refer to this function by name."""
+    if class_name == "SeedSequence":
         entropy, spawn_key, child_count = seeds
-        pool_size = state if kind == "SeedSequence" else _MIN_POOL_WORDS
-        sequence = np.random.SeedSequence(
-            entropy, spawn_key=spawn_key, pool_size=pool_size, n_children_spawned=child_count
-        )
-    if kind == "SeedSequence":
-        return sequence
-    bit_generator = getattr(np.random, state["bit_generator"])(sequence)
-    generator = getattr(np.random, kind)(bit_generator)
-    if kind == "RandomState":
+        return _seed_sequence(entropy, spawn_key, child_count, pool_size=state)
+    random = import_numpy().random
+    sequence = None if seeds is None else _seed_sequence(*seeds)
+    bit_generator = getattr(random, state["bit_generator"])(sequence)
+    if class_name == "RandomState":
+        generator = random.RandomState(bit_generator)
         generator.set_state(state)
-    else:
-        bit_generator.state = state
-    return generator
+        return generator
+    bit_generator.state = state
+    return random.Generator(bit_generator)
 
 
-def parts_of_generator(item: Any) -> tuple[str, Any, Any]:
+def _seed_sequence(
+    entropy: Any, spawn_key: tuple[int, ...], child_count: int, pool_size: int = _DEFAULT_POOL_SIZE
+) -> Any:
+    return import_numpy().random.SeedSequence(
+        entropy, spawn_key=spawn_key, pool_size=pool_size, n_children_spawned=child_count
+    )
+
+
+def generator_arguments(item: Any) -> tuple[str, Any, Any]:
     """Return the arguments for `of_numpy` that rebuild *item*."""
-    kind = type(item).__name__
-    if kind == "RandomState":
-        return kind, item.get_state(legacy=False), None
-    if kind == "SeedSequence":
-        return kind, item.pool_size, _seeds_of(item)
+    class_name = type(item).__name__
+    if class_name == "RandomState":
+        return class_name, item.get_state(legacy=False), None
+    if class_name == "SeedSequence":
+        return class_name, item.pool_size, _seeds_of(item)
     bit_generator = item.bit_generator
     sequence: Any = getattr(bit_generator, "seed_seq", None)
     sequence = sequence or getattr(bit_generator, "_seed_seq", None)  # private in older numpy
     if getattr(sequence, "entropy", None) is None:  # not a numpy SeedSequence
-        return kind, bit_generator.state, None
-    return kind, bit_generator.state, _seeds_of(sequence)
+        return class_name, bit_generator.state, None
+    if sequence.pool_size == _DEFAULT_POOL_SIZE:
+        return class_name, bit_generator.state, _seeds_of(sequence)
+    return class_name, bit_generator.state, (*_seeds_of(sequence), int(sequence.pool_size))
 
 
 def _seeds_of(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
@@ -92,78 +95,78 @@ def _flatten_seeds(seeds: Any) -> Iterator[int]:
             yield from _flatten_seeds(seed)
 
 
-def node_of_generator(item: Any) -> Node:
-    """Return the `Node` by which *item* is compared."""
-    return ("generator",), list(parts_of_generator(item)), []
-
-
 def is_generator_class(cls: type) -> bool:
     """Return whether *cls* is numpy's ``Generator``, ``RandomState`` or ``SeedSequence``."""
     return (cls.__module__, cls.__name__) in _GENERATOR_CLASSES
 
 
-def _make_generator(context: LoadContext, args: tuple[Any, ...]) -> Any:
+def _validate_and_build(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) != 3 or type(args[0]) is not str:
-        raise Refusal("a generator of numpy with arguments it can not have")
-    kind, state, seeds = args
-    if kind != "SeedSequence":
-        _check_state(state, _example_state(kind, state))
-    elif type(state) is not int or not _MIN_POOL_WORDS <= state <= _MAX_POOL_WORDS:
-        raise Refusal("a sequence of seeds with a pool that it can not have")
-    if seeds is not None or kind == "SeedSequence":
+        raise Refusal("invalid arguments for a numpy generator")
+    class_name, state, seeds = args
+    if class_name == "SeedSequence":
+        _check_pool_size(state)
         _check_seeds(seeds)
-    context.charge(_GENERATOR_BYTES)
-    generator = of_numpy(kind, state, seeds)
+    else:
+        if not _is_like(state, _fresh_state(class_name, _bit_generator_name(state))):
+            raise Refusal("the state of a numpy generator is not what numpy writes")
+        if seeds is not None:
+            _check_seeds(seeds)
+    context.charge(_GENERATOR_COST)
+    generator = of_numpy(class_name, state, seeds)
     VALUE_TYPES.add(type(generator))
     return generator
 
 
-def _example_state(kind: str, state: Any) -> Any:
-    """Return the state of a fresh generator of this *kind*, to validate *state* against."""
-    if type(state) is not dict:
-        raise Refusal("a generator of numpy with arguments it can not have")
-    name = state.get("bit_generator")
-    is_known = type(name) is str and name in _BIT_GENERATORS
-    if not is_known or kind not in ("Generator", "RandomState"):
-        raise Refusal("a generator that numpy does not have")
+def _bit_generator_name(state: Any) -> str:
+    name = state.get("bit_generator") if type(state) is dict else None
+    if type(name) is not str or name not in _BIT_GENERATORS:
+        raise Refusal("a numpy generator with an unknown bit generator")
+    return name
+
+
+def _fresh_state(class_name: str, bit_generator_name: str) -> Any:
+    """Return the state of a new generator of these classes; `Refusal` if they are unsupported."""
     random = import_numpy().random
-    if kind == "Generator":
-        return getattr(random, state["bit_generator"])(0).state
-    if name != "MT19937":
-        raise Refusal("a RandomState with a generator that is not its own")
-    return random.RandomState(0).get_state(legacy=False)
+    if class_name == "Generator":
+        return getattr(random, bit_generator_name)(0).state
+    if (class_name, bit_generator_name) == ("RandomState", "MT19937"):
+        return random.RandomState(0).get_state(legacy=False)
+    raise Refusal("only a numpy Generator, or a RandomState that uses MT19937, can be sent")
 
 
-def _check_state(state: Any, example: Any, name: str = "") -> None:
-    """Reject a *state* whose keys, types or shapes differ from those of *example*."""
-    refusal = Refusal("the state of a numpy generator is not what numpy writes")
+def _is_like(state: Any, example: Any, key: str = "") -> bool:
+    """Return whether *state* has the keys, types and shapes of *example*, and valid positions."""
     if type(state) is not type(example):
-        raise refusal
+        return False
     if type(state) is dict:
-        if state.keys() != example.keys():
-            raise refusal
-        for key in example:
-            _check_state(state[key], example[key], key)
-    elif type(state) is int:
-        if not 0 <= state <= _MAX_POSITIONS.get(name, 2**128):
-            raise refusal
-    elif hasattr(example, "dtype") and (state.dtype, state.shape) != (example.dtype, example.shape):
-        raise refusal
+        has_same_keys = state.keys() == example.keys()
+        return has_same_keys and all(_is_like(state[key], example[key], key) for key in example)
+    if type(state) is int:
+        return bool(0 <= state <= _MAX_POSITIONS.get(key, 2**128))
+    if hasattr(example, "dtype"):
+        return (state.dtype, state.shape) == (example.dtype, example.shape)
+    return True
+
+
+def _check_pool_size(size: Any) -> None:
+    if type(size) is not int or size not in _POOL_SIZES:
+        raise Refusal("a numpy SeedSequence with an unsupported pool size")
 
 
 def _check_seeds(seeds: Any) -> None:
-    """Refuse *seeds* that are not an entropy, a spawn key and a number of children."""
-    refusal = Refusal("the seeds of a numpy generator are not what numpy writes")
-    if type(seeds) is not tuple or len(seeds) != 3 or type(seeds[1]) is not tuple:
-        raise refusal
-    entropy, spawn_key, child_count = seeds
-    if type(entropy) is not tuple:
-        entropy = (entropy,)
+    """Refuse *seeds* that are not valid arguments for `_seed_sequence`."""
+    if type(seeds) is not tuple or len(seeds) not in (3, 4) or type(seeds[1]) is not tuple:
+        raise Refusal("the seeds of a numpy generator are not what numpy writes")
+    entropy, spawn_key, child_count, *pool_size = seeds
+    if pool_size:
+        _check_pool_size(*pool_size)
+    numbers = entropy if type(entropy) is tuple else (entropy,)
     counters = (*spawn_key, child_count)
-    if any(type(number) is not int or number < 0 for number in (*entropy, *counters)):
-        raise refusal
-    if max(len(entropy), len(counters)) > _MAX_SEEDS or max(counters) >= 2**32:
-        raise refusal
+    if any(type(number) is not int or number < 0 for number in (*numbers, *counters)):
+        raise Refusal("the seeds of a numpy generator must be non-negative integers")
+    if max(len(numbers), len(counters)) > _MAX_SEEDS or max(counters) >= 2**32:
+        raise Refusal("a numpy generator with too many seeds, or too large a spawn key")
 
 
-CONSTRUCTORS = {(__name__, "of_numpy"): Constructor("numpy.random.Generator", _make_generator)}
+CONSTRUCTORS = {(__name__, "of_numpy"): Constructor("numpy.random.Generator", _validate_and_build)}

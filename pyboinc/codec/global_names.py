@@ -1,84 +1,116 @@
 """Resolves the ``module.name`` references in a pickle for the loader.
 
-A class resolves to a *stand-in*, a `Constructor` or `Rebuilder` that validates its arguments, never
-to the class.  A name may import one of `_PROVIDERS`, which build numpy and pandas values.
+A class resolves to a *stand-in* that validates its arguments, never to the class itself: a
+`Constructor` for a standard, numpy or pandas type, and a `Rebuilder` for a class of the job.
+Resolving a class or function of the job also allows its type in the loaded value.
 """
 
 from __future__ import annotations
 
 import sys
+from types import MethodType
 
-from pyboinc.codec.class_checks import METHOD, VALUE_TYPES, ascii_text
-from pyboinc.codec.load_context import LoadContext, Refusal
-from pyboinc.codec.rebuilders import METHOD_REBUILDER, RefusingRebuilder
+from pyboinc.codec.load_context import LoadContext, Refusal, safe_text
+from pyboinc.codec.rebuilders import METHOD_REBUILDER, EnumRebuilder, Rebuilder, RefusingRebuilder
+from pyboinc.codec.standard_types import CONSTRUCTORS, Constructor, make_zone_info
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any
 
-KNOWN_GLOBALS: dict[tuple[str, str], Any] = {}
-"""Names that resolve alike for every job.  A library's names are added on first use."""
-
 _PROVIDERS = ("pyboinc.codec.arrays", "pyboinc.codec.tables", "pyboinc.codec.generators")
+"""The modules with the ``CONSTRUCTORS`` for numpy and pandas, which are imported on first use."""
 
 
-def find_global(context: LoadContext, module: Any, name: Any) -> Any:
+def resolve_global(context: LoadContext, module: Any, name: Any) -> Any:
     """Return the stand-in, registered function or constant for *module*.*name*."""
     if type(module) is not str or type(name) is not str:
         raise Refusal("a name that is not text")
-    provider = None if (module, name) in KNOWN_GLOBALS else _find_provider(module)
-    if provider is not None:
+    if (module, name) not in KNOWN_GLOBALS:
+        _add_constructors_for(module)
+    if (module, name) in KNOWN_GLOBALS:
+        return KNOWN_GLOBALS[module, name]
+    function = _allow_function(context, module, name)
+    return _allow_class(context, module, name) if function is None else function
+
+
+def _add_constructors_for(module: str) -> None:
+    provider = "pyboinc.codec.arrays" if module.partition(".")[0] == "numpy" else module
+    if provider in _PROVIDERS:
         __import__(provider)
         KNOWN_GLOBALS.update(sys.modules[provider].CONSTRUCTORS)
-    known = KNOWN_GLOBALS.get((module, name))
-    if known is not None:
-        return known
-    function = find_function(context, module, name)
-    if function is not None:
-        return function
-    rebuilder = context.registry.rebuilder(module, name)
-    if rebuilder is None:
-        if module.partition(".")[0] == "pandas":
-            raise Refusal(
-                "what pickle writes of pandas is not read here: return it with "
-                "pyboinc_return_output, or write the bytes of pyboinc.codec.encode"
-            )
-        raise Refusal(f"{ascii_text(module)}.{ascii_text(name)} is not a class of this job")
-    if type(rebuilder) is not RefusingRebuilder:
-        context.rebuilders[rebuilder.cls] = rebuilder
-    return rebuilder
 
 
-def _find_provider(module: str) -> str | None:
-    """Return the codec module whose ``CONSTRUCTORS`` cover *module*, or None."""
-    if module.partition(".")[0] == "numpy":
-        return "pyboinc.codec.arrays"
-    return module if module in _PROVIDERS else None
-
-
-def find_function(context: LoadContext, module: str, name: str) -> Any:
-    """Return the function registered as *module*.*name*, or None; allow its type in the value."""
+def _allow_function(context: LoadContext, module: str, name: str) -> Any:
+    """Return the function registered as *module*.*name*, or None."""
     function = context.registry.functions.get((module, name))
     if function is not None:
         context.rebuilders[type(function)] = context.registry.by_class[type(function)]
     return function
 
 
-def find_method(context: LoadContext, instance: Any, name: str) -> Any:
+def _allow_class(context: LoadContext, module: str, name: str) -> Any:
+    """Return the rebuilder for the class *module*.*name*; `Refusal` if it is unknown."""
+    rebuilder = context.registry.rebuilder(module, name)
+    if rebuilder is None:
+        if module.partition(".")[0] == "pandas":
+            raise Refusal(
+                "a pandas object written by pickle cannot be read: return it with "
+                "pyboinc_return_output, or write the bytes of pyboinc.codec.encode"
+            )
+        raise Refusal(f"{safe_text(module)}.{safe_text(name)} is not a class of this job")
+    if type(rebuilder) is not RefusingRebuilder:
+        context.rebuilders[rebuilder.cls] = rebuilder
+    return rebuilder
+
+
+def _allow_method(context: LoadContext, instance: Any, name: str) -> Any:
     """Return the bound method *name* of *instance*; `Refusal` unless its function is registered."""
     method = context.registry.bound_method(instance, name)
-    if type(method) is METHOD:
-        context.rebuilders[METHOD] = context.registry.by_class.get(METHOD, METHOD_REBUILDER)
-        find_function(context, method.__module__, method.__qualname__)
+    if type(method) is MethodType:
+        # Registered class methods have this type too; their rebuilder handles both kinds.
+        context.rebuilders[MethodType] = context.registry.by_class.get(MethodType, METHOD_REBUILDER)
+        _allow_function(context, method.__module__, method.__qualname__)
     return method
 
 
-def persistent_load(context: LoadContext, persistent_id: Any) -> Any:
-    """Return the separately stored part of the value that *persistent_id* refers to."""
-    if type(persistent_id) is not str:
-        raise Refusal("a part whose name is not text")
-    if persistent_id not in context.named_parts:
-        context.named_parts[persistent_id] = part = context.registry.persistent_load(persistent_id)
-        if type(part) not in VALUE_TYPES:
-            context.remember_contents(part, ())  # its contents were checked when it was loaded
-    return context.named_parts[persistent_id]
+def _resolve_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
+    """Stand in for ``getattr``, by which pickles refer to methods, nested classes and members."""
+    if len(args) == 2 and type(args[1]) is str:
+        owner, name = args
+        if type(owner) in context.rebuilders:  # an instance
+            return _allow_method(context, owner, name)
+        if type(owner) is EnumRebuilder and name in owner.by_name:
+            return owner.by_name[name]
+        if issubclass(type(owner), Rebuilder):  # protocols 2 and 3 name nested classes this way
+            return resolve_global(context, owner.cls.__module__, f"{owner.cls.__qualname__}.{name}")
+        if owner is CONSTRUCTORS["zoneinfo", "ZoneInfo"] and name == "_unpickle":
+            return Constructor("a time zone", make_zone_info)
+        if type(owner) is Constructor:  # a standard type, as in str.lower
+            function = _allow_function(context, "builtins", f"{owner.name}.{name}")
+            if function is not None:
+                return function
+    raise Refusal("getattr of something that is not a class of this job")
+
+
+def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
+    """Stand in for ``operator.or_``, by which some 3.11 releases pickle a combination of flags."""
+    rebuilder = context.rebuilders.get(type(args[0])) if len(args) == 2 else None
+    if type(rebuilder) is EnumRebuilder and type(args[1]) in (rebuilder.cls, int):
+        first, second = (arg if type(arg) is int else arg._value_ for arg in args)
+        if type(first) is int and type(second) is int:
+            return rebuilder.call((first | second,), context)
+    raise Refusal("operator.or_ of something that is not a flag")
+
+
+_GETATTR = Constructor("getattr", _resolve_attribute)
+KNOWN_GLOBALS: dict[tuple[str, ...], Any] = {
+    **CONSTRUCTORS,
+    ("builtins", "getattr"): _GETATTR,
+    ("__builtin__", "getattr"): _GETATTR,
+    ("builtins", "Ellipsis"): Ellipsis,
+    ("__builtin__", "Ellipsis"): Ellipsis,
+    ("operator", "or_"): Constructor("operator.or_", _combine_flags),
+    ("_operator", "or_"): Constructor("_operator.or_", _combine_flags),
+}
+"""What each (module, name) stands for in every job."""

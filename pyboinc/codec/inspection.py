@@ -9,62 +9,62 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict, deque
 
-from pyboinc.codec.class_checks import VALUE_TYPES
-from pyboinc.codec.load_context import Budget, Refusal
+from pyboinc.codec.load_context import VALUE_TYPES, Budget, Refusal
 from pyboinc.codec.rebuilders import Rebuilder
 from pyboinc.codec.standard_types import Constructor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, List, Mapping, Tuple
+    from typing import Any, Mapping, Tuple
 
     KnownContents = Mapping[int, Tuple[Any, Any]]
-    Node = Tuple[Any, List[Any], List[Tuple[Any, Any]]]
-    """An object prepared for comparison: (hashable label, ordered parts, unordered pairs)."""
+    """(container, contents) by the container's id, for arrays and tables that hold objects.
+
+    Only the code that built such a container can list its contents.
+    """
 
 COLLECTIONS = (list, tuple, set, frozenset, deque)
 MAPPINGS = (dict, OrderedDict, defaultdict, Counter)
-_NONE_KNOWN: KnownContents = {}
 
 
-def inspect_value(
+def validate_value(
     value: Any,
     rebuilders: Mapping[type, Rebuilder],
     budget: Budget,
-    known_contents: KnownContents = _NONE_KNOWN,
+    known_contents: KnownContents,
 ) -> int:
-    """Return the number of items in *value*; `Refusal` for an unknown type or deep nesting."""
+    """Raise `Refusal` for an unknown type or deep nesting in *value*; return its item count."""
     leaf_types, max_depth = VALUE_TYPES, budget.depth
     if known_contents:  # an array or table that holds objects is not a leaf
         leaf_types = VALUE_TYPES - {type(container) for container, _ in known_contents.values()}
     seen_ids: set[int] = set()
     iterators = [iter((value,))]  # one for each container on the path to the current item
-    has_shared_parts = False
+    has_shared_references = False
     item_count = 0
     while iterators:
         for item in iterators[-1]:
             if type(item) in leaf_types:
                 continue
             if id(item) in seen_ids:
-                has_shared_parts = True
+                has_shared_references = True
                 continue
             if len(iterators) > max_depth:
                 raise Refusal(f"nested more than {max_depth} deep")
             seen_ids.add(id(item))
-            children = contents_of(item, rebuilders, known_contents)
+            children = _contents_of(item, rebuilders, known_contents)
             item_count += len(children)
             if not leaf_types.issuperset(map(type, children)):
                 iterators.append(iter(children))
                 break  # descend; this container's iterator resumes afterwards
         else:
             iterators.pop()
-    if has_shared_parts:
-        _check_unfolded_size(value, budget.unfolded, known_contents)
+    if has_shared_references:
+        _check_expanded_size(value, budget.unfolded, known_contents)
     return item_count
 
 
-def contents_of(
-    item: Any, rebuilders: Mapping[type, Rebuilder], known_contents: KnownContents = _NONE_KNOWN
+def _contents_of(
+    item: Any, rebuilders: Mapping[type, Rebuilder], known_contents: KnownContents
 ) -> Any:
     """Return the values that *item* holds: items, keys, attributes."""
     cls = type(item)
@@ -78,7 +78,8 @@ def contents_of(
         return item if cls is list or cls is tuple else list(item)
     if cls in MAPPINGS:
         return [*dict.keys(item), *dict.values(item)]
-    if cls in VALUE_TYPES and not item.dtype.hasobject:  # a plain array next to object arrays
+    # A value type gets here only if it is an array type, and another array of it holds objects.
+    if cls in VALUE_TYPES and not item.dtype.hasobject:
         return ()
     raise Refusal(f"{_describe(item)}, where a value should be")
 
@@ -89,7 +90,7 @@ def _describe(item: Any) -> str:
     return f"a {type(item).__name__}"
 
 
-def _check_unfolded_size(value: Any, max_items: int, known_contents: KnownContents) -> None:
+def _check_expanded_size(value: Any, max_items: int, known_contents: KnownContents) -> None:
     """Reject built-in containers that would be huge if every shared reference were expanded.
 
     A chain of lists that each hold the next list twice is small in memory, but takes exponential
@@ -97,17 +98,17 @@ def _check_unfolded_size(value: Any, max_items: int, known_contents: KnownConten
     """
     sizes: dict[int, int] = {}
 
-    def unfolded_size(item: Any) -> int:
+    def expanded_size(item: Any) -> int:
         cls = type(item)
         if cls not in COLLECTIONS and cls not in MAPPINGS and id(item) not in known_contents:
             return 1
         if id(item) in sizes:
             return sizes[id(item)]
         sizes[id(item)] = 1  # what a cyclic reference to it counts as
-        size = 1 + sum(map(unfolded_size, contents_of(item, {}, known_contents)))
+        size = 1 + sum(map(expanded_size, _contents_of(item, {}, known_contents)))
         if size > max_items:
-            raise Refusal(f"shared parts that unfold to more than {max_items} items")
+            raise Refusal(f"shared references that expand to more than {max_items} items")
         sizes[id(item)] = size
         return size
 
-    unfolded_size(value)
+    expanded_size(value)

@@ -1,11 +1,13 @@
-"""The state of the pickle loader during one load: position, stack, memo and remaining budget.
+"""The state of the pickle loader while it reads one pickle, and the limits on its work.
 
-`opcodes` operates on this state.  A failed check raises `Refusal`.
+The pickle may come from an attacker, so every cost is limited by a `Budget`.  To *charge* the
+budget means to count bytes against its limit on copies: a short pickle could otherwise have the
+same data copied many times.  A failed check raises `Refusal`.
 """
 
 from __future__ import annotations
 
-from pyboinc.codec.class_checks import VALUE_TYPES, ascii_text, safe_repr
+from pyboinc.codec.class_checks import SCALARS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -13,6 +15,12 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
 
 PROTOCOL = 4
 """The pickle protocol used for writing; every Python from 3.8 on supports it."""
+
+VALUE_TYPES: set[type] = {*SCALARS, bool, bytearray, range, slice, type(None), type(Ellipsis)}
+"""The types of values that contain no others.
+
+To avoid imports, a library's type is added only when the codec first builds a value of it.
+"""
 
 _CHEAP_KEY_TYPES = frozenset([str, bytes, bool, type(None)])
 # Integers of smaller magnitude hash to themselves, so they do not collide (except -1 and -2).
@@ -36,6 +44,18 @@ class NotInstalled(Refusal):
         self.library = library
 
 
+def safe_repr(value: Any) -> str:
+    """Return a short ASCII description of *value* for a log, without calling user code."""
+    if type(value) in SCALARS or value is None:
+        return ascii(value)[:80]
+    return "a " + type(value).__name__
+
+
+def safe_text(text: str) -> str:
+    """Escape and truncate *text* for a log, without adding quotes."""
+    return ascii(text)[1:-1][:100]
+
+
 def describe_error(error: Exception) -> str:
     """Describe an *error* raised while loading a pickle, without running user code."""
     if isinstance(error, Refusal):
@@ -44,18 +64,18 @@ def describe_error(error: Exception) -> str:
         return "text that is not UTF-8"
     # str(error) would call __str__ or __repr__ of any objects among its arguments.
     is_text = all(type(arg) is str for arg in error.args)
-    return f"{type(error).__name__}: {ascii_text(str(error)) if is_text else ''}"
+    return f"{type(error).__name__}: {safe_text(str(error)) if is_text else ''}"
 
 
 class Budget:
     """Resource limits for decoding one value; exceeding each gives a distinct error message.
 
     * ``bytes``: the size of the pickle and, separately, the total that its opcodes copy;
-    * ``opcodes``: the number of opcodes;
+    * ``opcodes``: the number of opcodes and, separately, of the parts of all keys;
     * ``depth``: the nesting depth; at 200, ``repr``, ``==`` and ``copy.deepcopy`` are still safe;
     * ``integer``: the size of one integer in bytes; 1,700 stays below Python's limit of 4,300
       digits for conversion to text;
-    * ``key``: the number of parts in one dictionary key or set item;
+    * ``key``: the number of parts (nested items) in one dictionary key or set item;
     * ``unfolded``: the number of items in built-in containers, with shared references expanded.
     """
 
@@ -86,36 +106,34 @@ class Budget:
 class LoadContext:
     """The loader's state while it reads the pickle *data*; pass it to `loader.load`.
 
-    *registry* is the `Registry` of allowed classes.  `shapes` maps each class met so far to its
-    `Rebuilder`, which builds and inspects instances of that class.
+    *registry* is the `Registry` of allowed classes.
     """
 
     def __init__(self, data: bytes, registry: Any, budget: Budget) -> None:
-        # Reading the bytes.
-        self.data = data
-        self.position = 2  # of the next byte to read; the first two give the protocol
-        self.opcode_offset = 1  # of the current opcode
-        self.frame_end = 0
-        self._view = memoryview(data)
-        # What is allowed, and how much of it has been used.
         self.registry = registry
         self.budget = budget
-        self.copy_bytes_left = budget.bytes
-        self.key_parts_left = budget.opcodes  # that may still be hashed
-        self.nested_defaultdicts = 0  # the number of defaultdicts inside defaultdicts
-        self.new_flags = 0  # the number of enum.Flag combinations created
-        # The pickle machine, and what it has built so far.
+        # The position in the data, whose first two bytes give the protocol.
+        self.data = data
+        self.position = 2  # of the next byte to read
+        self.opcode_offset = 1  # of the current opcode; until the first one, of the protocol
+        self.frame_end = 0
+        self._view = memoryview(data)
+        # The pickle machine.
         self.stack: list[Any] = []  # the items since the last MARK
         self.marks: list[list[Any]] = []  # the stacks saved by MARK opcodes
         self.memo: list[Any] = []
+        self.persistent_values: dict[str, Any] = {}  # by persistent id
+        self.rebuilders: dict[type, Any] = {}  # for the classes that the pickle has named so far
         self.has_sets = False
-        self.rebuilders: dict[type, Any] = {}
-        self.named_parts: dict[str, Any] = {}  # separately stored parts, by persistent id
-        self.keys_by_hash: dict[int, list[Any]] = {}
-        # The next three are keyed by id, and hold the object so that its id can not be reused.
-        self.filled: dict[int, Any] = {}  # instances whose attributes have been set
+        # How much of the limits is used.
+        self.keys = KeyChecker(budget, self.rebuilders)
+        self.copy_bytes_left = budget.bytes
+        self.nested_defaultdicts = 0
+        self.new_flag_combinations = 0
+        # These are keyed by id, and hold the object so that its id cannot be reused.
         self.copied_arrays: dict[int, Any] = {}  # arrays already copied into a pandas object
-        self.known_contents: dict[int, tuple[Any, Any]] = {}  # (array or table, its contents)
+        self.known_contents: dict[int, tuple[Any, Any]] = {}  # (container, its contents)
+        self._filled: dict[int, Any] = {}
 
     def read(self, length: int) -> memoryview:
         """Return the next *length* bytes of the opcode's argument, which must be in its frame."""
@@ -145,13 +163,13 @@ class LoadContext:
 
     def mark_filled(self, instance: Any) -> None:
         """Record that the attributes of *instance* are being set; reject a second attempt."""
-        if id(instance) in self.filled:
-            raise Refusal(f"attributes of a {type(instance).__name__}, twice")
-        self.filled[id(instance)] = instance
+        if id(instance) in self._filled:
+            raise Refusal(f"the attributes of a {type(instance).__name__} are set twice")
+        self._filled[id(instance)] = instance
 
     def remember_contents(self, container: Any, contents: Sequence[Any]) -> None:
-        """Record the contents of an array or table, which `inspect_value` can not list itself."""
-        if id(contents) in self.known_contents:  # a named part, which was checked before
+        """Record the contents of an array or table, which `validate_value` cannot list itself."""
+        if id(contents) in self.known_contents:  # a persistent value, whose contents are validated
             contents = self.known_contents[id(contents)][1]
         self.known_contents[id(container)] = container, contents
 
@@ -165,25 +183,27 @@ class LoadContext:
         """Charge *count* copied container items to the budget."""
         self.charge(_BYTES_PER_ITEM * count)
 
-    def check_attribute_names(self, attributes: dict[Any, Any]) -> None:
-        """Refuse attribute names that are not plain identifiers."""
-        for name in attributes:
-            if type(name) is not str or not name.isidentifier():
-                raise Refusal(f"{safe_repr(name)} is not the name of an attribute")
-            if name.startswith("__") and name.endswith("__"):
-                raise Refusal(f"{safe_repr(name)} may not be set")
 
-    def check_keys(self, keys: list[Any]) -> None:
-        """Reject dictionary keys and set items that are unsafe or expensive to hash."""
+class KeyChecker:
+    """Rejects dictionary keys and set items whose hashing would run user code or be slow."""
+
+    def __init__(self, budget: Budget, rebuilders: dict[type, Any]) -> None:
+        self._budget = budget
+        self._rebuilders = rebuilders
+        self._parts_left = budget.opcodes
+        self.by_hash: dict[int, list[Any]] = {}
+
+    def check(self, keys: list[Any]) -> None:
+        """Raise `Refusal` unless all *keys* may be hashed."""
         for key in keys:
             if type(key) is int:
                 if abs(key) >= _HASH_MODULUS:
                     self._check_collisions(key)
             elif type(key) not in _CHEAP_KEY_TYPES:
-                self.check_key_parts(key)
+                self.check_parts(key)
                 self._check_collisions(key)
 
-    def check_key_parts(self, key: Any) -> None:
+    def check_parts(self, key: Any) -> None:
         """Refuse a key with more parts than `Budget.key`, or with an unknown type in it."""
         count, unvisited = 0, [key]
         while unvisited:
@@ -192,19 +212,19 @@ class LoadContext:
             cls = type(part)
             if cls is tuple or cls is frozenset:
                 unvisited.extend(part)
-            elif cls in self.rebuilders:
-                unvisited.extend(self.rebuilders[cls].key_parts(part))
+            elif cls in self._rebuilders:
+                unvisited.extend(self._rebuilders[cls].key_parts(part))
             elif cls not in VALUE_TYPES or cls.__hash__ is None:
-                raise Refusal(f"a {cls.__name__} can not be a key")
-            if count + len(unvisited) > self.budget.key:
-                raise Refusal(f"a key of more than {self.budget.key} parts")
-        self.key_parts_left -= count
-        if self.key_parts_left < 0:
-            raise Refusal(f"the keys have more than {self.budget.opcodes} parts")
+                raise Refusal(f"a {cls.__name__} cannot be a key")
+            if count + len(unvisited) > self._budget.key:
+                raise Refusal(f"a key of more than {self._budget.key} parts")
+        self._parts_left -= count
+        if self._parts_left < 0:
+            raise Refusal(f"the keys have more than {self._budget.opcodes} parts")
 
     def _check_collisions(self, key: Any) -> None:
         """Reject too many distinct keys with the same hash, which would slow a dictionary down."""
-        keys = self.keys_by_hash.setdefault(hash(key), [])
+        keys = self.by_hash.setdefault(hash(key), [])
         if key not in keys:
             keys.append(key)
             if len(keys) > _MAX_KEYS_PER_HASH:

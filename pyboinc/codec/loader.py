@@ -2,17 +2,17 @@
 
 It does not use `pickle`, and it parses the bytes only once, so no second parser can interpret them
 differently.  A class name in the pickle resolves to a stand-in (`Constructor` or `Rebuilder`) that
-validates its arguments, never to the class itself.  After the last opcode, `inspect_value` checks
+validates its arguments, never to the class itself.  After the last opcode, `validate_value` checks
 that the value contains only known types and is not nested too deeply.  `Budget` limits all costs.
 
 Protocols 2 to 5 are supported.  The loader rejects protocols 0 and 1, EXT codes, INST, OBJ,
 NEWOBJ_EX, out-of-band buffers, and anything that CPython's pickler never writes.  It accepts
-persistent ids only if the registry provides separately stored parts (`Registry.part`).
+persistent ids only if the registry can resolve them (`persistent_load`).
 """
 
 from __future__ import annotations
 
-from pyboinc.codec.inspection import inspect_value
+from pyboinc.codec.inspection import validate_value
 from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal, describe_error
 from pyboinc.codec.opcodes import OPCODES, REFUSED_OPCODES, STOP
 from pyboinc.errors import RejectedResult
@@ -45,7 +45,7 @@ def load(context: LoadContext) -> Any:
         cause = error if type(error) is NotInstalled else None
         raise RejectedResult(describe_error(error), context.opcode_offset) from cause
     try:
-        inspect_value(value, context.rebuilders, context.budget, context.known_contents)
+        validate_value(value, context.rebuilders, context.budget, context.known_contents)
     except Exception as error:  # noqa: BLE001 - whatever hostile values can lead to
         raise RejectedResult(describe_error(error)) from None
     return value
@@ -53,7 +53,9 @@ def load(context: LoadContext) -> Any:
 
 def _check_size_and_protocol(data: bytes, max_bytes: int) -> None:
     if len(data) > max_bytes:
-        raise RejectedResult(f"{len(data)} bytes; at most {max_bytes} may be read")
+        raise RejectedResult(
+            f"{len(data)} bytes; at most {max_bytes} may be read: send it in parts"
+        )
     if not data.startswith((b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")):
         reason = "not a pickle of protocol 2, 3, 4 or 5"
         for magic, name in _COMPRESSED_FORMATS.items():
@@ -71,11 +73,20 @@ def _run_opcodes(context: LoadContext) -> Any:
         if code in OPCODES:
             function, parameter = OPCODES[code]
             function(context, parameter)
-        elif code != STOP:
-            name = REFUSED_OPCODES.get(code, "of no known name")
-            raise Refusal(f"the opcode {name} ({code:#04x}) is not allowed")
-        elif context.position != len(context.data) or len(context.stack) != 1 or context.marks:
-            raise Refusal("the pickle does not end where its bytes end")
+        elif code == STOP:
+            return _final_value(context)
         else:
-            return context.stack[0]
-    raise Refusal(f"more than {context.budget.opcodes} opcodes")
+            name = REFUSED_OPCODES.get(code, "without a name")
+            raise Refusal(f"the opcode {name} ({code:#04x}) is not allowed")
+    raise Refusal(
+        f"more than {context.budget.opcodes} opcodes, one for each number, text or object: "
+        "send numpy arrays"
+    )
+
+
+def _final_value(context: LoadContext) -> Any:
+    if context.position != len(context.data):
+        raise Refusal("there are bytes after the end of the pickle")
+    if len(context.stack) != 1 or context.marks:
+        raise Refusal("the pickle does not end with exactly one value")
+    return context.stack[0]

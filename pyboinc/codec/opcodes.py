@@ -1,13 +1,16 @@
-"""The opcodes of the restricted pickle loader.  Only those listed in `OPCODES` are allowed."""
+"""The opcodes of the restricted pickle loader.  Only those listed in `OPCODES` are allowed.
+
+Types are tested with ``type()``, because ``isinstance`` would run an object's own ``__class__``.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict, deque
 from struct import Struct
 
-from pyboinc.codec.global_names import find_global, persistent_load
-from pyboinc.codec.inspection import inspect_value
-from pyboinc.codec.load_context import LoadContext, Refusal
+from pyboinc.codec.global_names import resolve_global
+from pyboinc.codec.inspection import validate_value
+from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, Refusal
 from pyboinc.codec.rebuilders import Rebuilder
 from pyboinc.codec.standard_types import Constructor, PendingValue, UuidConstructor
 
@@ -45,7 +48,7 @@ def _push_long(context: LoadContext, width: int) -> None:
     if len(data) > context.budget.integer:
         raise Refusal(
             f"an integer of more than {context.budget.integer} bytes; "
-            "send hex(it), and read int(text, 16)"
+            "send hex(number), and read it with int(text, 16)"
         )
     context.stack.append(int.from_bytes(data, "little", signed=True))
 
@@ -78,7 +81,15 @@ def _expects_array_data(context: LoadContext) -> bool:
 
 
 def _push_persistent(context: LoadContext, _: None) -> None:
-    context.stack.append(persistent_load(context, context.stack.pop()))
+    """Replace a persistent id with the value that the registry stores under it."""
+    name = context.stack.pop()
+    if type(name) is not str:
+        raise Refusal("a persistent id that is not text")
+    if name not in context.persistent_values:
+        context.persistent_values[name] = value = context.registry.persistent_load(name)
+        if type(value) not in VALUE_TYPES:
+            context.remember_contents(value, ())  # the registry has validated them
+    context.stack.append(context.persistent_values[name])
 
 
 # ---- containers -------------------------------------------------------------------------
@@ -97,7 +108,7 @@ def _push_tuple(context: LoadContext, count: int | None) -> None:
 
 def _push_frozenset(context: LoadContext, count: int | None) -> None:
     items = context.pop_items(count)
-    context.check_keys(items)
+    context.keys.check(items)
     context.has_sets = True
     context.stack.append(frozenset(items))
 
@@ -111,15 +122,15 @@ def _append_items(context: LoadContext, count: int | None) -> None:
     elif cls in context.rebuilders:
         context.rebuilders[cls].extend(target, items)
     else:
-        raise Refusal(f"items for a {cls.__name__}")
+        raise Refusal(f"cannot append items to a {cls.__name__}")
 
 
 def _add_to_set(context: LoadContext, count: int | None) -> None:
     items = context.pop_items(count)
     target = context.stack[-1]
     if type(target) is not set:
-        raise Refusal(f"set items for a {type(target).__name__}")
-    context.check_keys(items)
+        raise Refusal(f"cannot add set items to a {type(target).__name__}")
+    context.keys.check(items)
     target.update(items)
 
 
@@ -129,7 +140,7 @@ def _set_items(context: LoadContext, count: int | None) -> None:
     if len(items) % 2:
         raise Refusal("a key without a value")
     cls, keys, values = type(target), items[::2], items[1::2]
-    context.check_keys(keys)
+    context.keys.check(keys)
     if cls is defaultdict:
         context.nested_defaultdicts += sum(type(value) is defaultdict for value in values)
         if context.nested_defaultdicts > _MAX_NESTED_DEFAULTDICTS:
@@ -139,7 +150,7 @@ def _set_items(context: LoadContext, count: int | None) -> None:
     elif cls in context.rebuilders:
         context.rebuilders[cls].update(target, zip(keys, values))
     else:
-        raise Refusal(f"keys and values for a {cls.__name__}")
+        raise Refusal(f"cannot set keys in a {cls.__name__}")
 
 
 # ---- marks, frames and the memo -----------------------------------------------------------
@@ -186,12 +197,12 @@ def _push_global(context: LoadContext, _: None) -> None:
         raise Refusal("a name without an end")
     two_lines = str(context.read(name_end + 1 - start), "utf-8")
     module, name, _empty = two_lines.split("\n")
-    context.stack.append(find_global(context, module, name))
+    context.stack.append(resolve_global(context, module, name))
 
 
 def _push_global_from_stack(context: LoadContext, _: None) -> None:
     module, name = context.pop_items(2)
-    context.stack.append(find_global(context, module, name))
+    context.stack.append(resolve_global(context, module, name))
 
 
 def _pop_call(context: LoadContext) -> tuple[Any, tuple[Any, ...]]:
@@ -209,7 +220,7 @@ def _new_object(context: LoadContext, _: None) -> None:
     elif type(stand_in) is UuidConstructor:
         context.stack.append(stand_in.new(context, args))
     else:
-        raise Refusal(f"a new {type(stand_in).__name__}")
+        raise Refusal(f"cannot create an object from a {type(stand_in).__name__}")
 
 
 def _call(context: LoadContext, _: None) -> None:
@@ -219,7 +230,7 @@ def _call(context: LoadContext, _: None) -> None:
     elif issubclass(type(stand_in), Rebuilder):
         context.stack.append(stand_in.call(args, context))
     else:
-        raise Refusal(f"a call of a {type(stand_in).__name__}")
+        raise Refusal(f"cannot call a {type(stand_in).__name__}")
 
 
 def _set_state(context: LoadContext, _: None) -> None:
@@ -230,7 +241,7 @@ def _set_state(context: LoadContext, _: None) -> None:
         context.stack[-1] = _finish_pending(context, instance, state)
         return
     if rebuilder.runs_setstate:  # validate the state before the user's __setstate__ sees it
-        count = inspect_value(state, context.rebuilders, context.budget, context.known_contents)
+        count = validate_value(state, context.rebuilders, context.budget, context.known_contents)
         context.charge_items(count)
     rebuilder.fill(instance, state, context)
 
@@ -238,7 +249,7 @@ def _set_state(context: LoadContext, _: None) -> None:
 def _finish_pending(context: LoadContext, pending: Any, state: Any) -> Any:
     """Build the value that *pending* stands for, and replace *pending* with it in the memo."""
     if not issubclass(type(pending), PendingValue):
-        raise Refusal(f"attributes for a {type(pending).__name__}")
+        raise Refusal(f"cannot set the attributes of a {type(pending).__name__}")
     value = pending.build(state, context)
     index = pending.memo_index
     if index < len(context.memo) and context.memo[index] is pending:

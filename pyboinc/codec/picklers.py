@@ -1,4 +1,6 @@
-"""Picklers whose output is the same across Python versions, library versions and processes.
+"""Picklers that write what the codec's loader can read, in any Python or library version.
+
+`dumps` differs from `pickle.dumps` only for pandas objects.  `dumps_portably` is slower, and adds:
 
 * An enum member is written by value, as most Python versions do (some 3.11 releases write members
   by name, and flag combinations in pieces).  It is written by name only if its value is not plain
@@ -7,7 +9,8 @@
   `numpy.memmap` is written as an ordinary array.
 * ``Box[int](1)`` is written as ``Box(1)``, without the ``__orig_class__`` attribute that `typing`
   adds and the loader would reject.
-* `dumps_in_order` also sorts sets, whose iteration order depends on per-process string hashes.
+
+`dumps_in_order` also sorts sets, whose iteration order depends on per-process string hashes.
 """
 
 from __future__ import annotations
@@ -17,17 +20,18 @@ import pickle
 import sys
 from enum import Enum
 from functools import partial
+from io import BytesIO
 from pickle import Pickler
 from types import ModuleType
 
-from pyboinc.codec import table_parts
-from pyboinc.codec.class_checks import SCALARS, has_extra_fields
+from pyboinc.codec.class_checks import SCALARS, is_scipy_bunch
 from pyboinc.codec.load_context import PROTOCOL
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, ClassVar, Dict, Tuple
+    from typing import Any, Callable, ClassVar, Dict, Optional, Tuple
 
+    PersistentId = Optional[Callable[[Any], Optional[str]]]
     SortKeys = Dict[int, Tuple[bytes, Any]]  # id of a set item -> (its pickle, the item)
 
 _PLAIN_TYPES = frozenset([*SCALARS, bool, type(None)])
@@ -35,17 +39,37 @@ _PYTHON_DISPATCH: Any = pickle._Pickler.dispatch
 _TYPING_ATTRIBUTE = "__orig_class__"
 
 
-def dumps(value: Any, persistent_id: Callable[[Any], str | None] | None = None) -> bytes:
-    """Like `table_parts.dumps`, with the portable forms described above."""
-    return table_parts.dumps(value, persistent_id, _PortablePickler)
+def dumps(
+    value: Any, persistent_id: PersistentId = None, pickler_class: Callable[..., Any] = Pickler
+) -> bytes:
+    """Pickle *value*.  An item for which *persistent_id* returns a name is written as that name."""
+    file = BytesIO()
+    pickler = pickler_class(file, PROTOCOL)
+    # Classes are always pickled by name, even if their metaclass has a reducer, as DEAP's does.
+    registered = copyreg.dispatch_table.items()
+    reducers = {cls: reduce for cls, reduce in registered if not issubclass(cls, type)}
+    if "pandas" in sys.modules:
+        from pyboinc.codec.table_reducers import pandas_reducers
+
+        reducers.update(pandas_reducers())
+    pickler.dispatch_table = reducers
+    if persistent_id is not None:
+        pickler.persistent_id = persistent_id
+    pickler.dump(value)
+    return file.getvalue()
 
 
-def dumps_in_order(value: Any) -> bytes:
-    """Like `dumps`, with the items of each set sorted by their pickles."""
-    return table_parts.dumps(value, None, _SortingPickler)
+def dumps_portably(value: Any, persistent_id: PersistentId = None) -> bytes:
+    """Like `dumps`, with the portable forms described above."""
+    return dumps(value, persistent_id, _PortablePickler)
 
 
-def parts_of_named_tuple(item: Any) -> tuple[Any, ...]:
+def dumps_in_order(value: Any, persistent_id: PersistentId = None) -> bytes:
+    """Like `dumps_portably`, with the items of each set sorted by their pickles."""
+    return dumps(value, persistent_id, _SortingPickler)
+
+
+def reduce_scipy_bunch(item: Any) -> tuple[Any, ...]:
     """Reduce a scipy named tuple with extra attributes as if it were an ordinary object.
 
     A module among the attributes is replaced with None; scipy then looks the module up again.
@@ -56,16 +80,18 @@ def parts_of_named_tuple(item: Any) -> tuple[Any, ...]:
     return copyreg.__newobj__, (type(item), *item), attributes  # type: ignore[attr-defined]  # exists
 
 
-def parts_of_object(item: Any) -> Any:
+def reduce_object(item: Any) -> Any:
     """Return the reduce value that `pickle` would use for *item*, without ``__orig_class__``."""
     registered_reducer = copyreg.dispatch_table.get(type(item))
-    parts = item.__reduce_ex__(PROTOCOL) if registered_reducer is None else registered_reducer(item)
-    if type(parts) is not tuple or len(parts) < 3:
-        return parts
-    return (*parts[:2], _without_typing_attribute(parts[2]), *parts[3:])
+    reduced = (
+        item.__reduce_ex__(PROTOCOL) if registered_reducer is None else registered_reducer(item)
+    )
+    if type(reduced) is not tuple or len(reduced) < 3:
+        return reduced
+    return (*reduced[:2], _without_typing_attribute(reduced[2]), *reduced[3:])
 
 
-def _parts_of_member(member: Enum) -> tuple[Any, ...]:
+def _reduce_member(member: Enum) -> tuple[Any, ...]:
     """Reduce an enum member to a lookup by its value or, where that would fail, by its name."""
     cls, name, value = type(member), member._name_, member._value_
     if _is_plain_value(value) or cls.__members__.get(name) is not member:
@@ -81,25 +107,29 @@ def _without_typing_attribute(state: Any) -> Any:
     return state
 
 
-class _PortablePickler(Pickler):
-    def reducer_override(self, item: Any) -> Any:
-        cls = type(item)
-        if cls.__module__ == "numpy" and cls.__name__ == "memmap":
-            return sys.modules["numpy"].asarray(item).__reduce__()
-        if cls.__module__.startswith(("numpy.ma", "numpy.random")):
-            from pyboinc.codec import arrays, generators
+def _reduce_portably(item: Any) -> Any:
+    """Return the portable reduce value for *item*, or ``NotImplemented`` to pickle it as usual."""
+    cls = type(item)
+    if cls.__module__ == "numpy" and cls.__name__ == "memmap":
+        return sys.modules["numpy"].asarray(item).__reduce__()
+    if cls.__module__.startswith(("numpy.ma", "numpy.random")):
+        from pyboinc.codec import arrays, generators
 
-            if arrays.is_masked(cls):
-                return arrays.masked, arrays.parts_of_masked(item)
-            if generators.is_generator_class(cls):
-                return generators.of_numpy, generators.parts_of_generator(item)
-        if has_extra_fields(cls):
-            return parts_of_named_tuple(item)
-        if issubclass(cls, Enum):
-            return _parts_of_member(item)
-        if _TYPING_ATTRIBUTE in getattr(item, "__dict__", ()):
-            return parts_of_object(item)
-        return NotImplemented
+        if arrays.is_masked_class(cls):
+            return arrays.masked, arrays.masked_arguments(item)
+        if generators.is_generator_class(cls):
+            return generators.of_numpy, generators.generator_arguments(item)
+    if is_scipy_bunch(cls):
+        return reduce_scipy_bunch(item)
+    if issubclass(cls, Enum):
+        return _reduce_member(item)
+    if _TYPING_ATTRIBUTE in getattr(item, "__dict__", ()):
+        return reduce_object(item)
+    return NotImplemented
+
+
+class _PortablePickler(Pickler):
+    reducer_override = staticmethod(_reduce_portably)
 
 
 class _SortingPickler(pickle._Pickler):
@@ -108,7 +138,7 @@ class _SortingPickler(pickle._Pickler):
     It extends the pure-Python pickler, because the C pickler does not allow overriding sets.
     """
 
-    reducer_override = _PortablePickler.reducer_override
+    reducer_override = staticmethod(_reduce_portably)
     dispatch: ClassVar[Any] = _PYTHON_DISPATCH.copy()
     memo: Any
 
@@ -117,6 +147,7 @@ class _SortingPickler(pickle._Pickler):
         self._sort_keys: SortKeys = {} if sort_keys is None else sort_keys
 
     def _save_sorted(self, items: Any) -> None:
+        # The stock method only iterates, so it accepts a list, but it memoises the list, too.
         sorted_items = sorted(items, key=self._sort_key)
         _PYTHON_DISPATCH[type(items)](self, sorted_items)
         self.memo[id(items)] = self.memo.pop(id(sorted_items))
@@ -125,10 +156,10 @@ class _SortingPickler(pickle._Pickler):
 
     def _sort_key(self, item: Any) -> bytes:
         if type(item) in SCALARS:
-            return pickle.dumps(item, PROTOCOL)
+            return pickle.dumps(self.persistent_id(item) or item, PROTOCOL)
         if id(item) not in self._sort_keys:  # cached, or nested sets would be sorted repeatedly
             make_pickler = partial(_SortingPickler, sort_keys=self._sort_keys)
-            self._sort_keys[id(item)] = table_parts.dumps(item, None, make_pickler), item
+            self._sort_keys[id(item)] = dumps(item, self.persistent_id, make_pickler), item
         return self._sort_keys[id(item)][0]
 
 

@@ -1,37 +1,41 @@
 """The allowlist of classes and functions that a job's pickles may refer to.
 
-The loader asks a `Registry` for a class's `Rebuilder`, which rebuilds instances without running the
-class's code.  A *result class* is a plain record type returned by numpy, scipy or `statistics`.
+For each class that a pickle names, the loader asks a `Registry` for a `Rebuilder`, which builds
+instances without running the class's code.  A name that the registry does not know is rejected.
+
+    registry = Registry.from_modules([app_types])
+    registry.rebuilder("app_types", "Point")    # an InstanceRebuilder
+    registry.rebuilder("os", "system")          # None
 """
 
 from __future__ import annotations
 
 import os
 import sys
+from types import FunctionType, MethodType
 
 from pyboinc.codec.class_checks import (
-    FUNCTION,
-    METHOD,
     SCALARS,
-    ascii_text,
+    SPARSE_CLASS_NAMES,
     class_attribute,
-    find_objection,
     full_name,
     imported_attribute,
     is_enum,
+    is_result_class,
+    why_not_rebuildable,
 )
-from pyboinc.codec.load_context import Refusal
+from pyboinc.codec.load_context import Refusal, safe_text
 from pyboinc.codec.rebuilders import (
-    Container,
+    DictRebuilder,
     EnumRebuilder,
     FunctionRebuilder,
     GetterRebuilder,
     InstanceRebuilder,
+    ListRebuilder,
     PartialRebuilder,
     Rebuilder,
     RefusingRebuilder,
     ScalarRebuilder,
-    SparseMatrix,
     TupleRebuilder,
 )
 
@@ -41,34 +45,22 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Callable, Iterable, Iterator, Mapping
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
-
-_RESULT_PACKAGES = (
-    "numpy.lib",
-    "numpy.linalg",
-    "scipy._lib._util",
-    "scipy.integrate",
-    "scipy.optimize",
-    "scipy.sparse",
-    "scipy.stats",
-    "statistics",
-)
-"""Packages that define result classes.  Each is imported when a pickle refers to it."""
-
-_RESULT_SUFFIXES = ("Result", "Results", "Solution", "DenseOutput", "InvHessProduct")
-"""Name suffixes that identify result classes other than named tuples."""
+_GETTERS = ("itemgetter", "attrgetter", "methodcaller")
 
 
 class Registry:
     """The classes and functions that a value may contain, by module and qualified name.
 
     The classes may be the user's own or come from an installed package; their instances are rebuilt
-    by value.  *functions* are pickled by name.  The loader returns them but never calls them.
-
-    ``part_name(item)``, if set, returns a name for an item that is stored separately from the value
-    that contains it, and None for every other item.
+    by value, and those in *trusted* may run their ``__setstate__``.  *functions* are pickled by
+    name.  The loader returns them but never calls them.
     """
 
     persistent_id: Callable[[Any], str | None] | None = None
+    """As in `pickle`: returns a name for an item that is stored outside the pickle, or None.
+
+    A subclass that sets this also overrides `persistent_load`.
+    """
 
     def __init__(
         self,
@@ -78,9 +70,10 @@ class Registry:
     ) -> None:
         self._classes = dict(classes)
         self._trusted = tuple(trusted)
-        self._aliases: dict[tuple[str, str], tuple[str, str]] = {}
+        self._aliases: dict[tuple[str, str], tuple[str, str]] = {}  # old name -> current name
         self.functions: dict[tuple[str, str], Callable[..., Any]] = {}
-        self._rebuilders: dict[tuple[str, str], Rebuilder] = {}  # filled on demand
+        # The rebuilders that were made so far, by the class's name and by the class itself.
+        self._rebuilders: dict[tuple[str, str], Rebuilder] = {}
         self.by_class: dict[type, Rebuilder] = {}
         for (module, name), function in (functions or {}).items():
             self.add_function(module, name, function)
@@ -122,19 +115,20 @@ class Registry:
         rebuilder.names[id(function)] = module, name
 
     def rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Return how to rebuild instances of *module*'s class *name*; None if it is unknown."""
+        """Return the rebuilder for the class *name* of *module*; None if it is unknown."""
         rebuilder = self._rebuilders.get((module, name))
-        if rebuilder is None:
-            rebuilder = self.find_rebuilder(module, name)
-            if type(rebuilder) is RefusingRebuilder:
-                self._rebuilders[module, name] = rebuilder
-            elif rebuilder is not None and self.by_class.get(rebuilder.cls) is not rebuilder:
-                # Aliases are not cached, because an attacker could invent thousands of them.
-                self._rebuilders[module, name] = self.by_class[rebuilder.cls] = rebuilder
+        if rebuilder is not None:
+            return rebuilder
+        rebuilder = self.find_rebuilder(module, name)
+        if type(rebuilder) is RefusingRebuilder:  # even hashing its class could run user code
+            self._rebuilders[module, name] = rebuilder
+        elif rebuilder is not None and rebuilder is not self.by_class.get(rebuilder.cls):
+            # A known rebuilder under a new name is not cached: an attacker can invent many aliases.
+            self._rebuilders[module, name] = self.by_class[rebuilder.cls] = rebuilder
         return rebuilder
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Look up a name that `shape` has not cached.  Subclasses override this."""
+        """Look up a name that `rebuilder` has not cached.  Subclasses override this."""
         cls = self._classes.get((module, name))
         if cls is not None:
             return rebuilder_for(cls, _is_among(cls, self._trusted))
@@ -148,18 +142,15 @@ class Registry:
     def bound_method(self, instance: Any, name: str) -> Any:
         """Return the method *name* of *instance*; `Refusal` unless its function is known."""
         function = class_attribute(type(instance), name)
-        if type(function) in (FUNCTION, imported_attribute("functools", "_lru_cache_wrapper")):
-            # Use get(), not `in`: the executor's mapping looks some functions up lazily in get().
-            registered = self.functions.get((function.__module__, function.__qualname__))
+        if type(function) in (FunctionType, imported_attribute("functools", "_lru_cache_wrapper")):
+            # Use get(), not `in`: a subclass may supply a mapping that finds functions on demand.
+            registered: Any = self.functions.get((function.__module__, function.__qualname__))
             if registered is function:
-                return METHOD(function, instance)
-        raise Refusal(f"a method cannot be sent ({ascii_text(name)})")
+                return MethodType(function, instance)
+        raise Refusal(f"a method cannot be sent ({safe_text(name)})")
 
     def persistent_load(self, name: str) -> Any:
-        """Return the separately stored part of a value that has this *name*.
-
-        The base class has no parts.  A subclass that provides parts must have validated them.
-        """
+        """Return the validated item with the persistent id *name*; by default there is none."""
         raise Refusal("the opcode BINPERSID (0x51) is not allowed")
 
 
@@ -173,14 +164,14 @@ class OwnClasses(Registry):
         super().__init__({})
 
     def rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Return how to rebuild instances of *module*'s class *name*, if the program has it."""
+        """Return the rebuilder for the class *name* of *module*, if the program has it."""
         rebuilder = self._rebuilders.get((module, name))
         if rebuilder is not None and rebuilder.cls is not imported_attribute(module, name):
             del self._rebuilders[module, name]  # the module was reloaded
         return super().rebuilder(module, name)
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Look up a name that `shape` has not cached, among the loaded modules."""
+        """Look up a name that `rebuilder` has not cached, among the loaded modules."""
         cls = imported_attribute(module, name)
         if not isinstance(cls, type) or (cls.__module__, cls.__qualname__) != (module, name):
             return None
@@ -188,20 +179,38 @@ class OwnClasses(Registry):
         return RefusingRebuilder(cls, reason) if reason else rebuilder_for(cls, is_trusted(cls))
 
 
+OWN_CLASSES = OwnClasses()
+
+
+def rebuilder_for(cls: type, trusted: bool = False) -> Rebuilder:
+    """Return a new rebuilder for *cls*; a `RefusingRebuilder` if its code would have to run."""
+    if cls is imported_attribute("functools", "partial"):
+        return PartialRebuilder(cls)
+    if _is_among(cls, (imported_attribute("operator", name) for name in _GETTERS)):
+        return GetterRebuilder(cls)
+    reason = why_not_rebuildable(cls, trusted)
+    if reason is not None:
+        return RefusingRebuilder(cls, reason)
+    if cls.__module__.startswith("scipy.sparse.") and cls.__name__ in SPARSE_CLASS_NAMES:
+        from pyboinc.codec.sparse_matrices import SparseMatrixRebuilder
+
+        return SparseMatrixRebuilder(cls)
+    if is_enum(cls):
+        return EnumRebuilder(cls)
+    if issubclass(cls, tuple):
+        return TupleRebuilder(cls, trusted)
+    if issubclass(cls, list):
+        return ListRebuilder(cls, trusted)
+    if issubclass(cls, dict):
+        return DictRebuilder(cls, trusted)
+    if issubclass(cls, SCALARS):
+        return ScalarRebuilder(cls, trusted)
+    return InstanceRebuilder(cls, trusted)
+
+
 def is_trusted(cls: type) -> bool:
     """Return whether the module of *cls* lists it in ``trusted_setstate``."""
     return _is_among(cls, getattr(sys.modules[cls.__module__], "trusted_setstate", ()))
-
-
-def is_result_class(cls: Any) -> bool:
-    """Return whether *cls* is a plain record type returned by numpy, scipy or `statistics`.
-
-    Other classes of these libraries are not rebuilt, because compiled code trusts their contents.
-    """
-    if _result_package(cls.__module__) is None:
-        return False
-    is_named_tuple = issubclass(cls, tuple) and class_attribute(cls, "_fields") is not None
-    return is_named_tuple or cls.__name__.endswith((*_RESULT_SUFFIXES, *SparseMatrix.NAMES))
 
 
 def why_not_users_class(cls: type) -> str | None:
@@ -214,15 +223,7 @@ def why_not_users_class(cls: type) -> str | None:
     package = sys.modules.get(cls.__module__.partition(".")[0])
     path = getattr(package, "__file__", None) or _STANDARD_LIBRARY
     if "site-packages" in path or "dist-packages" in path or path.startswith(_STANDARD_LIBRARY):
-        return f"{full_name(cls)} is not a class of yours"
-    return None
-
-
-def _result_package(module: str) -> str | None:
-    """Return the entry of `_RESULT_PACKAGES` that contains *module*, or None."""
-    for package in _RESULT_PACKAGES:
-        if f"{module}.".startswith(f"{package}."):
-            return package
+        return f"{full_name(cls)} is not one of your own classes"
     return None
 
 
@@ -243,32 +244,3 @@ def _classes_defined_in(module: str, prefix: str, names: Mapping[str, Any]) -> I
         if _name_of_class(value) == (module, prefix + name):
             yield value
             yield from _classes_defined_in(module, value.__qualname__ + ".", vars(value))
-
-
-_GETTERS = "itemgetter", "attrgetter", "methodcaller"
-
-
-def rebuilder_for(cls: type, trusted: bool = False) -> Rebuilder:
-    """Return the shape of *cls*; a `Refused` one if it can not be rebuilt by value."""
-    if cls is imported_attribute("functools", "partial"):
-        return PartialRebuilder(cls, False)
-    if cls.__module__ == "operator" and any(
-        cls is imported_attribute("operator", name) for name in _GETTERS
-    ):
-        return GetterRebuilder(cls, False)
-    reason = find_objection(cls, trusted)
-    if reason is not None:
-        return RefusingRebuilder(cls, reason)
-    if cls.__module__.startswith("scipy.sparse.") and cls.__name__ in SparseMatrix.NAMES:
-        return SparseMatrix(cls, False)
-    if is_enum(cls):
-        return EnumRebuilder(cls, trusted)
-    if issubclass(cls, tuple):
-        return TupleRebuilder(cls, trusted)
-    for base in (list, dict):
-        if issubclass(cls, base):
-            return Container(cls, trusted, base)
-    for scalar in SCALARS:
-        if issubclass(cls, scalar):
-            return ScalarRebuilder(cls, trusted, scalar)
-    return InstanceRebuilder(cls, trusted)

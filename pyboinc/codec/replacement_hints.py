@@ -1,4 +1,4 @@
-"""Suggests what to send instead of a value that can not be serialised, for error messages.
+"""Suggests what to send instead of a value that cannot be serialised, for error messages.
 
 Types are matched by module name, so none of the libraries mentioned here is imported.
 """
@@ -99,4 +99,4 @@ def suggest_replacement(cls: type) -> str | None:
             return hint
     if cls.__module__ in ("builtins", "numpy") or why_not_users_class(cls) is None:
         return None
-    return "send what it was made with, and make it where it is used"
+    return "send the arguments that it was created with, and create it where it is used"

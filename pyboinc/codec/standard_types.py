@@ -4,18 +4,15 @@ A pickle rebuilds a set, a date or a `Decimal` by *calling* something.  The load
 up in `CONSTRUCTORS`, which maps the names written by Python 3.8 to 3.13 to functions in this
 module.  Each checks the type of every argument, then builds the value or raises `Refusal`.
 
-A constructor adds its type to `VALUE_TYPES`, the leaf types that the loader's final check accepts.
-It imports the module that it needs on first use; the data never chooses which module is imported.
+A function imports the module that it needs on first use, to keep start-up fast; the data never
+chooses which module is imported.
 """
 
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, defaultdict, deque
 
-from pyboinc.codec.class_checks import VALUE_TYPES, safe_repr
-from pyboinc.codec.global_names import KNOWN_GLOBALS, find_function, find_global, find_method
-from pyboinc.codec.load_context import LoadContext, Refusal
-from pyboinc.codec.rebuilders import EnumRebuilder, Rebuilder
+from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, Refusal, safe_repr
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -23,14 +20,15 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
 
     Call = Callable[[LoadContext, Tuple[Any, ...]], Any]
 
-_ZONE_INFO = "zoneinfo.ZoneInfo"
 _ZONE_CHARACTERS = frozenset("-+/_0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz")
 """The characters in the names of time zones."""
 
 _MAX_TEXT_LENGTH = 200  # characters in a time zone name or a Decimal; more indicates an attack
+_MAX_TYPES_SHOWN = 10  # in a message
 _FOLD_BIT = 0x80  # of the month or hour; marks the second pass through a repeated local time
 _MERSENNE_WORDS = 624  # 32-bit words in the state of a random.Random, followed by a position
-_RANDOM_BYTES = 8_000  # charged to the loader's budget for each random.Random
+_RANDOM_COST = 8_000  # the bytes that one random.Random counts as in the loader's budget
+_SQUARED_BITS_PER_BYTE = 2**14  # converts the work of reducing a fraction into bytes of that budget
 
 
 class Constructor:
@@ -46,7 +44,7 @@ class Constructor:
 
 
 class PendingValue:
-    """A placeholder for a value that can not be built until the BUILD opcode supplies its state."""
+    """A placeholder for a value that cannot be built until the BUILD opcode supplies its state."""
 
     takes_memoryview = False
     """Whether the state may contain a memoryview of the pickle instead of bytes."""
@@ -57,20 +55,31 @@ class PendingValue:
 
     def build(self, state: Any, context: LoadContext) -> Any:
         """Validate the pickled *state* and return the value."""
-        raise AssertionError("every subclass has its own")
+        raise NotImplementedError
 
 
 def check_types(name: str, args: tuple[Any, ...], *types: type) -> tuple[Any, ...]:
     """Return *args*, if they are exactly of these *types*; `Refusal` otherwise."""
     # This module never applies == to a value of unknown type, because that could run user code.
     if len(args) != len(types) or any(type(arg) is not cls for arg, cls in zip(args, types)):
-        raise Refusal(f"{name} with arguments it can not have")
+        expected = ", ".join(cls.__name__ for cls in types[:_MAX_TYPES_SHOWN])
+        raise Refusal(f"invalid arguments for {name}: expected ({expected})")
     return args
 
 
 def _check_all_of_type(name: str, args: tuple[Any, ...], cls: type) -> None:
     """Like `check_types`, for any number of *args* that must all be exactly of the type *cls*."""
     check_types(name, args, *[cls] * len(args))
+
+
+def _check_no_arguments(name: str, args: tuple[Any, ...]) -> None:
+    check_types(name, args)
+
+
+def _leaf(value: Any) -> Any:
+    """Return a newly built *value*, after allowing its type in the loader's final check."""
+    VALUE_TYPES.add(type(value))
+    return value
 
 
 def refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -81,7 +90,7 @@ def refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
 def _make_set(context: LoadContext, args: tuple[Any, ...]) -> Any:
     (items,) = check_types("set", args, list)
     context.charge_items(len(items))
-    context.check_keys(items)
+    context.keys.check(items)
     return set(items)
 
 
@@ -90,7 +99,7 @@ def _make_frozenset(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _make_bytes(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    check_types("bytes", args)
+    _check_no_arguments("bytes", args)
     return b""
 
 
@@ -123,45 +132,12 @@ def _make_range(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 def _make_slice(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) != 3 or any(arg is not None and type(arg) is not int for arg in args):
-        raise Refusal("a slice of other things than numbers")
+        raise Refusal("a slice whose bounds are not integers")
     return slice(*args)
 
 
-def _find_attribute(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    """Stand in for ``getattr``, by which pickles refer to methods, nested classes and members."""
-    not_a_class = "getattr of something that is not a class of this job"
-    if len(args) != 2 or type(args[1]) is not str:
-        raise Refusal(not_a_class)
-    owner, name = args
-    if type(owner) in context.rebuilders:  # an instance
-        return find_method(context, owner, name)
-    if type(owner) is Constructor:  # a standard type, as in str.lower
-        if owner.name == _ZONE_INFO and name == "_unpickle":
-            return Constructor("a time zone", _make_zone_info)
-        function = find_function(context, "builtins", f"{owner.name}.{name}")
-        if function is not None:
-            return function
-    if not issubclass(type(owner), Rebuilder):
-        raise Refusal(not_a_class)
-    if type(owner) is EnumRebuilder and name in owner.by_name:  # written by some 3.11 releases
-        return owner.by_name[name]
-    # Protocols 2 and 3 write a nested class as getattr(Outer, "Inner").
-    return find_global(context, owner.cls.__module__, f"{owner.cls.__qualname__}.{name}")
-
-
-def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    # Some 3.11 releases pickle a flag combination as or_(FIRST, SECOND).
-    rebuilder = context.rebuilders.get(type(args[0])) if len(args) == 2 else None
-    if type(rebuilder) is not EnumRebuilder or type(args[1]) not in (rebuilder.cls, int):
-        raise Refusal("operator.or_ of something that is not a flag")
-    bits = [arg if type(arg) is int else arg._value_ for arg in args]
-    if type(bits[0]) is not int or type(bits[1]) is not int:
-        raise Refusal("operator.or_ of something that is not a flag")
-    return rebuilder.call((bits[0] | bits[1],), context)
-
-
 def _make_ordered_dict(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    check_types("OrderedDict", args)
+    _check_no_arguments("OrderedDict", args)
     return OrderedDict()
 
 
@@ -185,7 +161,7 @@ def _make_defaultdict(context: LoadContext, args: tuple[Any, ...]) -> Any:
         return defaultdict()
     (constructor,) = check_types("defaultdict", args, Constructor)
     if constructor.factory is None:
-        raise Refusal(f"a defaultdict of {constructor.name}")
+        raise Refusal(f"{constructor.name} is not allowed as the factory of a defaultdict")
     return defaultdict(constructor.factory)
 
 
@@ -193,9 +169,8 @@ def _make_date(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import date
 
     (raw,) = check_types("date", args, bytes)
-    VALUE_TYPES.add(date)
     year_high, year_low, month, day = raw
-    return date(year_high * 256 + year_low, month, day)
+    return _leaf(date(year_high * 256 + year_low, month, day))
 
 
 def _make_datetime(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -203,12 +178,11 @@ def _make_datetime(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
     zone = _zone_argument(args)
     (raw,) = check_types("datetime", args[:1], bytes)
-    VALUE_TYPES.add(datetime)
     year_high, year_low, fold_and_month, day, hour, minute, second, *fraction = raw
     year = year_high * 256 + year_low
     fold, month = divmod(fold_and_month, _FOLD_BIT)
     microsecond = _read_microseconds(fraction)
-    return datetime(year, month, day, hour, minute, second, microsecond, zone, fold=fold)
+    return _leaf(datetime(year, month, day, hour, minute, second, microsecond, zone, fold=fold))
 
 
 def _make_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -216,10 +190,9 @@ def _make_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
     zone = _zone_argument(args)
     (raw,) = check_types("time", args[:1], bytes)
-    VALUE_TYPES.add(time)
     fold_and_hour, minute, second, *fraction = raw
     fold, hour = divmod(fold_and_hour, _FOLD_BIT)
-    return time(hour, minute, second, _read_microseconds(fraction), zone, fold=fold)
+    return _leaf(time(hour, minute, second, _read_microseconds(fraction), zone, fold=fold))
 
 
 def _read_microseconds(raw: list[int]) -> int:
@@ -235,11 +208,11 @@ def _zone_argument(args: tuple[Any, ...]) -> Any:
         return None
     zone = args[1] if len(args) == 2 else None
     if type(zone) not in VALUE_TYPES or not isinstance(zone, tzinfo):
-        raise Refusal("a time with a zone that is none")
+        raise Refusal("a time with an invalid time zone")
     return zone
 
 
-def _make_zone_info(context: LoadContext, args: tuple[Any, ...]) -> Any:
+def make_zone_info(context: LoadContext, args: tuple[Any, ...]) -> Any:
     try:
         from zoneinfo import ZoneInfo  # novm  # the refusal below is for Python 3.8
     except ImportError:
@@ -248,8 +221,7 @@ def _make_zone_info(context: LoadContext, args: tuple[Any, ...]) -> Any:
     # The name selects a file, which zoneinfo searches for only in its own directories.
     if len(name) > _MAX_TEXT_LENGTH or not _ZONE_CHARACTERS.issuperset(name):
         raise Refusal(f"a time zone called {safe_repr(name)}")
-    VALUE_TYPES.add(ZoneInfo)
-    return ZoneInfo(name)
+    return _leaf(ZoneInfo(name))
 
 
 def _make_struct_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -259,27 +231,24 @@ def _make_struct_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
     zone, offset = other_fields.get("tm_zone"), other_fields.get("tm_gmtoff")
     check_types("struct_time", fields, *[int] * 9)
     if type(zone) not in (str, type(None)) or type(offset) not in (int, type(None)):
-        raise Refusal("a struct_time with a zone that is none")
-    VALUE_TYPES.add(struct_time)
-    return struct_time((*fields, zone, offset))
+        raise Refusal("a struct_time with an invalid time zone")
+    return _leaf(struct_time((*fields, zone, offset)))
 
 
 def _make_timedelta(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import timedelta
 
-    VALUE_TYPES.add(timedelta)
-    return timedelta(*check_types("timedelta", args, int, int, int))
+    return _leaf(timedelta(*check_types("timedelta", args, int, int, int)))
 
 
 def _make_timezone(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import timedelta, timezone
 
-    VALUE_TYPES.add(timezone)
     check_types("timezone", args[:1], timedelta)
     _check_all_of_type("timezone", args[1:], str)  # the optional name
     if len(args) > 1 and len(args[1]) > _MAX_TEXT_LENGTH:
         raise Refusal(f"a time zone with a name of {len(args[1])} characters")
-    return timezone(*args)
+    return _leaf(timezone(*args))
 
 
 def _make_decimal(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -288,8 +257,7 @@ def _make_decimal(context: LoadContext, args: tuple[Any, ...]) -> Any:
     (text,) = check_types("Decimal", args, str)
     if len(text) > _MAX_TEXT_LENGTH or not text.isascii():
         raise Refusal(f"a Decimal of {len(text)} characters")
-    VALUE_TYPES.add(Decimal)
-    return Decimal(text)
+    return _leaf(Decimal(text))
 
 
 def _make_fraction(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -303,9 +271,8 @@ def _make_fraction(context: LoadContext, args: tuple[Any, ...]) -> Any:
     else:
         check_types("Fraction", args, int, int)
     bits = sum(number.bit_length() for number in args)
-    context.charge(bits**2 // 2**14)  # reducing the fraction takes quadratic time
-    VALUE_TYPES.add(Fraction)
-    return Fraction(*args)
+    context.charge(bits**2 // _SQUARED_BITS_PER_BYTE)  # reducing the fraction takes quadratic time
+    return _leaf(Fraction(*args))
 
 
 def _path_maker(class_name: str) -> Call:
@@ -316,9 +283,7 @@ def _path_maker(class_name: str) -> Call:
         context.charge_items(len(args))
         # Concrete paths become the local Path type, so a path pickled on Linux loads on Windows.
         cls = getattr(pathlib, class_name) if class_name.startswith("Pure") else pathlib.Path
-        path = cls(*args)
-        VALUE_TYPES.add(type(path))
-        return path
+        return _leaf(cls(*args))
 
     return make
 
@@ -337,15 +302,14 @@ class _PendingRandom(PendingValue):
             raise refusal
         if min(numbers) < 0 or max(numbers) >= 2**32 or numbers[-1] > _MERSENNE_WORDS:
             raise refusal
-        context.charge(_RANDOM_BYTES)
+        context.charge(_RANDOM_COST)
         generator = Random()
         generator.setstate(state)
-        VALUE_TYPES.add(Random)
-        return generator
+        return _leaf(generator)
 
 
 def _make_random(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    check_types("random.Random", args)
+    _check_no_arguments("random.Random", args)
     return _PendingRandom(context)
 
 
@@ -355,16 +319,15 @@ class _PendingUuid(PendingValue):
 
         number = state.get("int") if type(state) is dict else None
         if type(number) is not int or not state.keys() <= {"int", "is_safe"}:
-            raise Refusal("not the number of a UUID")
-        VALUE_TYPES.add(UUID)
-        return UUID(int=number)
+            raise Refusal("a UUID without a valid number")
+        return _leaf(UUID(int=number))
 
 
 class UuidConstructor(Constructor):
     """The constructor of UUIDs, which are pickled with NEWOBJ and BUILD rather than as a call."""
 
     def new(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
-        check_types("UUID", args)
+        _check_no_arguments("UUID", args)
         return _PendingUuid(context)
 
 
@@ -377,7 +340,6 @@ _BUILTINS = (
     Constructor("range", _make_range),
     Constructor("xrange", _make_range),
     Constructor("slice", _make_slice),
-    Constructor("getattr", _find_attribute),
     Constructor("long", refuse_call, int),
     Constructor("unicode", refuse_call, str),
     *(Constructor(cls.__name__, refuse_call, cls) for cls in (int, float, bool, str)),
@@ -385,8 +347,6 @@ _BUILTINS = (
 )
 _LIBRARY = (
     Constructor("_codecs.encode", _encode_latin1),
-    Constructor("_operator.or_", _combine_flags),
-    Constructor("operator.or_", _combine_flags),
     Constructor("collections.OrderedDict", _make_ordered_dict, OrderedDict),
     Constructor("collections.Counter", _make_counter, Counter),
     Constructor("collections.deque", _make_deque, deque),
@@ -400,7 +360,7 @@ _LIBRARY = (
     Constructor("fractions.Fraction", _make_fraction),
     Constructor("random.Random", _make_random),
     Constructor("time.struct_time", _make_struct_time),
-    Constructor(_ZONE_INFO, refuse_call),
+    Constructor("zoneinfo.ZoneInfo", refuse_call),
     UuidConstructor("uuid.UUID", refuse_call),
     *(
         Constructor(f"{module}.{name}", _path_maker(name))
@@ -409,12 +369,9 @@ _LIBRARY = (
     ),
 )
 
-CONSTRUCTORS: dict[tuple[str, str], Constructor] = {}
-for _constructor in _BUILTINS:
-    for _module in ("builtins", "__builtin__"):  # protocol 2 uses Python 2's names
-        CONSTRUCTORS[_module, _constructor.name] = _constructor
-for _constructor in _LIBRARY:
-    _module, _, _name = _constructor.name.rpartition(".")
-    CONSTRUCTORS[_module, _name] = _constructor
-KNOWN_GLOBALS.update(CONSTRUCTORS)
-KNOWN_GLOBALS["builtins", "Ellipsis"] = KNOWN_GLOBALS["__builtin__", "Ellipsis"] = Ellipsis
+CONSTRUCTORS: dict[tuple[str, ...], Constructor] = {
+    **{("builtins", builtin.name): builtin for builtin in _BUILTINS},
+    **{("__builtin__", builtin.name): builtin for builtin in _BUILTINS},  # as protocol 2 calls it
+    **{tuple(constructor.name.rsplit(".", 1)): constructor for constructor in _LIBRARY},
+}
+"""The constructors by (module, name)."""

@@ -1,30 +1,31 @@
 """Rebuilds pandas objects from arrays, using only the public pandas API.
 
-pandas' own pickles describe the memory layout of one pandas version.  Other versions can not read
+pandas' own pickles describe the memory layout of one pandas version.  Other versions cannot read
 them, and loading them runs pandas code on unvalidated data.  `encode` therefore writes calls of the
-functions below, with arguments prepared by `table_parts`.  The loader validates every argument
-against `CHECKS` before it calls the function.
+``make_*`` functions below (see `table_reducers`): ``RangeIndex(5)`` becomes a call of
+``make_range_index(0, 5, 1, None)``.
 
-The names of these functions and the order of their arguments must never change, because they appear
-in stored inputs and outputs.
+Each function's decorator gives its name in pickles, and one check for each of its arguments.  These
+names and the order of the arguments must never change, because stored inputs and outputs use them.
 """
 
 from __future__ import annotations
 
 from datetime import timezone
+from typing import Any, Callable, Tuple, Union
 
-from pyboinc.codec.arrays import import_numpy
-from pyboinc.codec.class_checks import VALUE_TYPES
-from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal
+from pyboinc.codec import table_checks as checks
+from pyboinc.codec.dtypes import import_numpy
+from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, Refusal
 from pyboinc.codec.standard_types import Constructor
+from pyboinc.codec.table_checks import array_of, import_pandas, of_type, one_of, scalar_of, tuple_of
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Callable, Sequence, Tuple, Union
+Builder = Callable[..., Any]
+Pairs = Tuple[Tuple[Any, Any], ...]
+Zone = Union[str, timezone, None]
 
-    Check = Callable[[LoadContext, Any], bool]
-    Pairs = Tuple[Tuple[Any, Any], ...]
-    Zone = Union[str, timezone, None]
+CONSTRUCTORS: dict[tuple[str, str], Constructor] = {}
+"""What the loader calls in place of each function, by (module, name in pickles)."""
 
 NONE, NAN, NA = -1, -2, -3
 """Sentinel lengths for a missing string, one for each missing-value marker in pandas."""
@@ -33,44 +34,67 @@ _NEW_UNIT_NAMES = {"A": "Y", "H": "h", "T": "min", "S": "s", "L": "ms", "U": "us
 _OTHER_UNIT_NAMES = {**_NEW_UNIT_NAMES, **{new: old for old, new in _NEW_UNIT_NAMES.items()}}
 """Maps each time unit that pandas 2.2 renamed from its old name to the new one, and back."""
 
-_MAX_NAME_LENGTH = 100  # characters in a time zone name or frequency; more indicates an attack
-_NAME_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
-_EMPTY_TABLE_BYTES = 4_000  # the overhead charged per object; an index needs less
-_pandas: Any = None
+_OBJECT_COST = 4_000  # the bytes that an empty table counts as in the loader's budget
 
 
-def import_pandas() -> Any:
-    """Import pandas and register its scalar types; raise `NotInstalled` if it is missing."""
-    global _pandas
-    if _pandas is None:
-        try:
-            import pandas as module
-        except ImportError:
-            value_text = "a table, column or time of pandas"
-            raise NotInstalled("pandas", value_text, "numpy arrays") from None
-        VALUE_TYPES.update((module.Timestamp, module.Timedelta, module.Period, module.Interval))
-        VALUE_TYPES.update((type(module.NaT), type(module.NA)))
-        _pandas = module
-    return _pandas
+def _pickled_as(name: str, *argument_checks: checks.Check) -> Callable[[Builder], Builder]:
+    """Return a decorator that lets pickles call a function by this *name*, after the checks."""
+
+    def register(build: Builder) -> Builder:
+        def check_and_build(context: LoadContext, args: tuple[Any, ...]) -> Any:
+            import_pandas()
+            if len(args) != len(argument_checks):
+                raise Refusal("an invalid pandas object: wrong number of arguments")
+            for check, arg in zip(argument_checks, args):
+                check(context, arg)
+            result = build(*args)
+            is_scalar = type(result) in VALUE_TYPES and type(result) is not import_numpy().ndarray
+            if not is_scalar:
+                context.charge(_OBJECT_COST + _record_copies(context, args))
+                context.remember_contents(result, args)
+            return result
+
+        CONSTRUCTORS[__name__, name] = Constructor(f"{__name__}.{name}", check_and_build)
+        # The pickler writes a function's own name, and verifies that its module has that name.
+        build.__name__ = build.__qualname__ = name
+        globals()[name] = build
+        return build
+
+    return register
 
 
-# ---- arrays ------------------------------------------------------------------------------
+def _record_copies(context: LoadContext, args: Any) -> int:
+    """Record the arrays in *args*, and return the size of those seen before: one copy is free."""
+    ndarray = import_numpy().ndarray
+    size = 0
+    for arg in args:
+        if type(arg) is tuple:
+            size += _record_copies(context, arg)
+        elif type(arg) is ndarray or checks.is_column(arg) or checks.is_index(arg):
+            if id(arg) in context.copied_arrays:
+                size += int(arg.nbytes)
+            context.copied_arrays[id(arg)] = arg
+    return size
 
 
-def texts(kind: str, joined: str, lengths: Any) -> Any:
-    """Return a string array, by splitting *joined* into pieces of the given *lengths*."""
+# ---- arrays --------------------------------------------------------------------------------
+
+
+@_pickled_as("texts", one_of("object", "str", "string"), of_type(str), checks.string_lengths)
+def make_string_array(dtype_name: str, joined: str, lengths: Any) -> Any:
+    """Return an array of strings, by splitting *joined* into pieces of the given *lengths*."""
     pd, np = import_pandas(), import_numpy()
     ends = np.maximum(lengths, 0).cumsum(dtype="i8").tolist()
     total_length = ends[-1] if ends else 0
     if total_length != len(joined):
-        raise Refusal("texts of pandas with other lengths than they have")
+        raise Refusal("pandas strings whose lengths do not add up")
     text_array: Any = np.empty(len(ends), object)
     text_array[:] = [joined[start:end] for start, end in zip([0, *ends], ends)]
     for sentinel, missing_value in ((NONE, None), (NAN, np.nan), (NA, pd.NA)):
         text_array[lengths == sentinel] = missing_value
-    if kind == "object":
+    if dtype_name == "object":
         return text_array
-    if kind == "string":
+    if dtype_name == "string":
         return pd.array(text_array, dtype=pd.StringDtype())
     try:
         dtype = pd.StringDtype(na_value=np.nan)
@@ -79,8 +103,9 @@ def texts(kind: str, joined: str, lengths: Any) -> Any:
     return pd.array(text_array, dtype=dtype)
 
 
-def masked(values: Any, mask: Any) -> Any:
-    """Return a nullable array, with a dtype such as Int64, Float32 or boolean."""
+@_pickled_as("masked", array_of("biuf"), array_of("b"))
+def make_nullable_array(values: Any, mask: Any) -> Any:
+    """Return an array with a dtype such as Int64, Float32 or boolean."""
     arrays = import_pandas().arrays
     if values.dtype.kind == "b":
         return arrays.BooleanArray(values, mask)
@@ -89,27 +114,27 @@ def masked(values: Any, mask: Any) -> Any:
     return arrays.IntegerArray(values, mask)
 
 
-def plain(values: Any) -> Any:
-    """Wrap a numpy array in a pandas extension array."""
+@_pickled_as("plain", array_of("biufcMmO"))
+def make_numpy_backed_array(values: Any) -> Any:
     return import_pandas().Series(values, dtype=values.dtype).array
 
 
-def zoned(times: Any, zone: Zone) -> Any:
-    """Return an array of the UTC *times*, converted to *zone*."""
-    return import_pandas().DatetimeIndex(times).tz_localize("UTC").tz_convert(zone).array
+@_pickled_as("zoned", array_of("M"), checks.zone)
+def make_datetime_array(utc_times: Any, zone: Zone) -> Any:
+    return import_pandas().DatetimeIndex(utc_times).tz_localize("UTC").tz_convert(zone).array
 
 
-def categories(codes: Any, names: Any, ordered: bool) -> Any:
-    """Return a `pandas.Categorical`; *codes* are indices into *names*."""
-    return import_pandas().Categorical.from_codes(codes, categories=names, ordered=ordered)
+@_pickled_as("categories", array_of("i"), checks.unique_index, of_type(bool))
+def make_categorical(codes: Any, categories: Any, ordered: bool) -> Any:
+    return import_pandas().Categorical.from_codes(codes, categories=categories, ordered=ordered)
 
 
-def periods(numbers: Any, frequency: str) -> Any:
-    """Return a ``PeriodArray`` from the ordinals in *numbers*."""
-    return import_pandas().arrays.PeriodArray(numbers, dtype=_dtype_of_periods(frequency))
+@_pickled_as("periods", array_of("i"), checks.frequency)
+def make_period_array(ordinals: Any, frequency: str) -> Any:
+    return import_pandas().arrays.PeriodArray(ordinals, dtype=_period_dtype(frequency))
 
 
-def _dtype_of_periods(frequency: str) -> Any:
+def _period_dtype(frequency: str) -> Any:
     """Return the period dtype for *frequency*, given by its name before or since pandas 2.2."""
     pd = import_pandas()
     try:
@@ -121,16 +146,16 @@ def _dtype_of_periods(frequency: str) -> Any:
         return pd.PeriodDtype(_OTHER_UNIT_NAMES[unit] + dash + month)
 
 
-def intervals(left: Any, right: Any, closed: str) -> Any:
-    """Return an array of intervals, as `pandas.cut` makes them."""
+@_pickled_as("intervals", checks.index, checks.index, checks.closed_side)
+def make_interval_array(left: Any, right: Any, closed: str) -> Any:
     return import_pandas().arrays.IntervalArray.from_arrays(left, right, closed=closed)
 
 
-# ---- indexes ------------------------------------------------------------------------------
+# ---- indexes -------------------------------------------------------------------------------
 
 
-def index(values: Any, name: Any, frequency: str | None) -> Any:
-    """Return a single-level `pandas.Index`."""
+@_pickled_as("index", checks.labels, checks.label, checks.optional_frequency)
+def make_index(values: Any, name: Any, frequency: str | None) -> Any:
     pd = import_pandas()
     if values.dtype.kind not in ("m", "M"):
         return pd.Index(values, dtype=values.dtype, name=name)
@@ -141,247 +166,81 @@ def index(values: Any, name: Any, frequency: str | None) -> Any:
         return index_class(values, name=name)
 
 
-def steps(start: int, stop: int, step: int, name: Any) -> Any:
+@_pickled_as("steps", of_type(int), of_type(int), of_type(int), checks.label)
+def make_range_index(start: int, stop: int, step: int, name: Any) -> Any:
     return import_pandas().RangeIndex(start, stop, step, name=name)
 
 
-def levels(values: tuple[Any, ...], codes: tuple[Any, ...], names: tuple[Any, ...]) -> Any:
-    return import_pandas().MultiIndex(levels=values, codes=codes, names=names)
+@_pickled_as(
+    "levels", tuple_of(checks.unique_index), tuple_of(array_of("i")), tuple_of(checks.label)
+)
+def make_multi_index(levels: Any, codes: Any, names: Any) -> Any:
+    return import_pandas().MultiIndex(levels=levels, codes=codes, names=names)
 
 
-# ---- tables -------------------------------------------------------------------------------
+# ---- tables --------------------------------------------------------------------------------
 
 
-def column(values: Any, labels: Any, name: Any, attrs: Pairs) -> Any:
-    """Return a `pandas.Series`."""
-    result = import_pandas().Series(values, index=labels, dtype=values.dtype, name=name)
+@_pickled_as("column", checks.column, checks.index, checks.label, tuple_of(checks.attribute))
+def make_series(values: Any, index: Any, name: Any, attrs: Pairs) -> Any:
+    series = import_pandas().Series(values, index=index, dtype=values.dtype, name=name)
     if attrs:
-        result.attrs = dict(attrs)
-    return result
+        series.attrs = dict(attrs)
+    return series
 
 
-def table(blocks: tuple[tuple[Any, Any], ...], labels: Any, names: Any, attrs: Pairs) -> Any:
-    """Return a `pandas.DataFrame` with the index *labels* and the column labels *names*.
+@_pickled_as(
+    "table", tuple_of(checks.block), checks.index, checks.index, tuple_of(checks.attribute)
+)
+def make_data_frame(blocks: Pairs, index: Any, columns: Any, attrs: Pairs) -> Any:
+    """Return a DataFrame from *blocks*, which are pairs of (column positions, values).
 
-    Each block is (column positions, values): a 2-D array with one row per column, or one column.
+    The values are a single column, or a two-dimensional array with one row per column.
     """
     pd = import_pandas()
-    columns: dict[int, Any] = {}
+    by_position: dict[int, Any] = {}
     for positions, values in blocks:
         arrays = values if getattr(values, "ndim", 1) == 2 else [values]
         if len(arrays) != len(positions):
-            raise Refusal("a table with another number of columns than it says")
+            raise Refusal("a DataFrame whose values do not match their positions")
         for position, array in zip(positions.tolist(), arrays):
             if array.dtype == object:  # pandas would infer another dtype from a bare array
-                columns[position] = pd.Series(array, index=labels, dtype=object)
+                by_position[position] = pd.Series(array, index=index, dtype=object)
             else:
-                columns[position] = array
-    if sorted(columns) != list(range(len(names))):
-        raise Refusal("a table with other columns than it says")
-    result = pd.DataFrame(dict(sorted(columns.items())), index=labels)
-    result.columns = names
+                by_position[position] = array
+    if sorted(by_position) != list(range(len(columns))):
+        raise Refusal("a DataFrame whose values do not match its column labels")
+    frame = pd.DataFrame(dict(sorted(by_position.items())), index=index)
+    frame.columns = columns
     if attrs:
-        result.attrs = dict(attrs)
-    return result
+        frame.attrs = dict(attrs)
+    return frame
 
 
-# ---- scalars ---------------------------------------------------------------------------------
+# ---- scalars -------------------------------------------------------------------------------
 
 
-def moment(time: Any, zone: Zone) -> Any:
-    result = import_pandas().Timestamp(time)
-    return result if zone is None else result.tz_localize("UTC").tz_convert(zone)
+@_pickled_as("moment", scalar_of("M"), checks.zone)
+def make_timestamp(time: Any, zone: Zone) -> Any:
+    timestamp = import_pandas().Timestamp(time)
+    return timestamp if zone is None else timestamp.tz_localize("UTC").tz_convert(zone)
 
 
-def duration(length: Any) -> Any:
+@_pickled_as("duration", scalar_of("m"))
+def make_timedelta(length: Any) -> Any:
     return import_pandas().Timedelta(length)
 
 
-def period(number: int, frequency: str) -> Any:
-    """Return a `pandas.Period`, such as one month."""
-    return import_pandas().Period(ordinal=number, freq=_dtype_of_periods(frequency).freq)
+@_pickled_as("period", of_type(int), checks.frequency)
+def make_period(ordinal: int, frequency: str) -> Any:
+    return import_pandas().Period(ordinal=ordinal, freq=_period_dtype(frequency).freq)
 
 
-def interval(left: Any, right: Any, closed: str) -> Any:
+@_pickled_as("interval", checks.interval_edge, checks.interval_edge, checks.closed_side)
+def make_interval(left: Any, right: Any, closed: str) -> Any:
     return import_pandas().Interval(left, right, closed)
 
 
-def missing(name: str) -> Any:
+@_pickled_as("missing", one_of("NaT", "NA"))
+def make_missing_value(name: str) -> Any:
     return getattr(import_pandas(), name)
-
-
-# ---- argument checks ---------------------------------------------------------------------------
-# They use type(), because isinstance() would run an object's own __class__ property.
-
-
-def _has_type(cls: type) -> Check:
-    return lambda context, arg: type(arg) is cls
-
-
-def _is_one_of(*values: str) -> Check:
-    return lambda context, arg: type(arg) is str and arg in values
-
-
-def _is_array_of(kinds: str, dimensions: int = 1) -> Check:
-    """Return a check for an array whose dtype is of one of these *kinds*."""
-
-    def check(context: LoadContext, arg: Any) -> bool:
-        is_array = type(arg) is import_numpy().ndarray
-        return is_array and arg.ndim == dimensions and arg.dtype.kind in kinds
-
-    return check
-
-
-def _is_scalar_of(kinds: str) -> Check:
-    return lambda context, arg: (
-        issubclass(type(arg), import_numpy().generic) and arg.dtype.kind in kinds
-    )
-
-
-def _is_text_lengths(context: LoadContext, arg: Any) -> bool:
-    # 32-bit lengths can not overflow the 64-bit sum.
-    return _is_array_of("i")(context, arg) and arg.dtype.itemsize == 4
-
-
-def is_safe_name(text: Any) -> bool:
-    """Return whether *text* is safe as a frequency, or as a time zone, which selects a file."""
-    return type(text) is str and len(text) < _MAX_NAME_LENGTH and _NAME_CHARACTERS.issuperset(text)
-
-
-def _is_period_frequency(context: LoadContext, arg: Any) -> bool:
-    return is_safe_name(arg)
-
-
-def _is_zone(context: LoadContext, arg: Any) -> bool:
-    return arg is None or type(arg) is timezone or is_safe_name(arg)
-
-
-def _is_index_frequency(context: LoadContext, arg: Any) -> bool:
-    return arg is None or is_safe_name(arg)
-
-
-def _is_label(context: LoadContext, arg: Any) -> bool:
-    context.check_keys([arg])  # raises `Refusal` for a label that is unsafe to hash
-    return True
-
-
-def _are_attrs(context: LoadContext, arg: Any) -> bool:
-    are_pairs = type(arg) is tuple and all(type(pair) is tuple and len(pair) == 2 for pair in arg)
-    return are_pairs and all(_is_label(context, key) for key, _ in arg)
-
-
-def _is_column_values(context: LoadContext, arg: Any) -> bool:
-    """Return whether *arg* is a numpy or pandas array that can back a column."""
-    if type(arg) is import_numpy().ndarray:
-        return arg.ndim == 1 and arg.dtype.kind in "biufcMmO"
-    return issubclass(type(arg), import_pandas().api.extensions.ExtensionArray)
-
-
-def _is_index(context: LoadContext, arg: Any) -> bool:
-    return issubclass(type(arg), import_pandas().Index)
-
-
-def _is_affordable_index(context: LoadContext, arg: Any) -> bool:
-    """Return whether *arg* is an index, and charge the budget for pandas' duplicate check on it.
-
-    pandas finds duplicates among unsorted numbers by hashing.  An attacker can choose numbers that
-    all have the same hash, which makes the check take quadratic time.
-    """
-    if not _is_index(context, arg):
-        return False
-    hashed_safely = arg.dtype == object or issubclass(type(arg.dtype), import_pandas().StringDtype)
-    if not hashed_safely and not arg.is_monotonic_increasing:
-        cost = len(arg) ** 2 // 100  # the number of bytes that would take as long to read
-        if cost > context.copy_bytes_left:
-            raise Refusal(f"{len(arg)} categories or labels in no order: sort them")
-        context.charge(cost)
-    return True
-
-
-def _are_index_keys(context: LoadContext, arg: Any) -> bool:
-    if not _is_column_values(context, arg):
-        return False
-    if arg.dtype == object:
-        context.check_keys(arg.tolist())
-    return True
-
-
-def _are_all(check: Check) -> Check:
-    return lambda context, arg: type(arg) is tuple and all(check(context, item) for item in arg)
-
-
-def _is_block(context: LoadContext, arg: Any) -> bool:
-    if type(arg) is not tuple or len(arg) != 2 or not _is_array_of("i")(context, arg[0]):
-        return False
-    values = arg[1]
-    is_matrix = _is_array_of("biufcMm", dimensions=2)
-    return _is_column_values(context, values) or is_matrix(context, values)
-
-
-_is_closed_side = _is_one_of("left", "right", "both", "neither")
-
-
-def _is_interval_edge(context: LoadContext, arg: Any) -> bool:
-    pd = import_pandas()
-    edge_types = (int, float, pd.Timestamp, pd.Timedelta)
-    return any(type(arg) is cls for cls in edge_types) or _is_scalar_of("iuf")(context, arg)
-
-
-CHECKS: dict[Callable[..., Any], Sequence[Check]] = {
-    texts: (_is_one_of("object", "str", "string"), _has_type(str), _is_text_lengths),
-    masked: (_is_array_of("biuf"), _is_array_of("b")),
-    plain: (_is_array_of("biufcMmO"),),
-    zoned: (_is_array_of("M"), _is_zone),
-    categories: (_is_array_of("i"), _is_affordable_index, _has_type(bool)),
-    periods: (_is_array_of("i"), _is_period_frequency),
-    intervals: (_is_index, _is_index, _is_closed_side),
-    index: (_are_index_keys, _is_label, _is_index_frequency),
-    steps: (_has_type(int), _has_type(int), _has_type(int), _is_label),
-    levels: (_are_all(_is_affordable_index), _are_all(_is_array_of("i")), _are_all(_is_label)),
-    column: (_is_column_values, _is_index, _is_label, _are_attrs),
-    table: (_are_all(_is_block), _is_index, _is_index, _are_attrs),
-    moment: (_is_scalar_of("M"), _is_zone),
-    duration: (_is_scalar_of("m"),),
-    period: (_has_type(int), _is_period_frequency),
-    interval: (_is_interval_edge, _is_interval_edge, _is_closed_side),
-    missing: (_is_one_of("NaT", "NA"),),
-}
-
-
-def _checked_constructor(function: Callable[..., Any]) -> Constructor:
-    """Return a `Constructor` that calls *function* if the arguments pass its `CHECKS`."""
-    checks = CHECKS[function]
-
-    def call(context: LoadContext, args: tuple[Any, ...]) -> Any:
-        import_pandas()
-        if len(args) != len(checks):
-            raise Refusal(f"{function.__name__} of pandas with another number of arguments")
-        for position, (check, arg) in enumerate(zip(checks, args)):
-            if not check(context, arg):
-                raise Refusal(f"{function.__name__} of pandas with a wrong argument {position}")
-        if function is texts:
-            context.charge_items(len(args[2]))
-        result = function(*args)
-        if type(result) not in VALUE_TYPES or function is texts:
-            context.charge(_EMPTY_TABLE_BYTES + _record_copies(context, args))
-            context.remember_contents(result, args)
-        return result
-
-    return Constructor(f"pandas' {function.__name__}", call)
-
-
-def _record_copies(context: LoadContext, args: Any) -> int:
-    """Record the arrays in *args*, and return the size of those seen before: one copy is free."""
-    ndarray = import_numpy().ndarray
-    size = 0
-    for arg in args:
-        if type(arg) is tuple:
-            size += _record_copies(context, arg)
-        elif type(arg) is ndarray or _is_column_values(context, arg) or _is_index(context, arg):
-            if id(arg) in context.copied_arrays:
-                size += int(arg.nbytes)
-            context.copied_arrays[id(arg)] = arg
-    return size
-
-
-CONSTRUCTORS = {(__name__, build.__name__): _checked_constructor(build) for build in CHECKS}

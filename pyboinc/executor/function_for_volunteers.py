@@ -17,7 +17,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Any
 
-from pyboinc.codec.registry import is_result_class
+from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
 from pyboinc.executor.local_runner import TrialRunner

@@ -22,7 +22,7 @@ import sys
 import time
 
 from pyboinc import codec
-from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.codec.class_checks import imported_attribute, result_package
 from pyboinc.codec.rebuilders import RefusingRebuilder
 from pyboinc.codec.registry import is_trusted, rebuilder_for
 from pyboinc.errors import RejectedResult, SlaveError
@@ -92,9 +92,7 @@ class ModuleRegistry(codec.Registry):
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Return the rebuilder for the class *name* of *module*; None if it is unknown."""
         if module not in self.modules:
-            from pyboinc.codec.result_classes import result_rebuilder
-
-            return super().find_rebuilder(module, name) or result_rebuilder(module, name)
+            return super().find_rebuilder(module, name) or _library_rebuilder(module, name)
         if module not in sys.modules:
             self._needed_module = module
             return None
@@ -109,6 +107,15 @@ class ModuleRegistry(codec.Registry):
             reason = f"class {name} is defined in the master's program ({module})"
             return RefusingRebuilder(cls, f"{reason}; move it to app_types.py")
         return rebuilder_for(cls, self._trust_all or is_trusted(cls))
+
+
+def _library_rebuilder(module: str, name: str) -> Rebuilder | None:
+    """Return the rebuilder for a record type that numpy or scipy returns, or None."""
+    if result_package(module) is None:
+        return None
+    from pyboinc.codec.result_classes import result_rebuilder
+
+    return result_rebuilder(module, name)
 
 
 class Instance:

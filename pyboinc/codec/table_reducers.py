@@ -1,0 +1,216 @@
+"""Takes pandas objects apart, so that they can be pickled and compared.
+
+Each supported type has a *reducer*.  Like ``__reduce__``, it returns the function that rebuilds the
+object (from `tables`) and that function's arguments.  Subclasses defined outside pandas have none.
+"""
+
+from __future__ import annotations
+
+import sys
+from datetime import timedelta, timezone
+from math import isnan
+from typing import Any, Callable, Iterator, Tuple
+
+from pyboinc.codec import tables
+from pyboinc.codec.dtypes import import_numpy
+from pyboinc.codec.load_context import Refusal
+from pyboinc.codec.table_checks import is_safe_name
+
+Reduced = Tuple[Callable[..., Any], Tuple[Any, ...]]
+
+_reducers: dict[type, Callable[[Any], Reduced]] = {}
+
+
+def pandas_reducers() -> dict[type, Callable[[Any], Reduced]]:
+    """Return the reducers by type; empty if pandas has not been imported."""
+    pd: Any = sys.modules.get("pandas")
+    # The attributes are missing if pandas is not imported, or its import is still under way.
+    if not _reducers and hasattr(pd, "DataFrame") and hasattr(pd, "NaT"):
+        arrays = pd.arrays
+        numpy_array = getattr(arrays, "NumpyExtensionArray", None) or arrays.PandasArray
+        _reducers.update(
+            {
+                pd.DataFrame: _reduce_data_frame,
+                pd.Series: _reduce_series,
+                pd.RangeIndex: _reduce_range_index,
+                pd.MultiIndex: _reduce_multi_index,
+                pd.Categorical: _reduce_categorical,
+                arrays.DatetimeArray: _reduce_datetimes,
+                arrays.TimedeltaArray: _reduce_numpy_backed,
+                numpy_array: _reduce_numpy_backed,
+                arrays.PeriodArray: _reduce_period_array,
+                arrays.IntervalArray: _reduce_interval_array,
+                arrays.IntegerArray: _reduce_nullable,
+                arrays.FloatingArray: _reduce_nullable,
+                arrays.BooleanArray: _reduce_nullable,
+                pd.Timestamp: _reduce_timestamp,
+                pd.Timedelta: _reduce_timedelta,
+                pd.Period: _reduce_period,
+                pd.Interval: _reduce_interval,
+                type(pd.NaT): lambda item: (tables.make_missing_value, ("NaT",)),
+                type(pd.NA): lambda item: (tables.make_missing_value, ("NA",)),
+                _ObjectStrings: lambda item: _reduce_joined("object", item.values),
+            }
+        )
+        for cls in _class_and_subclasses(pd.Index):
+            _reducers.setdefault(cls, _reduce_index)
+        for base in (arrays.StringArray, arrays.ArrowStringArray):
+            for cls in _class_and_subclasses(base):
+                _reducers[cls] = _reduce_strings
+    return _reducers
+
+
+def _class_and_subclasses(cls: Any) -> Iterator[Any]:
+    """Yield *cls* and those of its subclasses that pandas defines."""
+    yield cls
+    for subclass in cls.__subclasses__():
+        if subclass.__module__.partition(".")[0] == "pandas":
+            yield from _class_and_subclasses(subclass)
+
+
+class _ObjectStrings:
+    """Marks a numpy object array that holds only strings and missing values, to be joined."""
+
+    def __init__(self, values: Any) -> None:
+        self.values = values
+
+
+def _reduce_joined(dtype_name: str, values: Any) -> Reduced:
+    """Reduce strings to one string and an array of lengths, which takes far fewer opcodes."""
+    missing = {type(None): tables.NONE, float: tables.NAN}
+    lengths = [
+        len(item) if type(item) is str else missing.get(type(item), tables.NA) for item in values
+    ]
+    joined = "".join([item for item in values if type(item) is str])
+    return tables.make_string_array, (dtype_name, joined, import_numpy().array(lengths, "i4"))
+
+
+def _prepare_array(values: Any) -> Any:
+    """Return *values* as `_ObjectStrings` if it is an object array of strings; else unchanged."""
+    if values.dtype != object:
+        return values
+    types = set(map(type, values))
+    missing_types = {type(None), float, type(sys.modules["pandas"].NA)}
+    if types - missing_types != {str}:
+        return values
+    if float in types and not all(isnan(item) for item in values if type(item) is float):
+        return values
+    return _ObjectStrings(values)
+
+
+def _values_of(column: Any) -> Any:
+    """Return the numpy or pandas array behind a Series or Index."""
+    if isinstance(column.dtype, import_numpy().dtype):
+        return _prepare_array(column.to_numpy())
+    return column.array
+
+
+def _is_plain_dtype(dtype: Any) -> bool:
+    return isinstance(dtype, import_numpy().dtype) and dtype.kind != "O"
+
+
+def _reduce_data_frame(item: Any) -> Reduced:
+    np = import_numpy()
+    # Columns with the same plain numpy dtype form one block; any other column is a block by itself.
+    groups: dict[object, list[int]] = {}
+    dtypes = list(item.dtypes)
+    for position, dtype in enumerate(dtypes):
+        groups.setdefault(dtype.str if _is_plain_dtype(dtype) else position, []).append(position)
+    blocks = []
+    for positions in groups.values():
+        if _is_plain_dtype(dtypes[positions[0]]):
+            columns = item if len(positions) == len(dtypes) else item.iloc[:, positions]
+            values = np.ascontiguousarray(columns.to_numpy().T)
+        else:
+            values = _values_of(item.iloc[:, positions[0]])
+        blocks.append((np.array(positions, "i4"), values))
+    return tables.make_data_frame, (
+        tuple(blocks),
+        item.index,
+        item.columns,
+        tuple(item.attrs.items()),
+    )
+
+
+def _reduce_series(item: Any) -> Reduced:
+    return tables.make_series, (_values_of(item), item.index, item.name, tuple(item.attrs.items()))
+
+
+def _reduce_index(item: Any) -> Reduced:
+    frequency = item.freqstr if item.dtype.kind in "mM" else None
+    # The loader would refuse an exotic frequency; the index has the same values without it.
+    safe_frequency = frequency if is_safe_name(frequency) else None
+    return tables.make_index, (_values_of(item), item.name, safe_frequency)
+
+
+def _reduce_range_index(item: Any) -> Reduced:
+    return tables.make_range_index, (item.start, item.stop, item.step, item.name)
+
+
+def _reduce_multi_index(item: Any) -> Reduced:
+    codes = tuple([import_numpy().array(level) for level in item.codes])
+    return tables.make_multi_index, (tuple(item.levels), codes, tuple(item.names))
+
+
+def _reduce_categorical(item: Any) -> Reduced:
+    codes = import_numpy().array(item.codes)
+    return tables.make_categorical, (codes, item.categories, bool(item.ordered))
+
+
+def _reduce_numpy_backed(item: Any) -> Reduced:
+    return tables.make_numpy_backed_array, (_prepare_array(item.to_numpy()),)
+
+
+def _reduce_datetimes(item: Any) -> Reduced:
+    if item.tz is None:
+        return _reduce_numpy_backed(item)
+    return tables.make_datetime_array, (item.tz_convert(None).to_numpy(), _portable_zone(item.tz))
+
+
+def _reduce_period_array(item: Any) -> Reduced:
+    return tables.make_period_array, (item.asi8, item.freqstr)
+
+
+def _reduce_interval_array(item: Any) -> Reduced:
+    return tables.make_interval_array, (item.left, item.right, item.closed)
+
+
+def _reduce_nullable(item: Any) -> Reduced:
+    mask = item.isna()
+    return tables.make_nullable_array, (item.to_numpy(item.dtype.numpy_dtype, na_value=0), mask)
+
+
+def _reduce_strings(item: Any) -> Reduced:
+    # pandas calls the dtype "str" if its missing value is nan, and "string" if it is NA.
+    dtype_name = "str" if type(item.dtype.na_value) is float else "string"
+    return _reduce_joined(dtype_name, item.to_numpy(object))
+
+
+def _reduce_timestamp(item: Any) -> Reduced:
+    zone = None if item.tz is None else _portable_zone(item.tz)
+    return tables.make_timestamp, (item.to_datetime64(), zone)
+
+
+def _reduce_timedelta(item: Any) -> Reduced:
+    return tables.make_timedelta, (item.to_timedelta64(),)
+
+
+def _reduce_period(item: Any) -> Reduced:
+    return tables.make_period, (item.ordinal, item.freqstr)
+
+
+def _reduce_interval(item: Any) -> Reduced:
+    return tables.make_interval, (item.left, item.right, item.closed)
+
+
+def _portable_zone(zone: Any) -> Any:
+    """Return *zone* as a name or as a fixed offset from UTC."""
+    if type(zone) is timezone and zone != timezone.utc:
+        return zone
+    name = getattr(zone, "key", None) or getattr(zone, "zone", None)
+    if type(name) is str:
+        return name
+    offset = zone.utcoffset(None)
+    if offset is None:
+        raise Refusal(f"the time zone {zone!r:.60} has no name: use zoneinfo.ZoneInfo")
+    return timezone(offset) if offset != timedelta(0) else "UTC"
