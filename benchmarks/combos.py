@@ -30,7 +30,6 @@ from pathlib import Path
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.population import HostGroup, Population
-from pyboinc_simulator.world.clock import Alarm
 from pyboinc_simulator.world.host import Host
 from pyboinc_simulator.world.jobs import Task
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
@@ -87,7 +86,7 @@ CASES = {
 MEAN_SPEEDS = {"c'": 5.85}
 
 
-class Call(Alarm):
+class Call:
     """Something is done once."""
 
     def __init__(self, do: Callable[[], None]) -> None:
@@ -102,22 +101,6 @@ class Call(Alarm):
 class CombosHost(Host):
     """A host with the habits of ComBoS' client."""
 
-    __slots__ = (
-        "_arrives",
-        "_down_ends",
-        "_drawn",
-        "_fetch",
-        "_held",
-        "_main",
-        "_started",
-        "_stream",
-        "_suspended",
-        "_timer",
-        "_up_end",
-        "downs",
-        "ups",
-    )
-
     def ring(self, now: float) -> float:
         self._main, self._fetch = WAIT, SLEEP
         self._up_end: float | None = None
@@ -128,9 +111,11 @@ class CombosHost(Host):
         self._down_ends = 0.0
         self._timer = 0
         self._drawn = 0
-        self._stream = draws.stream(self._server.seed, self.number, draws.UP)
+        self._stream = draws.stream(self._server.seed, self._record.number, draws.UP)
         self.ups = self.downs = 0.0
-        first = draws.uniform(draws.stream(self._server.seed, self.number, draws.JOINING), 0)
+        first = draws.uniform(
+            draws.stream(self._server.seed, self._record.number, draws.JOINING), 0
+        )
         self._at(first * HOUR, self._step)
         self._look(self._now)
         return math.inf
@@ -140,7 +125,7 @@ class CombosHost(Host):
         return self._server.clock.now
 
     def _at(self, time: float, do: Callable[[], None]) -> None:
-        self._server.clock.set(Call(do), time)
+        self._server.clock.set_alarm(Call(do), time)
 
     def _draw(self, distribution: Distribution) -> float:
         hours = distribution.quantile(draws.uniform(self._stream, self._drawn))
@@ -203,7 +188,7 @@ class CombosHost(Host):
         assert task is not None
         self._arrives, self._started = None, task
         task.downloaded_at = now
-        task.finish_uptime = now + task.seconds
+        task.finish_uptime = now + task.cpu_seconds
         self._at(task.finish_uptime, lambda: self._end_task(task))
 
     def _end_task(self, task: Task) -> None:
@@ -241,8 +226,8 @@ class CombosHost(Host):
 
     def _say(self, task: Task) -> None:
         server = self._server
-        server.measures.messages += 1
-        server.take_report(self._record, task)
+        server.counters.requests += 1
+        server.accept_report(self._record, task)
         size = task.job.template.output_bytes
         arrives = self._now + MESSAGE + size / LINK
 
@@ -254,10 +239,13 @@ class CombosHost(Host):
 
     def _request(self) -> None:
         server = self._server
-        server.measures.messages += 1
+        server.counters.requests += 1
         (task,) = server.send_work(self._record, self._now, 1.0, 0.0, 1.0)
-        self.decide_end(task)
-        asks = server.schedule_reply(self._now, 0) + 2 * MESSAGE
+        self._next_reports = self._next_reports or self._report_sampler.next_block(
+            self._record.number
+        )
+        task.report = self._next_reports.pop()
+        asks = server.schedule_reply(self._now) + 2 * MESSAGE
         size = task.job.template.input_bytes
 
         def download() -> None:
@@ -303,18 +291,18 @@ def run(case: Case, seed: int, disk: float = DISK) -> tuple[World, dict[str, flo
     )
     never_run_out(world, template)
     world.run(DAY)
-    counts = world.measures
+    counts = world.counters
     received = counts.successes + counts.errors
     gflops = float(world.population.flops.sum()) / 1e9
     shares = [host.availability_drawn() for host in world.hosts if isinstance(host, CombosHost)]
     return world, {
-        "messages": counts.messages,
+        "messages": counts.requests,
         "sent": counts.sent,
         "sent for each GFLOPS": counts.sent / gflops,
-        "messages a result": counts.messages / counts.sent,
+        "messages a result": counts.requests / counts.sent,
         "success": counts.successes / received,
         "valid": counts.valid / received,
-        "GFLOPS a host": counts.flops_valid / DAY / case.hosts / 1e9,
+        "GFLOPS a host": counts.work_valid / DAY / case.hosts / 1e9,
         "availability": statistics.mean(shares),
         "busy": world.server.data_server.busy_share(DAY),
     }

@@ -71,7 +71,7 @@ def run_steady(hosts: int, hours: float) -> dict[str, float]:
     return {
         "rate": host_days / seconds,
         "bytes": kilobytes * 1024 / hosts,
-        "results": world.measures.sent / host_days,
+        "results": world.counters.sent / host_days,
     }
 
 

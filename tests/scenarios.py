@@ -2,7 +2,7 @@
 
 A scenario is made of one number: hosts, policies, limits, workunits, and who else decides how
 instances end.  ``python tests/scenarios.py NUMBER`` prints its trace, ``--digests`` the digests
-of all; those of the first engine are in data/simulator_traces.txt, and every later one is held
+of all; the recorded ones are in data/simulator_traces.txt, and the engine is held
 to them by ``test_sim_traces.py``.
 """
 
@@ -11,10 +11,9 @@ from __future__ import annotations
 import hashlib
 import random
 import sys
-from dataclasses import asdict, replace
+from dataclasses import astuple, replace
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
@@ -25,22 +24,27 @@ from pyboinc_simulator.volunteers.availability import (
     RandomUpTimes,
 )
 from pyboinc_simulator.volunteers.population import HostGroup, Population
-from pyboinc_simulator.world.jobs import NEVER_REPORTED, EndOnHost, Job
+from pyboinc_simulator.world.jobs import NEVER_REPORTED, Job, Task, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
-from pyboinc_simulator.world.state_table import DAEMONS, Event
+from pyboinc_simulator.world.state_table import Event
 from pyboinc_simulator.world.world import World
 
 from pyboinc.faults.distributions import constant, exponential, parse
-from pyboinc.project import Daemon
-
-if TYPE_CHECKING:
-    from pyboinc_simulator.world.jobs import HostRecord
+from pyboinc.project import Assimilation
 
 DIGESTS = Path(__file__).parent / "data" / "simulator_traces.txt"
 SCENARIOS = 80
 
 LEAN = {"buffer_min": 0.0, "daily_result_quota": 0, "jobs_at_a_time": 1}
 """The client that most comparisons are about: it asks for one job when it has none."""
+
+RECORDED_COUNTERS = """
+    messages sent successes errors no_replies aborted ignored valid invalid workunits done failed
+    wrong replicated flops_valid flops_done flops_errors flops_invalid flops_returned
+"""
+"""The names that the counters have in the recorded traces."""
+
+REPORTS = [event for event in Event if Event.RIGHT <= event <= Event.ABORTED]
 
 
 class Scenario:
@@ -52,8 +56,8 @@ class Scenario:
         rules = Policies().with_values(**self._policies())
         fates = self._fate if self.random.random() < 0.2 else None
         groups = [self._hosts() for _ in range(self.random.choice((1, 1, 1, 2)))]
-        self.world = World(Population(groups, number), rules, decide_end=fates)
-        self.world.server.on_event = self._sees
+        self.world = World(Population(groups, number), rules, choose_fate=fates)
+        self.world.server.on_task_event = self._trace_task_event
         self._fates = random.Random(f"fates {number}")
 
     def run(self) -> list[str]:
@@ -63,8 +67,9 @@ class Scenario:
         else:
             self._batch()
         world = self.world
+        counters = dict(zip(RECORDED_COUNTERS.split(), astuple(world.counters), strict=True))
         # The recorded traces end with two more fields, which nobody used.
-        self.trace.append(repr({**asdict(world.measures), "interval": 3600.0, "series": {}}))
+        self.trace.append(repr({**counters, "interval": 3600.0, "series": {}}))
         self.trace.append(
             f"{world.now.hex()} {world.server.data_server.busy_share(world.now).hex()}"
         )
@@ -73,6 +78,7 @@ class Scenario:
     def _endless(self) -> None:
         flops = self._flops()
         never_run_out(self.world, replace(self._template(), flops=flops))
+        self._trace_outcomes()
         for _ in range(3):
             self.world.run(self.world.now + self.random.uniform(0.02, 0.6) * DAY)
 
@@ -80,11 +86,16 @@ class Scenario:
         chance, world = self.random, self.world
         template, kinds = self._template(), chance.choice((1, 1, 2))
         templates = [template, *(self._template() for _ in range(kinds - 1))]
+        self._trace_outcomes()
         jobs = []
         for number in range(chance.randint(1, 80)):
             priority = chance.choice((0, 0, 0, 1))
             template = templates[number % kinds]
-            flops = self._flops() if number < kinds or chance.random() < 0.5 else jobs[-1].flops
+            flops = (
+                self._flops()
+                if number < kinds or chance.random() < 0.5
+                else jobs[-1].template.flops
+            )
             template = replace(template, flops=flops, priority=priority)
             jobs.append(world.create_job(number, template))
         for _ in range(200):
@@ -99,17 +110,32 @@ class Scenario:
             if chance.random() < 0.05:
                 world.reissue(outcomes[0].job)
 
-    def _sees(self, what: str, job: Job, instance: int | None, host: HostRecord | None) -> None:
-        number = None if host is None else host.number
-        self.trace.append(f"{self.world.now.hex()} {what} {job.sequence} {instance} {number}")
+    def _trace_task_event(self, event: int, task: Task) -> None:
+        what = "abort" if event == Event.UNNEEDED else Event(event).name.lower()
+        self._trace(f"{what} {task.job.sequence} {task.instance} {task.host.number}")
 
-    def _fate(self, job: Job, instance: int, host: HostRecord) -> EndOnHost:
+    def _trace_outcomes(self) -> None:
+        backend = self.world.server.backend
+        pass_on = backend.on_outcome
+
+        def trace(job: Job, outcome: Assimilation) -> None:
+            what = "failed" if outcome.instance is None else "done"
+            self._trace(f"{what} {job.sequence} None None")
+            if pass_on is not None:
+                pass_on(job, outcome)
+
+        backend.on_outcome = trace
+
+    def _trace(self, line: str) -> None:
+        self.trace.append(f"{self.world.now.hex()} {line}")
+
+    def _fate(self, task: Task) -> TaskFate:
         chance = self._fates.random()
-        ends = NEVER_REPORTED if chance < 0.05 else int(self._fates.choice(list(Event)[1:8]))
+        ends = NEVER_REPORTED if chance < 0.05 else int(self._fates.choice(REPORTS))
         if chance > 0.4:
             ends = int(Event.RIGHT)
-        hold = 1.5 * job.template.delay_bound if chance > 0.95 else 0.0
-        return EndOnHost(ends, job.flops / host.flops * chance, hold, 0.5 < chance < 0.55)
+        hold = 1.5 * task.job.template.delay_bound if chance > 0.95 else 0.0
+        return TaskFate(ends, task.cpu_seconds * chance, hold, 0.5 < chance < 0.55)
 
     # What it is made of.
 
@@ -195,18 +221,18 @@ class Scenario:
 def never_run_out(world: World, template: JobTemplate) -> None:
     """Keep workunits in stock, whose first instances are there when the server needs them."""
     server, numbers = world.server, count()
-    change = server.first_change(template)
+    change = server.states.creation(template)
     if change.new_state.daemons_due:
-        transitioner = DAEMONS.index(Daemon.TRANSITIONER)
-        change = change.new_state.after(Event.DAEMON_PASS, transitioner)
+        change = change.new_state.after(Event.TRANSITION)
+    deadlines = server.deadlines_for(template.delay_bound)
 
     def take_one() -> None:
-        job = Job(next(numbers), template, change.new_state)
-        world.measures.workunits += 1
+        job = Job(next(numbers), template, change.new_state, deadlines)
+        world.counters.jobs += 1
         server.feeder.add(job, change.new_instances)
 
-    server.on_outcome = None  # outcomes are only counted
-    server.feeder.make_workunit = take_one
+    server.backend.on_outcome = None  # outcomes are only counted
+    server.feeder.on_empty = take_one
 
 
 def digest(number: int) -> str:

@@ -7,13 +7,13 @@ from math import inf
 from random import Random
 
 import pytest
-from pyboinc_simulator.world.clock import Alarm, Clock
+from pyboinc_simulator.world.clock import Clock
 from simpy.events import Event
 
 pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
 
 
-class Bell(Alarm):
+class Bell:
     """Says when it rings."""
 
     def __init__(self, name: int, heard: Callable[[Bell], None]) -> None:
@@ -45,14 +45,13 @@ def story(seed: int) -> list[tuple[float, int]]:
     def heard(bell: Bell) -> None:
         rung.append((clock.now, bell.name))
         if len(rung) < 2000:
-            clock.set(bell, time())
+            clock.set_alarm(bell, time())
 
     for name in range(60):
-        clock.set(Bell(name, heard), time())
+        clock.set_alarm(Bell(name, heard), time())
     for until in (0.0, 7.5, 1000.0, 1000.0, 50_000.0):
         clock.run_until(until)
-        clock.advance_to(until)
-        clock.set(Bell(1000, lambda bell: rung.append((clock.now, bell.name))), until + 3.0)
+        clock.set_alarm(Bell(1000, lambda bell: rung.append((clock.now, bell.name))), until + 3.0)
     clock.run_until(inf)
     assert clock.is_idle
     return rung
@@ -68,7 +67,7 @@ def test_what_rings_at_the_same_time_rings_in_the_order_in_which_it_was_set() ->
     """The same seed gives the same run: no two events change places."""
     clock, rung = Clock(), list[int]()
     for name in range(50):
-        clock.set(Bell(name, lambda bell: rung.append(bell.name)), 7.0)
+        clock.set_alarm(Bell(name, lambda bell: rung.append(bell.name)), 7.0)
     clock.run_until(inf)
     assert rung == list(range(50))
 
@@ -87,10 +86,9 @@ def test_events_of_simpy_have_their_turn(rings: bool) -> None:
     environment.process(process())
     bells = (86_501.0, 86_501.5, 0.5, 1.0, 50.0, 1e9) if rings else ()
     for time in bells:
-        clock.set(Bell(0, lambda _: told.append((clock.now, "bell"))), time)
+        clock.set_alarm(Bell(0, lambda _: told.append((clock.now, "bell"))), time)
     for until in (0.7, 90_000.0, inf):
         clock.run_until(until)
-        clock.advance_to(until)
     events = [(time, time) for time in (1.0, 1.0, 101.0, 86_501.0)]
     # The bells were set before these events.
     assert told == sorted([*events, *((time, "bell") for time in bells)], key=_turn)
@@ -116,7 +114,7 @@ def test_an_exception_in_a_process_of_simpy_is_raised() -> None:
     assert handled == ["a mistake in the process"]
     environment.process(fails())
     with pytest.raises(ValueError, match="a mistake in the process"):
-        clock.run_until(10.0)
+        clock.run_until(20.0)
 
 
 def test_an_alarm_wakes_a_process_of_simpy() -> None:
@@ -131,7 +129,7 @@ def test_an_alarm_wakes_a_process_of_simpy() -> None:
         times.append(clock.environment.now)
 
     clock.environment.process(process())
-    clock.set(Bell(0, lambda _: rung.succeed()), 5.0)
+    clock.set_alarm(Bell(0, lambda _: rung.succeed()), 5.0)
     clock.run_until(inf)
     assert times == [5.0, 7.0]
 
@@ -143,9 +141,15 @@ def _turn(one: tuple[float, float | str]) -> tuple[float, bool]:
 def test_nothing_more_happens_than_was_asked_for() -> None:
     """Time stops as soon as there is enough, and goes on from there."""
     clock, rung = Clock(), list[int]()
+
+    def heard(bell: Bell) -> None:
+        rung.append(bell.name)
+        if bell.name == 0:
+            clock.stop()
+
     for name in range(50):
-        clock.set(Bell(name, lambda bell: rung.append(bell.name)), 0.1 * name)
-    clock.run_until(inf, rung)
+        clock.set_alarm(Bell(name, heard), 0.1 * name)
+    clock.run_until(inf)
     assert (rung, clock.now) == ([0], 0.0)
     clock.run_until(1.0)
     assert (rung, clock.is_idle) == (list(range(11)), False)

@@ -9,15 +9,17 @@ from __future__ import annotations
 import itertools
 import math
 import statistics
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.availability import AlwaysUp, AvailabilityModel, RandomUpTimes
 from pyboinc_simulator.volunteers.population import HostGroup, Population
-from pyboinc_simulator.world import trust
+from pyboinc_simulator.world.host_record import MIN_CONSECUTIVE_VALID, HostRecord
 from pyboinc_simulator.world.network import DataServer
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
+from pyboinc_simulator.world.state_table import Event
 from pyboinc_simulator.world.world import World
 from scenarios import never_run_out
 
@@ -74,8 +76,8 @@ def test_throughput_without_errors_is_the_sum_of_speeds(seed: int) -> None:
     never_run_out(simulated, JobTemplate(flops=1e12))
     simulated.run(8000.0)
     expected = sum(3 * gflops * 8000.0 / 1000.0 for gflops in (0.5, 1.0, 2.0, 4.0, 8.0))
-    assert simulated.measures.successes == expected
-    assert simulated.measures.valid == simulated.measures.done == expected
+    assert simulated.counters.successes == expected
+    assert simulated.counters.valid == simulated.counters.jobs_done == expected
 
 
 @pytest.mark.parametrize(
@@ -94,12 +96,12 @@ def test_results_for_a_workunit(seed: int, quorum: int, errors: float, wrong: fl
     )
     for number in range(jobs):
         simulated.create_job(number, template)
-    while simulated.measures.done < jobs:
+    while simulated.counters.jobs_done < jobs:
         assert simulated.run_until_outcome()
-    mean = simulated.measures.sent / jobs
+    mean = simulated.counters.sent / jobs
     spread = math.sqrt(quorum * bad) / (1 - bad) / math.sqrt(jobs)
     assert mean == pytest.approx(quorum / (1 - bad), abs=4 * spread)
-    assert simulated.measures.wrong == 0
+    assert simulated.counters.jobs_wrong == 0
 
 
 def test_workunits_that_run_out_of_results(seed: int) -> None:
@@ -119,7 +121,7 @@ def test_workunits_that_run_out_of_results(seed: int) -> None:
     while len(outcomes) < jobs:
         outcomes += simulated.run_until_outcome()
     expected = errors**most + most * errors ** (most - 1) * (1 - errors)
-    share = simulated.measures.failed / jobs
+    share = simulated.counters.jobs_failed / jobs
     assert share == pytest.approx(expected, abs=4 * math.sqrt(expected * (1 - expected) / jobs))
     masks = {int(one.job.state.workunit.error_mask) for one in outcomes}
     assert masks == {0, 8}  # too many total results
@@ -132,8 +134,8 @@ def test_turnaround_on_computers_that_are_off_at_times(seed: int) -> None:
         seed, hosts(number, availability=RandomUpTimes(exponential(on), parse("uniform:0.5,3.5")))
     )
     times: list[float] = []
-    simulated.server.on_event = lambda what, *_: (
-        times.append(simulated.now) if what == "right" else None
+    simulated.server.on_task_event = lambda event, _: (
+        times.append(simulated.now) if event == Event.RIGHT else None
     )
     template = JobTemplate(flops=task * 3600e9, delay_bound=1000 * DAY)
     for job in range(number):
@@ -153,7 +155,7 @@ def test_requests_wait_for_a_busy_scheduler(seed: int) -> None:
     stream, now, waits = draws.stream(seed, 0, 99), 0.0, []
     for n in range(number):
         now += -math.log(1 - draws.uniform(stream, n)) * service / busy
-        waits.append(simulated.server.schedule_reply(now, 0) - now - service)
+        waits.append(simulated.server.schedule_reply(now) - now - service)
     mean = busy * service / (2 * (1 - busy))
     batches = [statistics.mean(waits[i : i + 2000]) for i in range(0, number, 2000)]
     spread = statistics.stdev(batches) / math.sqrt(len(batches))
@@ -211,8 +213,31 @@ def test_deadlines_that_are_missed(seed: int) -> None:
     simulated.run(bound * 3600 + 60)
     expected = math.exp(-(bound - 6) / off)
     spread = math.sqrt(expected * (1 - expected) / number)
-    missed = simulated.measures.no_replies / number
+    missed = simulated.counters.missed_deadlines / number
     assert missed == pytest.approx(expected, abs=4 * spread)
+
+
+@pytest.mark.parametrize("interval", [0.0, 5.0])
+def test_a_late_result_rescues_a_failed_job(seed: int, interval: float) -> None:
+    """The owner gets the second outcome too, also if no other instance is outstanding."""
+    intervals = dict.fromkeys(AT_ONCE, interval)
+    simulated = world(seed, hosts(1), **intervals)
+    template = JobTemplate(
+        flops=1e12, delay_bound=500, max_error_results=1, max_total_results=1, max_success_results=1
+    )
+    simulated.create_job(0, template)
+    outcomes = simulated.run_until_outcome() + simulated.run_until_outcome()
+    assert [outcome.instance for outcome in outcomes] == [None, 0]
+
+
+def test_an_outcome_waits_for_three_daemons(seed: int) -> None:
+    """Transitioner at 1005 s, validator at 1006.25 s, assimilator at 1007.5 s, merged or not."""
+    for deleter_interval in (5.0, 6.0):  # passes are merged only if all intervals are equal
+        policies = Policies(deleter_interval=deleter_interval, report_delay=0.0)
+        simulated = World(Population([hosts(1, joining_days=constant(1.0))], seed), policies)
+        simulated.create_job(0, JobTemplate(flops=1001e9))
+        (outcome,) = simulated.run_until_outcome()
+        assert (outcome.time - DAY, simulated.counters.valid) == (1007.5, 1)
 
 
 def test_how_often_a_trusted_host_is_checked(seed: int) -> None:
@@ -226,7 +251,7 @@ def test_how_often_a_trusted_host_is_checked(seed: int) -> None:
     # s + (1 - s) p(c), where p(c) is 1 below ten and then 1 / c, and s / (1 - s) is the mean of p.
     chance, expected = {0: 1.0}, 0.0
     for _ in range(jobs):
-        checked = {c: 1.0 if c < trust.MIN_CONSECUTIVE_VALID else 1.0 / c for c in chance}
+        checked = {c: 1.0 if c < MIN_CONSECUTIVE_VALID else 1.0 / c for c in chance}
         mean = sum(p * checked[c] for c, p in chance.items())
         seconds = mean / (1 + mean)
         expected += seconds
@@ -236,7 +261,7 @@ def test_how_often_a_trusted_host_is_checked(seed: int) -> None:
             after[c + 1] = after.get(c + 1, 0.0) + p * learns
             after[c] = after.get(c, 0.0) + p * (1 - learns)
         chance = after
-    assert simulated.measures.replicated / 60 == pytest.approx(expected, rel=0.05)
+    assert simulated.counters.jobs_replicated / 60 == pytest.approx(expected, rel=0.05)
 
 
 # ---------------------------------------------------------------- rules of single numbers
@@ -244,34 +269,37 @@ def test_how_often_a_trusted_host_is_checked(seed: int) -> None:
 
 def test_a_quota_goes_as_on_a_server() -> None:
     """D7: 500, error, error, success: 499, 498, 500; valid results may lift it above."""
-    quota, seen = 500, []
-    for what in "EES":
-        quota = (
-            trust.quota_after_error(quota) if what == "E" else trust.quota_after_success(quota, 500)
-        )
-        seen.append(quota)
-    assert seen == [499, 498, 500]
-    assert [
-        trust.quota_after_error(1),
-        trust.quota_after_success(1, 500),
-        trust.quota_after_success(300, 500),
-    ] == [
-        1,
-        2,
-        500,
-    ]
-    assert trust.quota_after_valid(500) == 501
-    assert trust.quota_after_invalid(501, 500) == 500
-    assert trust.quota_after_invalid(500, 500) == 500
+
+    def quotas(quota: int, story: str) -> list[int]:
+        host = HostRecord(0, 1e9, 1, 1, quota)
+        steps: dict[str, Callable[[], None]] = {
+            "error": host.record_error,
+            "success": lambda: host.record_success(500),
+            "valid": lambda: host.record_valid(earns_trust=True),
+            "invalid": lambda: host.record_invalid(500),
+        }
+        seen = []
+        for step in story.split():
+            steps[step]()
+            seen.append(host.quota)
+        return seen
+
+    assert quotas(500, "error error success") == [499, 498, 500]
+    assert quotas(1, "error success") == [1, 2]
+    assert quotas(300, "success valid invalid invalid") == [500, 501, 500, 500]
 
 
 def test_who_is_trusted() -> None:
     """D7: from ten valid results in a row on, but for one job in as many as these."""
-    assert not trust.is_trusted(9, 0.999)
-    assert trust.is_trusted(10, 0.11)
-    assert not trust.is_trusted(10, 0.1)
-    assert not trust.is_trusted(20, 0.05)
-    assert trust.is_trusted(20, 0.051)
+
+    def is_trusted(consecutive_valid: int, draw: float) -> bool:
+        return HostRecord(0, 1e9, 1, 1, 1, consecutive_valid).is_trusted(draw)
+
+    assert not is_trusted(9, 0.999)
+    assert is_trusted(10, 0.11)
+    assert not is_trusted(10, 0.1)
+    assert not is_trusted(20, 0.05)
+    assert is_trusted(20, 0.051)
 
 
 def test_a_client_without_work_waits_longer_each_time(seed: int) -> None:
@@ -302,7 +330,7 @@ def test_a_server_dispatches_as_many_as_it_can(seed: int, servers: int, daily: f
     simulated = world(seed, crowd, dispatch_cost=DAY / 8.8e6, servers=servers, jobs_at_a_time=1)
     never_run_out(simulated, JobTemplate(flops=1e9))
     simulated.run(20.0)
-    before = simulated.measures.successes
+    before = simulated.counters.successes
     simulated.run(60.0)
-    rate = (simulated.measures.successes - before) / 40.0 * DAY
+    rate = (simulated.counters.successes - before) / 40.0 * DAY
     assert rate == pytest.approx(daily, rel=0.02)

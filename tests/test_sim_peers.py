@@ -53,7 +53,7 @@ def test_a_day_of_hosts_with_small_files() -> None:
     assert found["success"] == pytest.approx(0.95, abs=0.005)
     assert found["availability"] == pytest.approx(combos.AVAILABILITY, rel=0.06)
     assert 0.9025 * 0.96 < found["valid"] < 0.9025
-    assert isinstance(world, World) and world.measures.wrong == 0
+    assert isinstance(world, World) and world.counters.jobs_wrong == 0
 
 
 def test_a_saturated_data_server() -> None:

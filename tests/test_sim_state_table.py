@@ -6,6 +6,7 @@ import random
 from dataclasses import replace
 
 import pytest
+from pyboinc_simulator.world.policies import JobTemplate, Policies
 from pyboinc_simulator.world.state_table import (
     DAEMONS,
     RIGHT_OUTPUT,
@@ -38,14 +39,18 @@ from pyboinc.project import (
 
 pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
 
-LIMITS = {
-    "min_quorum": 2,
-    "target_nresults": 3,
-    "max_error_results": 3,
-    "max_total_results": 8,
-    "max_success_results": 6,
-    "delay_bound": 1000.0,
-}
+TEMPLATE = JobTemplate(
+    min_quorum=2,
+    target_nresults=3,
+    max_error_results=3,
+    max_total_results=8,
+    max_success_results=6,
+    delay_bound=1000.0,
+)
+SEPARATE_PASSES = Policies(deleter_interval=6.0)
+INSTANT_DAEMONS = Policies(
+    transitioner_interval=0, validator_interval=0, assimilator_interval=0, deleter_interval=0
+)
 
 
 class ByTheRules:
@@ -53,14 +58,14 @@ class ByTheRules:
 
     def __init__(self) -> None:
         self.now = 5.0
-        self.workunit = create_workunit(7, "seven", self.now, **LIMITS)  # type: ignore[arg-type] # each is of its type
+        self.workunit = create_workunit(7, "seven", self.now, **TEMPLATE.workunit_columns())
         self.results: Results = ()
 
     def do(self, event: Event, number: int) -> None:
         """Let the event happen, an instant after what was before."""
         self.now += 0.01
-        if event == Event.DAEMON_PASS:
-            self._pass(DAEMONS[number])
+        if event < len(DAEMONS):
+            self._pass(DAEMONS[event])
         elif event == Event.SEND:
             host = f"host-{number}"
             self.workunit, self.results = send(self.workunit, self.results, number, host, self.now)
@@ -133,7 +138,7 @@ def hurry(rules: ByTheRules) -> None:
 def possible(workunit: Workunit, results: Results, now: float) -> list[tuple[Event, int]]:
     """The events that can happen to these rows, each with its number."""
     events = [
-        (Event.DAEMON_PASS, number)
+        (Event(number), 0)
         for number, daemon in enumerate(DAEMONS)
         if has_work(daemon, workunit, results, now)
     ]
@@ -161,10 +166,10 @@ def is_silent(row: Result) -> bool:
 def test_the_table_says_what_the_rules_say(seed: int) -> None:
     """Fidelity: after any row of events the table is where the rules are."""
     draw = random.Random(seed)
-    table = StateTable()
+    table = StateTable(SEPARATE_PASSES)
     for _ in range(75):
         rules = ByTheRules()
-        state = table.first_change(rules.workunit).new_state
+        state = table.creation(TEMPLATE).new_state
         for _ in range(60):
             events = possible(rules.workunit, rules.results, rules.now)
             if not events:
@@ -174,7 +179,7 @@ def test_the_table_says_what_the_rules_say(seed: int) -> None:
             hurry(rules)
             state = state.after(event, number).new_state
             # A daemon's queue may hold a workunit twice, which is harmless only because of this:
-            assert event != Event.DAEMON_PASS or number not in state.daemons_due
+            assert event not in state.daemons_due
             here = without_times(state.workunit, state.results, 0.0)
             assert here == without_times(rules.workunit, rules.results, rules.now)
             work = [has_work(one, rules.workunit, rules.results, rules.now) for one in DAEMONS]
@@ -184,10 +189,10 @@ def test_the_table_says_what_the_rules_say(seed: int) -> None:
 def test_without_intervals_nobody_waits_for_a_daemon(seed: int) -> None:
     """With instant daemons a change ends where settle() ends."""
     draw = random.Random(seed)
-    table = StateTable(instant_daemons=True)
+    table = StateTable(INSTANT_DAEMONS)
     for _ in range(50):
         rules = ByTheRules()
-        change = table.first_change(rules.workunit)
+        change = table.creation(TEMPLATE)
         rules.workunit, rules.results, _ = settle(
             rules.workunit, rules.results, rules.now, valid=usable
         )
@@ -211,10 +216,8 @@ def test_without_intervals_nobody_waits_for_a_daemon(seed: int) -> None:
 @pytest.mark.parametrize("quorum", [1, 2, 3])
 def test_a_change_tells_what_it_brings(quorum: int) -> None:
     """New instances, verdicts and the outcome stand in the change that brings them."""
-    table = StateTable(instant_daemons=True)
-    first = table.first_change(
-        create_workunit(1, "", 0.0, min_quorum=quorum, target_nresults=quorum, max_total_results=9)
-    )
+    table = StateTable(INSTANT_DAEMONS)
+    first = table.creation(JobTemplate(min_quorum=quorum))
     assert first.new_instances == tuple(range(quorum))
     state = first.new_state
     for instance in range(quorum):
@@ -231,8 +234,8 @@ def test_a_change_tells_what_it_brings(quorum: int) -> None:
 
 def test_the_rules_are_asked_once() -> None:
     """The same event in the same state is the very same change."""
-    table = StateTable()
-    state = table.first_change(create_workunit(1, "", 0.0)).new_state
-    assert state.after(Event.DAEMON_PASS, 0) is state.after(Event.DAEMON_PASS, 0)
-    other = table.first_change(create_workunit(2, "other", 9.0, batch=4, priority=3))
+    table = StateTable(SEPARATE_PASSES)
+    state = table.creation(JobTemplate()).new_state
+    assert state.after(Event.TRANSITION) is state.after(Event.TRANSITION)
+    other = table.creation(JobTemplate(flops=1.0, priority=3))
     assert other.new_state is state

@@ -1,7 +1,6 @@
 """Whatever makes the simulator quicker changes nothing of what happens in it.
 
-The traces of random small scenarios were recorded by the first engine, which went the general way
-for each result.
+The digests of the traces of random small scenarios are recorded in data/simulator_traces.txt.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ AT_A_TIME = 16
 
 
 @pytest.mark.parametrize("first", range(0, scenarios.SCENARIOS, AT_A_TIME))
-def test_all_happens_as_in_the_first_engine(first: int) -> None:
+def test_all_happens_as_recorded(first: int) -> None:
     """DESIGN 3.6: the same seed gives the same trace to the byte, also after the engine changed."""
     numbers = range(first, first + AT_A_TIME)
     assert list(map(scenarios.digest, numbers)) == scenarios.recorded()[first : first + AT_A_TIME]

@@ -23,7 +23,7 @@ from pyboinc.project import NEVER, Outcome, Result
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
 from pyboinc_simulator.campaign.slaves import DistinctJob, SlaveExit, Slaves
-from pyboinc_simulator.world.jobs import NEVER_REPORTED, EndOnHost, Job
+from pyboinc_simulator.world.jobs import NEVER_REPORTED, Job, TaskFate
 from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event
 
 SUSPENDED_SECONDS = 4 * 3600.0
@@ -167,7 +167,7 @@ class InstanceEnds:
 
     def end_on_host(
         self, job: ProgramJob, instance: int, end: InstanceEnd, seconds: float
-    ) -> EndOnHost:
+    ) -> TaskFate:
         """Translate *end* into the host's behaviour, given a fault-free run time of *seconds*."""
         min_report_delay = (
             LATE_DELAY_BOUNDS * job.limits.delay_bound if FaultKind.LATE in end.faults else 0.0
@@ -177,7 +177,7 @@ class InstanceEnds:
             seconds *= 1.0 + share_done  # this share of the work was lost, and is done again
         if FaultKind.SUSPEND in end.faults:
             seconds += SUSPENDED_SECONDS
-        return EndOnHost(end.event, seconds, min_report_delay, FaultKind.DUPLICATE in end.faults)
+        return TaskFate(end.event, seconds, min_report_delay, FaultKind.DUPLICATE in end.faults)
 
     def _run_slave(
         self, job: ProgramJob, instance: int, distinct_job: DistinctJob, end: InstanceEnd

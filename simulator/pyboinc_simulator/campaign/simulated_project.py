@@ -37,10 +37,10 @@ from pyboinc_simulator.campaign.instance_ends import InstanceEnds, ProgramJob, S
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.volunteers.population import Population
-from pyboinc_simulator.world.jobs import EndOnHost, HostRecord, Job, JobOutcome
+from pyboinc_simulator.world.jobs import Task, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate
-from pyboinc_simulator.world.state_table import RIGHT_OUTPUT
-from pyboinc_simulator.world.world import World
+from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event
+from pyboinc_simulator.world.world import JobOutcome, World
 
 MAX_PAUSE_SECONDS = 3600.0
 """The longest delay before the master notices an outcome."""
@@ -93,8 +93,8 @@ class Project:
         self._classes: UserClasses | None = None
         self._newer_archives: dict[str, str] = {}  # the replacement for each old code archive
         hosts = Population(volunteers.groups, faults.seed)
-        self.world = World(hosts, volunteers.policies, decide_end=self._decide_end)
-        self.world.server.on_event = self._record_report
+        self.world = World(hosts, volunteers.policies, choose_fate=self._choose_fate)
+        self.world.server.on_task_event = self._record_report
         self._handlers: dict[str, Callable[..., Any]] = {
             "directory": self._set_directory,
             "batch": self._open_batch,
@@ -230,9 +230,10 @@ class Project:
 
     # Instances and outcomes.
 
-    def _decide_end(self, workunit: Job, instance: int, record: HostRecord) -> EndOnHost:
+    def _choose_fate(self, task: Task) -> TaskFate:
         """Decide how an instance will end, at the moment it is sent to a host."""
-        job, host = self.jobs[workunit.sequence], f"host-{record.number + 1}"
+        job, instance = self.jobs[task.job.sequence], task.instance
+        host = f"host-{task.host.number + 1}"
         if instance >= job.limits.quorum:
             self._tallies[job.batch].retries += 1
         end = self._instance_ends.draw(job, instance)
@@ -241,15 +242,13 @@ class Project:
         if end.exit_status:
             words.append(f"exit status {end.exit_status}")
         self.add_to_trace(" ".join(words))
-        return self._instance_ends.end_on_host(job, instance, end, workunit.flops / record.flops)
+        return self._instance_ends.end_on_host(job, instance, end, task.cpu_seconds)
 
-    def _record_report(
-        self, event: str, workunit: Job, instance: int | None, _: HostRecord | None
-    ) -> None:
+    def _record_report(self, event: int, task: Task) -> None:
         """Record when an instance is reported; an outage of the server may follow."""
-        if instance is None or event in ("send", "expire"):
+        if event in (Event.SEND, Event.EXPIRE):
             return
-        sent = self.jobs[workunit.sequence].sent_instances[instance]
+        sent = self.jobs[task.job.sequence].sent_instances[task.instance]
         sent.reported_at = min(sent.reported_at, self.world.now)  # its report may come twice
         self._reports += 1
         if self._faults.strikes(FaultKind.SERVER_OUTAGE, "report", self._reports):

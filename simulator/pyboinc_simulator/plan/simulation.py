@@ -23,12 +23,13 @@ from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.volunteers.availability import DAY, HOUR
 from pyboinc_simulator.volunteers.population import GIGA
 from pyboinc_simulator.world.clock import gc_paused
+from pyboinc_simulator.world.state_table import SEND, Event
 from pyboinc_simulator.world.world import World
 
 if TYPE_CHECKING:
     from pyboinc.project import Assimilation
     from pyboinc_simulator.volunteers.population import Population
-    from pyboinc_simulator.world.jobs import HostRecord, Job
+    from pyboinc_simulator.world.jobs import Job, Task
 
 MAX_SAMPLES = 400
 """The most job-count samples per run.  Beyond this, every other sample is dropped."""
@@ -60,162 +61,163 @@ def simulate(
 ) -> Run:
     """Simulate *plan*.  With *record_hosts*, also record the activity of a sample of hosts."""
     with gc_paused():
-        return _Simulation(plan, seed, record_hosts).run(on_progress)
+        simulation = _Simulation(plan, seed, record_hosts)
+        simulation.run(on_progress)
+        return simulation.result()
 
 
 class _Simulation:
     """A run in progress."""
 
     def __init__(self, plan: Plan, seed: int, record_hosts: bool) -> None:
-        self.plan, self.seed = plan, seed
-        self.population = plan.draw_population(seed)
-        self.world = World(self.population, plan.all_policies())
-        self.has_begun = bytearray(plan.jobs)  # for each job: 1 if an instance was sent, else 0
-        self.jobs_begun = 0
-        self.host_recorder = _HostRecorder(self.population, self.world) if record_hosts else None
-        self.world.server.on_event = self._record_event
-        self.world.server.on_outcome = self._record_outcome
-        self.finished: dict[int, float] = {}  # each job's first finish time, in time order
-        self.failed: set[int] = set()
-        self.samples: list[JobCounts] = []
+        population = plan.draw_population(seed)
+        self._plan = plan
+        self._world = World(population, plan.all_policies(), on_outcome=self._record_outcome)
+        self._world.server.on_task_event = self._record_task_event
+        self._timeline = _Timeline(population) if record_hosts else None
+        self._has_begun = bytearray(plan.jobs)  # for each job: 1 if an instance was sent, else 0
+        self._jobs_begun = 0
+        self._finish_times: dict[int, float] = {}  # of each job's first outcome, in time order
+        self._failed: set[int] = set()
+        self._samples: list[JobCounts] = []
         template = plan.template
-        for number in range(plan.jobs):
-            self.world.create_job(number, template)
+        for sequence in range(plan.jobs):
+            self._world.create_job(sequence, template)
 
-    def _record_event(
-        self, event: str, job: Job, instance: int | None, host: HostRecord | None
-    ) -> None:
-        if event == "send" and not self.has_begun[job.sequence]:
-            self.has_begun[job.sequence] = 1
-            self.jobs_begun += 1
-        if self.host_recorder is not None and host is not None:
-            self.host_recorder.record(event, job, instance, host)
+    @property
+    def _is_finished(self) -> bool:
+        return len(self._finish_times) == self._plan.jobs
 
-    def run(self, on_progress: Callable[[Progress], object]) -> Run:
-        world, plan = self.world, self.plan
-        time_limit, sampling_interval = plan.days * DAY, HOUR / 4
-        next_progress = 0.0
-        self._sample()
-        while len(self.finished) < plan.jobs and world.now < time_limit and not world.clock.is_idle:
+    def run(self, on_progress: Callable[[Progress], object]) -> None:
+        """Advance until all jobs are finished, the time is up or nothing more can happen."""
+        world, time_limit = self._world, self._plan.days * DAY
+        sampling_interval, next_progress = HOUR / 4, 0.0
+        self._take_sample()
+        while not self._is_finished and world.now < time_limit and not world.clock.is_idle:
             world.run(min(world.now + sampling_interval, time_limit))
-            self._sample()
-            if len(self.samples) > MAX_SAMPLES:
-                del self.samples[1::2]
+            self._take_sample()
+            if len(self._samples) > MAX_SAMPLES:
+                del self._samples[1::2]
                 sampling_interval *= 2
             if time.monotonic() >= next_progress:
-                share = max(len(self.finished) / plan.jobs, world.now / time_limit)
+                share = max(len(self._finish_times) / self._plan.jobs, world.now / time_limit)
                 on_progress(Progress(share, world.clock.event_count, world.now))
                 next_progress = time.monotonic() + PROGRESS_SECONDS
         on_progress(Progress(1.0, world.clock.event_count, world.now))
-        end = min(world.now, time_limit)
-        if len(self.finished) == plan.jobs:
-            end = max(self.finished.values())
-        recorder = self.host_recorder
-        return Run(
-            seed=self.seed,
-            hosts=self.population.size,
-            figures=self._figures(end),
-            waste=self._waste(),
-            samples=tuple(self.samples),
-            events=self.world.clock.event_count,
-            host_activities=recorder.activities_until(end) if recorder else {},
-        )
+
+    def _record_task_event(self, event: int, task: Task) -> None:
+        if event == SEND and not self._has_begun[task.job.sequence]:
+            self._has_begun[task.job.sequence] = 1
+            self._jobs_begun += 1
+        if self._timeline is not None:
+            self._timeline.record(event, task, self._world.now)
 
     def _record_outcome(self, job: Job, assimilation: Assimilation) -> None:
-        self.finished.setdefault(job.sequence, self.world.now)
-        if assimilation.instance is None:
-            self.failed.add(job.sequence)
+        self._finish_times.setdefault(job.sequence, self._world.now)
+        if assimilation.instance is None:  # no instance was accepted
+            self._failed.add(job.sequence)
         else:
-            self.failed.discard(job.sequence)  # a late result has replaced the failure
+            self._failed.discard(job.sequence)  # a late result has replaced the failure
 
-    def _sample(self) -> None:
-        done, failed = self.world.measures.done, len(self.failed)
-        running = max(self.jobs_begun - done - failed, 0)
-        waiting = self.plan.jobs - self.jobs_begun
-        self.samples.append(JobCounts(self.world.now, waiting, running, done, failed))
+    def _take_sample(self) -> None:
+        done, failed = self._world.counters.jobs_done, len(self._failed)
+        running = max(self._jobs_begun - done - failed, 0)
+        waiting = self._plan.jobs - self._jobs_begun
+        self._samples.append(JobCounts(self._world.now, waiting, running, done, failed))
+
+    def result(self) -> Run:
+        world = self._world
+        end = max(self._finish_times.values()) if self._is_finished else world.now
+        return Run(
+            seed=world.population.seed,
+            hosts=world.population.size,
+            figures=self._figures(end),
+            waste=self._waste(),
+            samples=tuple(self._samples),
+            events=world.clock.event_count,
+            host_activities=self._timeline.activities_until(end) if self._timeline else {},
+        )
 
     def _figures(self, end: float) -> dict[str, float]:
-        measures, jobs = self.world.measures, self.plan.jobs
-        # Rates are divided by these times, so an instant run counts as one second.
-        now = max(self.world.now, 1.0)
-        days = (end or 1.0) / DAY
-        days_to_finish = tail_days = math.inf
-        if len(self.finished) == jobs:
-            days_to_finish = end / DAY
-            finish_times = list(self.finished.values())
-            tail_start = finish_times[math.ceil(0.9 * jobs) - 1]
+        """Return the metrics of a batch that ended at *end*."""
+        counters, jobs, done = self._world.counters, self._plan.jobs, self._world.counters.jobs_done
+        # Work stops at *end*, but hosts go on contacting the server until the last sample.  An
+        # instant run counts as one second, because rates are divided by these times.
+        days, simulated_seconds = (end or 1.0) / DAY, max(self._world.now, 1.0)
+        tail_days = math.inf
+        if self._is_finished:
+            tail_start = list(self._finish_times.values())[math.ceil(0.9 * jobs) - 1]
             tail_days = (end - tail_start) / DAY
         return {
-            "days": days_to_finish,
+            "days": end / DAY if self._is_finished else math.inf,
             "tail_days": tail_days,
-            "jobs_per_day": measures.done / days,
-            "done": measures.done,
-            "wrong": measures.wrong,
-            "failed": len(self.failed),
-            "unfinished": jobs - len(self.finished),
-            "results": measures.sent,
-            "results_per_job": measures.sent / measures.done if measures.done else math.inf,
-            "missed": measures.no_replies,
+            "jobs_per_day": done / days,
+            "done": done,
+            "wrong": counters.jobs_wrong,
+            "failed": len(self._failed),
+            "unfinished": jobs - len(self._finish_times),
+            "results": counters.sent,
+            "results_per_job": counters.sent / done if done else math.inf,
+            "missed": counters.missed_deadlines,
             "wasted": math.fsum(self._waste().values()),
-            "messages_per_day": measures.messages / (now / DAY),
-            "results_per_day": measures.sent / days,
-            "server_load": measures.sent / days / SERVER_JOBS_PER_DAY,
-            "data_load": self.world.server.data_server.busy_share(now),
+            "messages_per_day": counters.requests / (simulated_seconds / DAY),
+            "results_per_day": counters.sent / days,
+            "server_load": counters.sent / days / SERVER_JOBS_PER_DAY,
+            "data_load": self._world.server.data_server.busy_share(simulated_seconds),
         }
 
     def _waste(self) -> dict[str, float]:
-        """The share of all computing that was wasted, by cause."""
-        measures = self.world.measures
-        reported = measures.successes + measures.errors + measures.aborted + measures.ignored
-        unreported_flops = max(measures.sent - reported, 0) * self.plan.template.flops
-        waste = {**measures.waste, "not returned": unreported_flops}
-        total = math.fsum(waste.values()) + measures.flops_done
-        return {cause: flops / total if total else 0.0 for cause, flops in waste.items()}
+        """Return the share of all computing that was wasted, by cause."""
+        counters = self._world.counters
+        reported = counters.successes + counters.errors + counters.aborted + counters.ignored
+        unreported_work = max(counters.sent - reported, 0) * self._plan.template.flops
+        waste = {**counters.waste, "not returned": unreported_work}
+        total = math.fsum(waste.values()) + counters.work_done
+        return {cause: work / total if total else 0.0 for cause, work in waste.items()}
 
 
-_END_LABELS = {
-    "wrong": "wrong",
-    "error": "error",
-    "expire": "deadline missed",
-    "abort": "aborted",
+_END_LABELS: dict[int, str] = {
+    Event.RIGHT: "success",
+    Event.WRONG: "wrong",
+    Event.ERROR: "error",
+    Event.EXPIRE: "deadline missed",
+    Event.UNNEEDED: "aborted",
 }
-"""The label for each server event that ends a job instance.  Other events mean success."""
+"""The label for each event that can end a task in a planned batch."""
 
 
-class _HostRecorder:
-    """Records the activity of a sample of hosts for the report's timeline."""
+class _Timeline:
+    """Records the activity of a sample of hosts for the report."""
 
-    def __init__(self, population: Population, world: World) -> None:
-        self.population, self.world = population, world
+    def __init__(self, population: Population) -> None:
         step = max(population.size // MAX_RECORDED_HOSTS, 1)
         sampled_hosts = range(0, population.size, step)[:MAX_RECORDED_HOSTS]
-        self.instances: dict[int, list[HostActivity]] = {host: [] for host in sampled_hosts}
-        self.sent_at: dict[tuple[int, int], float] = {}  # by job and instance number
+        self._population = population
+        self._tasks_of_host: dict[int, list[HostActivity]] = {host: [] for host in sampled_hosts}
+        self._sent_at: dict[Task, float] = {}
 
-    def record(self, event: str, job: Job, instance: int | None, host: HostRecord) -> None:
-        activities = self.instances.get(host.number)
-        if activities is None or instance is None:
-            return
-        now, key = self.world.now, (job.sequence, instance)
-        if event == "send":
-            self.sent_at[key] = now
-        elif key in self.sent_at:
-            end = _END_LABELS.get(event, "success")
-            description = f"job_{job.sequence}, instance {instance}: {end}"
-            activities.append(HostActivity(self.sent_at.pop(key), now, end, description))
+    def record(self, event: int, task: Task, now: float) -> None:
+        if event == SEND:
+            if task.host.number in self._tasks_of_host:
+                self._sent_at[task] = now
+        elif task in self._sent_at:
+            label = _END_LABELS[event]
+            description = f"job_{task.job.sequence}, instance {task.instance}: {label}"
+            activity = HostActivity(self._sent_at.pop(task), now, label, description)
+            self._tasks_of_host[task.host.number].append(activity)
 
     def activities_until(self, end: float) -> dict[int, list[HostActivity]]:
-        """Return each host's uptime periods up to *end*, followed by its job instances."""
+        """Return each host's up-times until *end*, followed by its tasks."""
         return {
-            host: [*self._times_on(host, end), *activities]
-            for host, activities in self.instances.items()
+            host: [*self._up_periods(host, end), *tasks]
+            for host, tasks in self._tasks_of_host.items()
         }
 
-    def _times_on(self, host: int, end: float) -> Iterator[HostActivity]:
+    def _up_periods(self, host: int, end: float) -> Iterator[HostActivity]:
         """Yield the periods up to *end* in which the host was on."""
         # Use a fresh Availability, because the simulated host's own can't go back in time.
-        availability = self.population.availability(host)
-        description = f"on ({self.population.flops[host] / GIGA:.3g} GFLOPS a core)"
+        availability = self._population.availability(host)
+        description = f"on ({self._population.flops[host] / GIGA:.3g} GFLOPS a core)"
         start = availability.next_up_time()
         for _ in range(_MAX_UP_PERIODS):
             if start >= end:

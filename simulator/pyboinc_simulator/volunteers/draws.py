@@ -27,8 +27,8 @@ _SECOND_FACTOR: Final = 0x94D049BB133111EB
 _UNIT_SCALE: Final = 2.0**-53
 
 # The purposes of draws.  Never renumber them: existing seeds would give different results.
-SPEED, CORES, UP, DOWN, LIFETIME, JOINING, ERROR, WRONG, BACKOFF, TRUST, NETWORK = range(11)
-RELIABILITY, CONNECTION = range(11, 13)
+SPEED, CORES, UP, LIFETIME, JOINING = 0, 1, 2, 4, 5
+ERROR, BACKOFF, TRUST, RELIABILITY, CONNECTION = 6, 8, 9, 11, 12
 
 WordArray = NDArray[np.uint64]
 FloatArray = NDArray[np.float64]
@@ -47,16 +47,20 @@ def stream(seed: int, host: int, purpose: int) -> int:
 
 def uniform(stream: int, n: int) -> float:
     """Return the *n*-th number of *stream* (counting from 0), uniform in [0, 1)."""
-    word = (stream + (n + 1) * GOLDEN) & _MASK
+    word = (stream + (n + 1) * GOLDEN) & _MASK  # _mix() is written out, to save a call
     word = ((word ^ (word >> 30)) * _FIRST_FACTOR) & _MASK
     word = ((word ^ (word >> 27)) * _SECOND_FACTOR) & _MASK
     return ((word ^ (word >> 31)) >> 11) * _UNIT_SCALE
 
 
 def _mix_array(words: WordArray) -> WordArray:
-    words = (words ^ (words >> np.uint64(30))) * np.uint64(_FIRST_FACTOR)
-    words = (words ^ (words >> np.uint64(27))) * np.uint64(_SECOND_FACTOR)
-    return words ^ (words >> np.uint64(31))
+    """Vectorised :func:`_mix`, which overwrites *words*."""
+    words ^= words >> np.uint64(30)
+    words *= np.uint64(_FIRST_FACTOR)
+    words ^= words >> np.uint64(27)
+    words *= np.uint64(_SECOND_FACTOR)
+    words ^= words >> np.uint64(31)
+    return words
 
 
 def streams(seed: int, hosts: NDArray[np.integer], purpose: int) -> WordArray:

@@ -8,8 +8,11 @@ its number and its own group.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
-from dataclasses import dataclass
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import accumulate, repeat
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -28,8 +31,8 @@ from pyboinc_simulator.volunteers.availability import (
 from pyboinc_simulator.volunteers.draws import FloatArray
 
 GIGA = 1e9
-ZERO, ONE, FIVE, INFINITE = map(constant, (0.0, 1.0, 5.0, math.inf))
-ALWAYS = AlwaysUp()
+DEFAULT_GFLOPS, ONE_CORE = constant(5.0), constant(1.0)
+_ALWAYS_ZERO, _UNLIMITED = constant(0.0), constant(math.inf)
 
 MAX_HOSTS = 10_000_000
 """The largest population: more hosts than BOINC has ever had, and about 1 GB of arrays."""
@@ -49,16 +52,31 @@ class HostGroup:
     """
 
     count: int = 0
-    speed_gflops: Distribution = FIVE
-    cores: Distribution = ONE
-    availability: AvailabilityModel | HostTraces = ALWAYS
-    joining_days: Distribution = ZERO
-    lifetime_days: Distribution = INFINITE
-    error_rate: Distribution = ZERO
-    wrong_rate: Distribution = ZERO
-    downstream: Distribution = INFINITE
-    upstream: Distribution = INFINITE
-    latency: Distribution = ZERO
+    speed_gflops: Distribution = DEFAULT_GFLOPS
+    cores: Distribution = ONE_CORE
+    availability: AvailabilityModel | HostTraces = field(default_factory=AlwaysUp)
+    joining_days: Distribution = _ALWAYS_ZERO
+    lifetime_days: Distribution = _UNLIMITED
+    error_rate: Distribution = _ALWAYS_ZERO
+    wrong_rate: Distribution = _ALWAYS_ZERO
+    downstream: Distribution = _UNLIMITED
+    upstream: Distribution = _UNLIMITED
+    latency: Distribution = _ALWAYS_ZERO
+
+
+@dataclass(slots=True)
+class Computer:
+    """One host of a :class:`Population`, with its values from the arrays of the same names."""
+
+    number: int
+    availability: Availability
+    flops: float
+    cores: int
+    joins_at: float
+    leaves_at: float
+    downstream: float
+    upstream: float
+    latency: float
 
 
 class Population:
@@ -69,16 +87,6 @@ class Population:
     and the bandwidths may be infinite.
     """
 
-    flops: FloatArray
-    cores: NDArray[np.int32]
-    joins_at: FloatArray
-    leaves_at: FloatArray
-    error_rate: FloatArray
-    wrong_rate: FloatArray
-    downstream: FloatArray
-    upstream: FloatArray
-    latency: FloatArray
-
     def __init__(self, groups: Sequence[HostGroup], seed: int) -> None:
         self.seed = seed
         self.size = sum(group.count for group in groups)
@@ -88,61 +96,59 @@ class Population:
             raise ConfigurationError(
                 f"{self.size} hosts are too many; at most {MAX_HOSTS} are possible"
             )
-        self._first_hosts = np.cumsum([0] + [group.count for group in groups[:-1]])
-        self._models = [group.availability for group in groups]
-        columns = [
-            _GroupDraws(group, seed, int(first)).columns()
-            for group, first in zip(groups, self._first_hosts, strict=True)
-            if group.count
-        ]
-        for name in columns[0]:
-            setattr(self, name, np.concatenate([part[name] for part in columns]))
+        self._groups = groups
+        self._first_hosts = [0, *accumulate(group.count for group in groups[:-1])]
+        self._up_streams = draws.streams(seed, np.arange(self.size), draws.UP)
+        # Round to 1,000 FLOPS, to hide last-bit differences between platforms' logarithms.
+        kiloflops = np.rint(self._draw("speed_gflops", draws.SPEED) * 1e6)
+        self.flops = np.maximum(kiloflops, 1) * 1e3
+        self.cores = np.maximum(np.rint(self._draw("cores", draws.CORES)), 1).astype(np.int32)
+        self.joins_at = _floor_to_ticks(self._draw("joining_days", draws.JOINING) * DAY)
+        lifetimes = self._draw("lifetime_days", draws.LIFETIME) * DAY
+        self.leaves_at = _floor_to_ticks(self.joins_at + lifetimes)
+        self.error_rate = self._draw("error_rate", draws.RELIABILITY, 0).clip(0, 1)
+        self.wrong_rate = self._draw("wrong_rate", draws.RELIABILITY, 1).clip(0, 1)
+        self.downstream = self._draw("downstream", draws.CONNECTION, 0)
+        self.upstream = self._draw("upstream", draws.CONNECTION, 1)
+        self.latency = self._draw("latency", draws.CONNECTION, 2)
+
+    def _draw(self, name: str, purpose: int, n: int = 0) -> FloatArray:
+        """Sample every host's value from its group's distribution called *name*."""
+        values = np.empty(self.size)
+        for group, first in zip(self._groups, self._first_hosts, strict=True):
+            distribution: Distribution = getattr(group, name)
+            stop = first + group.count
+            if distribution.family == "constant":  # the common case
+                values[first:stop] = distribution.quantile(0.0)
+            else:
+                streams = draws.streams(self.seed, np.arange(first, stop), purpose)
+                uniforms = draws.uniforms(streams, n).tolist()
+                # Avoid numpy's functions here: their last bit differs from machine to machine.
+                values[first:stop] = np.fromiter(map(distribution.quantile, uniforms), float)
+        return values
 
     def availability(self, host: int) -> Availability:
         """Return a new cursor over *host*'s up- and down-times, positioned at its join time."""
-        group = 0
-        if len(self._models) > 1:
-            group = int(np.searchsorted(self._first_hosts, host, "right")) - 1
-        model = self._models[group]
+        group = bisect_right(self._first_hosts, host) - 1
+        model = self._groups[group].availability
         if isinstance(model, HostTraces):
-            model = model.of_host(host - int(self._first_hosts[group]))
-        stream = draws.stream(self.seed, host, draws.UP)
-        joins_at, leaves_at = float(self.joins_at[host]), float(self.leaves_at[host])
-        return Availability(model, stream, joins_at, leaves_at)
+            model = model.of_host(host - self._first_hosts[group])
+        joins_at, leaves_at = self.joins_at.item(host), self.leaves_at.item(host)
+        return Availability(model, self._up_streams.item(host), joins_at, leaves_at)
+
+    def computers(self) -> Iterator[Computer]:
+        """Yield the hosts in order."""
+        numbers = range(self.size)
+        columns: list[NDArray[Any]] = [self.flops, self.cores, self.joins_at, self.leaves_at]
+        columns += [self.downstream, self.upstream, self.latency]
+        values = map(_python_values, columns)
+        return map(Computer, numbers, map(self.availability, numbers), *values)
 
 
-class _GroupDraws:
-    """Draws the columns of one group, whose hosts are numbered from *first*."""
+def _python_values(column: NDArray[Any]) -> Iterator[Any]:
+    """Yield the values of *column*.  If all are equal they share one object, to save memory."""
+    return repeat(column.item(0)) if column.min() == column.max() else iter(column.tolist())
 
-    def __init__(self, group: HostGroup, seed: int, first: int) -> None:
-        self.group, self.seed = group, seed
-        self.hosts = np.arange(first, first + group.count)
 
-    def columns(self) -> dict[str, NDArray[np.float64] | NDArray[np.int32]]:
-        group = self.group
-        joins_at = self._round_to_ticks(self._draw(group.joining_days, draws.JOINING) * DAY)
-        lifetime = self._draw(group.lifetime_days, draws.LIFETIME) * DAY
-        # Round to 1,000 FLOPS, to hide last-bit differences between platforms' logarithms.
-        kiloflops = np.rint(self._draw(group.speed_gflops, draws.SPEED) * 1e6)
-        cores = np.rint(self._draw(group.cores, draws.CORES))
-        return {
-            "flops": np.maximum(kiloflops, 1) * 1e3,
-            "cores": np.maximum(cores, 1).astype(np.int32),
-            "joins_at": joins_at,
-            "leaves_at": self._round_to_ticks(joins_at + lifetime),
-            "error_rate": self._draw(group.error_rate, draws.RELIABILITY, 0).clip(0, 1),
-            "wrong_rate": self._draw(group.wrong_rate, draws.RELIABILITY, 1).clip(0, 1),
-            "downstream": self._draw(group.downstream, draws.CONNECTION, 0),
-            "upstream": self._draw(group.upstream, draws.CONNECTION, 1),
-            "latency": self._draw(group.latency, draws.CONNECTION, 2),
-        }
-
-    def _draw(self, distribution: Distribution, purpose: int, n: int = 0) -> FloatArray:
-        if distribution.family == "constant":  # the common case
-            return np.full(len(self.hosts), distribution.quantile(0.0))
-        drawn = draws.uniforms(draws.streams(self.seed, self.hosts, purpose), n)
-        # Avoid numpy's functions here: their last bit differs from machine to machine.
-        return np.fromiter(map(distribution.quantile, drawn.tolist()), np.float64, len(drawn))
-
-    def _round_to_ticks(self, times: FloatArray) -> FloatArray:
-        return np.floor(np.maximum(times, 0) * TICKS_PER_SECOND) / TICKS_PER_SECOND
+def _floor_to_ticks(times: FloatArray) -> FloatArray:
+    return np.floor(np.maximum(times, 0) * TICKS_PER_SECOND) / TICKS_PER_SECOND

@@ -20,7 +20,7 @@ from pyboinc_simulator.volunteers.availability import (
     DailyWindow,
     RandomUpTimes,
 )
-from pyboinc_simulator.volunteers.population import ONE, HostGroup
+from pyboinc_simulator.volunteers.population import ONE_CORE, HostGroup
 
 WEEK_HOURS = 168.0
 
@@ -130,7 +130,7 @@ def limit_down_times(model: RandomUpTimes, hours: float) -> RandomUpTimes:
 _ERROR_RATE, _WRONG_RATE = constant(0.05), constant(0.01)
 
 
-def _volunteers(speed: Distribution, cores: Distribution = ONE) -> HostGroup:
+def _volunteers(speed: Distribution, cores: Distribution = ONE_CORE) -> HostGroup:
     """Return hosts of this speed, with seti-all-iid availability capped at a week down."""
     return HostGroup(
         speed_gflops=speed,

@@ -1,25 +1,24 @@
-"""The simulator's virtual clock: a SimPy environment extended with events at exact times.
+"""The simulator's virtual clock, which rings alarms in the order of their times.
 
-Most of the simulation uses :class:`Alarm` objects and plain callbacks, which are cheaper than SimPy
-processes.  SimPy processes can still run on the same clock.
+Alarms that are due at the same time ring in the order in which they were set, so a run is
+reproducible.  They are set for absolute times: ``now + (time - now)`` can differ from *time* in the
+last bit, and a host would be woken just before its task is finished.
 """
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Iterator, Sized
+import sys
+from collections import defaultdict, deque
+from collections.abc import Iterator
 from contextlib import contextmanager
-from heapq import heappop, heappush, heapreplace
+from heapq import heappop, heappush
+from itertools import count
 from math import inf
-from typing import Any
+from typing import Protocol
 
 import simpy
-from simpy.events import URGENT
-
-__all__ = ["Alarm", "Clock", "gc_paused"]
-
-_Entry = tuple[float, int, int, Any]
-"""A queue entry in SimPy's format: time, priority, event number and event."""
+from simpy.events import NORMAL, EventPriority
 
 
 @contextmanager
@@ -34,91 +33,91 @@ def gc_paused() -> Iterator[None]:
             gc.enable()
 
 
-class Alarm:
-    """A recurring event, such as the activity of one host.
-
-    The same object is requeued for each occurrence, which avoids allocations.
-    """
-
-    __slots__ = ()
+class Alarm(Protocol):
+    """A recurring event, such as the activity of one host."""
 
     def ring(self, now: float) -> float:
-        """Do the work that is due; return the next time to ring, or infinity to stop until set."""
-        raise NotImplementedError
+        """Do the work that is due; return the next time to ring, or infinity for never."""
 
 
 class Clock:
-    """Virtual time in seconds, starting at 0.
-
-    SimPy schedules by delay, and ``now + (time - now)`` can differ from *time* in the last bit, so
-    a task could be woken just before it is finished.  This class queues absolute times instead.
-    Alarms have a separate heap, which keeps the heap of frequent, short-term daemon events small.
-    """
+    """Virtual time in seconds, starting at 0.  SimPy processes can run in its ``environment``."""
 
     def __init__(self) -> None:
-        self.environment = simpy.Environment()
         self.now = 0.0
-        self._simpy_queue: list[_Entry] = self.environment._queue  # type: ignore[assignment] # priorities are ints
-        self._alarms: list[_Entry] = []
-        self._event_numbers = self.environment._eid
-        self._counter_reads = 0
-
-    def set(self, alarm: Alarm, time: float) -> None:
-        """Schedule *alarm* for *time*, or for now if that is past.  It must not be set already."""
-        heappush(self._alarms, (max(time, self.now), URGENT, next(self._event_numbers), alarm))
-
-    def call_soon(self, callback: Callable[[], None], time: float) -> None:
-        """Call *callback* once at *time*, which must be now or in the near future."""
-        heappush(self._simpy_queue, (time, URGENT, next(self._event_numbers), callback))
-
-    def run_until(self, time: float, stop_when: Sized = ()) -> None:
-        """Run all events up to *time*, or until *stop_when* is not empty.
-
-        The clock stops at the last event processed; use :meth:`advance_to` to move it further.
-        """
-        alarms, simpy_queue = self._alarms, self._simpy_queue
-        environment, numbers = self.environment, self._event_numbers
-        with gc_paused():
-            while True:  # Python 3.11 would not optimise `while condition` in the first call
-                if stop_when:
-                    return
-                if simpy_queue and (not alarms or simpy_queue[0] < alarms[0]):
-                    now, _, _, event = simpy_queue[0]
-                    if now > time:
-                        return
-                    self.now = environment._now = now
-                    if callable(event):
-                        heappop(simpy_queue)
-                        event()
-                    else:
-                        environment.step()  # propagates exceptions from processes
-                    continue
-                if not alarms:
-                    return
-                now, _, _, alarm = alarms[0]
-                if now > time:
-                    return
-                # Keep SimPy's time in sync, because an alarm may wake a SimPy process.
-                self.now = environment._now = now
-                next_time = alarm.ring(now)
-                # The alarm is still at the top of the heap: anything it scheduled sorts later.
-                if next_time == inf:
-                    heappop(alarms)
-                else:
-                    next_time = next_time if next_time > now else now
-                    heapreplace(alarms, (next_time, URGENT, next(numbers), alarm))
-
-    def advance_to(self, time: float) -> None:
-        """Set the clock to *time*; nothing may be due before it."""
-        if self.now < time < inf:
-            self.now = self.environment._now = time
+        self.event_count = 0
+        """How many times an alarm has rung."""
+        self.environment = _SimpyEnvironment(self)
+        self._stop_time = 0.0
+        # A heap of bare floats is much faster than one of (time, number, alarm).
+        self._times = [inf]
+        self._first_at: dict[float, Alarm] = {}
+        self._others_at: defaultdict[float, deque[Alarm]] = defaultdict(deque)
 
     @property
     def is_idle(self) -> bool:
-        return not self._alarms and not self._simpy_queue
+        return not self._first_at
+
+    def set_alarm(self, alarm: Alarm, time: float) -> None:
+        """Make *alarm* ring at *time*, or now if that is past."""
+        if time < self.now:
+            time = self.now
+        if time in self._first_at:
+            self._others_at[time].append(alarm)
+        else:
+            self._first_at[time] = alarm
+            heappush(self._times, time)
+
+    def run_until(self, time: float) -> None:
+        """Ring the alarms up to *time* and move the clock there, unless it is stopped before."""
+        self._stop_time = min(time, sys.float_info.max)
+        with gc_paused():
+            self._ring_alarms()
+        if self.now < time == self._stop_time:
+            self.now = time
+
+    def stop(self) -> None:
+        """Make :meth:`run_until` return after the current alarm."""
+        self._stop_time = -inf
+
+    def _ring_alarms(self) -> None:
+        times, first_at, others_at = self._times, self._first_at, self._others_at
+        for event_count in count(self.event_count):
+            now = times[0]
+            if now > self._stop_time:
+                self.event_count = event_count
+                return
+            self.now = now
+            alarm = first_at.pop(now)
+            if others_at and now in others_at:
+                first_at[now] = others_at[now].popleft()
+                if not others_at[now]:
+                    del others_at[now]
+            else:
+                heappop(times)
+            next_time = alarm.ring(now)
+            if next_time < inf:
+                self.set_alarm(alarm, next_time)
+
+
+class _SimpyEnvironment(simpy.Environment):
+    """A SimPy environment that is driven by *clock*: it sets an alarm for each of its events."""
+
+    def __init__(self, clock: Clock) -> None:
+        super().__init__()
+        self._clock = clock
 
     @property
-    def event_count(self) -> int:
-        """The number of events scheduled so far, including pending ones."""
-        self._counter_reads += 1  # each read consumes one event number
-        return next(self._event_numbers) - self._counter_reads + 1
+    def now(self) -> float:
+        return self._clock.now
+
+    def schedule(
+        self, event: simpy.Event, priority: EventPriority = NORMAL, delay: float = 0
+    ) -> None:
+        self._now = self.now  # SimPy adds the delay to its own copy of the time
+        super().schedule(event, priority, delay)
+        self._clock.set_alarm(self, self.now + delay)
+
+    def ring(self, now: float) -> float:
+        self.step()
+        return inf

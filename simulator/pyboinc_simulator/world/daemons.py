@@ -1,7 +1,9 @@
-"""The simulated server's timers: periodic passes of BOINC's daemons, and report deadlines.
+"""The back end of the simulated server: BOINC's daemons, which move each job towards its outcome.
 
-To save events, a daemon's pass is scheduled only when its queue is not empty, and all instances
-(attempts at a workunit) with the same delay bound share one alarm, set to their next deadline.
+The *transitioner* creates instances, the *validator* judges their outputs, the *assimilator*
+delivers the outcome and the *file deleter* cleans up.  ``state_table.py`` says what they do to a
+job; this module decides when, and carries out the side effects.  Each daemon wakes at a fixed
+interval, but to save events a pass is scheduled only if a job is waiting for it.
 """
 
 from __future__ import annotations
@@ -10,89 +12,116 @@ from collections import deque
 from collections.abc import Callable
 from math import ceil, inf
 
-from pyboinc_simulator.world.clock import Alarm, Clock
-from pyboinc_simulator.world.jobs import Job, Task
-from pyboinc_simulator.world.state_table import DAEMONS, Event, StateChange
+from pyboinc.project import Assimilation
+from pyboinc_simulator.world.clock import Clock
+from pyboinc_simulator.world.counters import Counters
+from pyboinc_simulator.world.feeder import Feeder
+from pyboinc_simulator.world.jobs import Job
+from pyboinc_simulator.world.policies import Policies
+from pyboinc_simulator.world.state_table import DAEMONS, RIGHT_OUTPUT, Event, StateChange
 
-_DAEMON_PASS = int(Event.DAEMON_PASS)  # an int is faster than an enum member
 
+class _Daemon:
+    """A daemon that wakes at the times ``phase + n * interval`` and applies *event* to its jobs.
 
-class SimulatedDaemon:
-    """The transitioner, validator, assimilator or file deleter; *number* is its index in DAEMONS.
-
-    The daemon wakes every *interval* seconds, or immediately if that is 0.  It calls *apply_change*
-    with each workunit that it changes and the change.
+    The changes take effect *duration* seconds after it wakes.
     """
 
     def __init__(
-        self,
-        clock: Clock,
-        number: int,
-        interval: float,
-        apply_change: Callable[[Job, StateChange], None],
+        self, backend: Backend, event: int, interval: float, phase: float, duration: float = 0.0
     ) -> None:
-        self._clock = clock
-        self._interval = interval
-        self._first_wakes_at = interval * number / len(DAEMONS)
-        """The time of the first pass, staggered so that the daemons do not wake together."""
-        self._apply_change = apply_change
-        self._number = number
-        self.queue: list[Job] = []
-        """The workunits for the next pass.  Duplicates are harmless."""
-        self._wakes_at = -1.0
-        """The time of the next pass, or of the last one if the queue has been empty since."""
+        self._backend = backend
+        self._event = event
+        self._interval, self._phase, self._duration = interval, phase, duration
+        self._passes: deque[list[Job]] = deque()  # the jobs of each scheduled pass
+        self._wakes_at = 0.0  # for the last of these passes
 
-    def schedule_pass(self) -> None:
-        """Schedule the next pass.  Call this just before adding to an empty queue."""
-        now = self._clock.now
-        if self._wakes_at < now:
-            interval, first = self._interval, self._first_wakes_at
-            time = ceil((now - first) / interval) * interval + first if interval else now
-            self._wakes_at = time if time > now else now
-        self._clock.call_soon(self._run_pass, self._wakes_at)
-
-    def _run_pass(self) -> None:
-        """Process the queue once.  The next pass is scheduled when a workunit is queued."""
-        number, queue, apply_change = self._number, self.queue, self._apply_change
-        self.queue = []
-        for job in queue:
-            state = job.state
-            if number in state.daemons_due:
-                change = state.changes[_DAEMON_PASS].get(number)
-                apply_change(job, change or state.after(_DAEMON_PASS, number))
-
-
-class Deadlines(Alarm):
-    """The deadlines of all instances with one *delay_bound*; they expire in the order sent.
-
-    The alarm removes itself from *all_deadlines* when no instance is left.
-    """
-
-    def __init__(
-        self,
-        delay_bound: float,
-        all_deadlines: dict[float, Deadlines],
-        on_missed: Callable[[Task], None],
-    ) -> None:
-        self._delay_bound = delay_bound
-        self._all_deadlines = all_deadlines
-        self._on_missed = on_missed
-        self.tasks: dict[Task, None] = {}
-        """The instances that are awaited, as an ordered set."""
-        self._oldest: deque[Task] = deque()
-        """A snapshot of ``tasks``: a dict is slow to find its first key after many deletions."""
+    def enqueue(self, job: Job, clock: Clock) -> None:
+        now = clock.now
+        if self._passes and now <= self._wakes_at:
+            self._passes[-1].append(job)
+            return
+        interval, phase = self._interval, self._phase
+        self._wakes_at = ceil((now - phase) / interval) * interval + phase if interval else now
+        self._passes.append([job])
+        clock.set_alarm(self, self._wakes_at + self._duration)
 
     def ring(self, now: float) -> float:
-        """Call *on_missed* with each instance whose deadline has passed."""
-        while self.tasks:
-            if not self._oldest:
-                self._oldest.extend(self.tasks)
-            task = self._oldest[0]
-            if task in self.tasks:
-                if task.deadline > now:
-                    return task.deadline
-                task.stop_awaiting()
-                self._on_missed(task)
-            self._oldest.popleft()
-        del self._all_deadlines[self._delay_bound]
+        event = self._event
+        for job in self._passes.popleft():
+            state = job.state
+            if event in state.daemons_due:  # a job may be queued twice, or have moved on
+                self._backend.apply(job, state.changes[0][event] or state.after(event))
         return inf
+
+
+class Backend:
+    """Applies state changes to jobs, and runs the daemons that have work as a result."""
+
+    def __init__(
+        self, clock: Clock, policies: Policies, feeder: Feeder, counters: Counters
+    ) -> None:
+        self.on_outcome: Callable[[Job, Assimilation], None] | None = None
+        """Called with each job that is done or has failed."""
+        self._clock = clock
+        self._policies = policies
+        self._feeder = feeder
+        self._counters = counters
+        self._tracks_hosts = policies.tracks_hosts
+        # The phases are staggered, so that each daemon wakes shortly after the one before it.
+        intervals = policies.daemon_intervals
+        phases = [interval * index / len(DAEMONS) for index, interval in enumerate(intervals)]
+        self._daemons = [
+            *(
+                _Daemon(self, event, intervals[event], phases[event])
+                for event in range(len(DAEMONS))
+            ),
+            _Daemon(self, int(Event.FINISH), intervals[0], 0.0, duration=phases[Event.ASSIMILATE]),
+        ]
+
+    def apply(self, job: Job, change: StateChange) -> None:
+        """Move *job* to its new state, carry out the side effects, and queue it for due daemons."""
+        job.state = state = change.new_state
+        if change.has_effects:
+            if change.verdicts:
+                self._record_verdicts(job, change.verdicts)
+            if change.new_instances:
+                self._feeder.add(job, change.new_instances)
+            if change.assimilation is not None:
+                self._record_outcome(job, change.assimilation)
+        for event in state.daemons_due:
+            self._daemons[event].enqueue(job, self._clock)
+
+    def _record_verdicts(self, job: Job, verdicts: tuple[tuple[int, bool], ...]) -> None:
+        counters, work = self._counters, job.template.flops
+        for instance, is_valid in verdicts:
+            if is_valid:
+                counters.valid += 1
+                counters.work_valid += work
+            else:
+                counters.invalid += 1
+                counters.work_invalid += work
+            if self._tracks_hosts:
+                self._update_trust(job, instance, is_valid)
+
+    def _update_trust(self, job: Job, instance: int, is_valid: bool) -> None:
+        host = job.hosts[instance]
+        assert host is not None
+        if is_valid:
+            # With adaptive replication, a result that was never cross-checked earns no trust.
+            was_checked = len(job.state.results) > 1
+            host.record_valid(was_checked or not self._policies.replicates_adaptively)
+        else:
+            host.record_invalid(self._policies.daily_result_quota)
+
+    def _record_outcome(self, job: Job, assimilation: Assimilation) -> None:
+        counters = self._counters
+        if assimilation.instance is None:  # no instance was accepted
+            counters.jobs_failed += 1
+        else:
+            counters.jobs_done += 1
+            counters.work_done += job.template.flops
+            if assimilation.output != RIGHT_OUTPUT:
+                counters.jobs_wrong += 1
+        if self.on_outcome is not None:
+            self.on_outcome(job, assimilation)

@@ -1,4 +1,4 @@
-"""Settings of the server and the clients: intervals, limits, buffers, back-offs.
+"""Settings of the simulated server, clients and jobs: intervals, limits, buffers, back-offs.
 
 The defaults are BOINC's at commit c5c6cb79 (21 Aug 2026), from ``make_project`` or from the source
 file cited with each attribute.  Times are in seconds, sizes in bytes.
@@ -25,17 +25,14 @@ class Policies:
     # The server:
 
     transitioner_interval: float = 5.0
-    """sched/transitioner.cpp, SLEEP_INTERVAL.  If all four intervals are 0, daemons act at once."""
+    """The sleep between a daemon's passes (SLEEP_INTERVAL).  With all four 0, they act at once."""
     validator_interval: float = 5.0
-    """sched/validator.cpp, SLEEP_PERIOD."""
     assimilator_interval: float = 5.0
-    """sched/assimilator.cpp, SLEEP_INTERVAL (10 in older versions)."""
     deleter_interval: float = 5.0
-    """sched/file_deleter.cpp, DEFAULT_SLEEP_INTERVAL."""
     feeder_interval: float = 5.0
-    """sched/feeder.cpp, DEFAULT_SLEEP_INTERVAL: how long it sleeps when it had nothing to add."""
+    """How long the feeder sleeps when it had nothing to add (sched/feeder.cpp)."""
     feeder_slots: int = 100
-    """sched/sched_shmem.h, MAX_WU_RESULTS: results ready to be sent."""
+    """How many instances the feeder keeps ready to send (sched/sched_shmem.h, MAX_WU_RESULTS)."""
     max_wus_to_send: int = 50
     """The most jobs per processor in one reply (sched/sched_send.cpp; make_project)."""
     daily_result_quota: int = 500
@@ -47,7 +44,7 @@ class Policies:
     deadline_check: bool = True
     """Never send a job that would miss its deadline (sched/sched_send.cpp, check_deadline())."""
     adaptive_target: int = 0
-    """An application's ``target_nresults`` with adaptive replication; 0: none."""
+    """Adaptive replication: how many hosts must agree if the first is not trusted; 0: off."""
     request_cost: float = 0.0
     """The scheduler time spent on each client request."""
     dispatch_cost: float = 0.0
@@ -91,21 +88,34 @@ class Policies:
             if not value >= 0:  # also true of NaN
                 raise ConfigurationError(f"{policy.name}: {value!r} is below 0; give 0 or more")
             if value == inf and policy.default != inf:
-                raise ConfigurationError(f"{policy.name}: it is infinite; give a number")
+                raise ConfigurationError(f"{policy.name}: infinity is not allowed; give a number")
         for name in ("feeder_slots", "max_wus_to_send", "servers"):
             if getattr(self, name) < 1:
-                raise ConfigurationError(
-                    f"{name}: it is 0, and no job is ever sent; give 1 or more"
-                )
+                raise ConfigurationError(f"{name}: with 0, no job is ever sent; give 1 or more")
         for name in ("backoff_min", "backoff_max"):
             if getattr(self, name) < 1:
                 raise ConfigurationError(
                     f"{name}: hosts without work would ask for it all the time; give 1 s or more"
                 )
         if self.servers > MAX_SERVERS:
-            raise ConfigurationError(f"servers: they are too many; give at most {MAX_SERVERS}")
+            raise ConfigurationError(f"servers: too many; give at most {MAX_SERVERS}")
         if not self.bandwidth:
-            raise ConfigurationError("bandwidth: it is 0, and no file ever arrives; give more")
+            raise ConfigurationError("bandwidth: with 0, no file ever arrives; give more than 0")
+
+    @property
+    def daemon_intervals(self) -> list[float]:
+        daemons = ("transitioner", "validator", "assimilator", "deleter")
+        return [getattr(self, f"{daemon}_interval") for daemon in daemons]
+
+    @property
+    def replicates_adaptively(self) -> bool:
+        return self.adaptive_target > 1
+
+    @property
+    def tracks_hosts(self) -> bool:
+        """Whether any policy depends on what a host was sent or has returned before."""
+        limits_hosts = self.daily_result_quota > 0 or self.min_sendwork_interval > 0
+        return limits_hosts or self.replicates_adaptively
 
     def with_values(self, **values: float) -> Policies:
         """Return a copy with the given attributes replaced, converted to their proper types."""
@@ -136,11 +146,11 @@ class JobTemplate:
 
     @classmethod
     def from_limits(cls, limits: Limits, **others: float) -> JobTemplate:
-        """Build a template from *limits*; *others* add fields or override them."""
+        """Build a template from those *limits* that it has fields for, and from *others*."""
         given: dict[str, Any] = {**limits.workunit(), "flops": limits.fpops, **others}
         return cls(**{name: given[name] for name in cls.__dataclass_fields__ if name in given})
 
-    def workunit_columns(self) -> dict[str, float | int]:
+    def workunit_columns(self) -> dict[str, Any]:
         return {
             "delay_bound": self.delay_bound,
             "min_quorum": self.min_quorum,

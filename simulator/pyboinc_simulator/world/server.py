@@ -1,224 +1,78 @@
-"""The simulated BOINC server: it assigns jobs to hosts and processes their reports.
+"""The simulated BOINC server, as hosts see it: it hands out tasks and accepts their reports.
 
-A job (workunit) is computed as one or more *instances*.  ``state_table.py`` determines how an event
-changes a workunit's state.  The server carries out the side effects: it queues new instances in the
-feeder, tracks each host's valid results, and delivers the outcomes of finished jobs.
+A *task* is one instance of a job, sent to one host.  Everything that happens to a task is an
+Event, which changes the state of its job (``state_table.py``); ``daemons.py`` takes it from there.
+
+The methods that run for every task look in a state's cache themselves, to save a call:
+``state.changes[instance][event] or state.after(event, instance)``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from pyboinc.project import Assimilation, create_workunit
 from pyboinc_simulator.volunteers import draws
-from pyboinc_simulator.world import trust
 from pyboinc_simulator.world.clock import Clock
-from pyboinc_simulator.world.daemons import Deadlines, SimulatedDaemon
-from pyboinc_simulator.world.feeder import Feeder
-from pyboinc_simulator.world.jobs import HostRecord, Job, Task
-from pyboinc_simulator.world.measures import Measures
+from pyboinc_simulator.world.counters import Counters
+from pyboinc_simulator.world.daemons import Backend
+from pyboinc_simulator.world.deadlines import Deadlines
+from pyboinc_simulator.world.feeder import Feeder, Unsent
+from pyboinc_simulator.world.host_record import HostRecord
+from pyboinc_simulator.world.jobs import Job, Task
 from pyboinc_simulator.world.network import DataServer
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
-from pyboinc_simulator.world.state_table import (
-    FIRST_ERROR,
-    RIGHT_OUTPUT,
-    Event,
-    StateChange,
-    StateTable,
-)
-
-_SEND = int(Event.SEND)  # an int is faster than an enum member
-
-_EVENT_NAMES = [event.name.lower() for event in Event]
+from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, Event, StateTable
 
 
 class Server:
-    """One project, with its data server."""
+    """One project: its scheduler, with the feeder, the daemons and the data server behind it."""
 
-    def __init__(self, clock: Clock, policies: Policies, measures: Measures, seed: int) -> None:
-        intervals = (
-            policies.transitioner_interval,
-            policies.validator_interval,
-            policies.assimilator_interval,
-            policies.deleter_interval,
-        )
-        self.policies = policies
-        self._state_table = StateTable(instant_daemons=not any(intervals))
-        self.feeder = Feeder(policies.feeder_slots, policies.feeder_interval)
-        self.data_server = DataServer(policies.bandwidth)
-        self.hosts: list[HostRecord] = []
-        self.on_event: Callable[[str, Job, int | None, HostRecord | None], None] | None = None
-        """Called with every event of an instance, and with the end of each workunit."""
+    def __init__(self, clock: Clock, policies: Policies, seed: int) -> None:
         self.clock = clock
-        self.measures = measures
-        self.on_outcome: Callable[[Job, Assimilation], None] | None = None
-        """Called with each workunit that is assimilated."""
+        self.policies = policies
         self.seed = seed
-        self._daemons = [
-            SimulatedDaemon(clock, number, interval, self.apply_change)
-            for number, interval in enumerate(intervals)
-        ]
-        self._deadlines: dict[float, Deadlines] = {}
-        self.max_delay_bound = 0.0
-        """The longest delay bound of all instances that were sent (s)."""
-        self._schedulers_free_at = [0.0] * policies.servers
-        slowdown = 1.0 + policies.contention * (policies.servers - 1)
-        self._request_cost = policies.request_cost * slowdown
-        self._dispatch_cost = policies.dispatch_cost * slowdown
-        self.replies_take_time = bool(self._request_cost or self._dispatch_cost)
-        self._first_changes: dict[JobTemplate, StateChange] = {}
-        self._checks_deadlines = policies.deadline_check
-        self._replicates_adaptively = policies.adaptive_target > 1
-        self._daily_quota = policies.daily_result_quota
-        self._limits_hosts = bool(policies.daily_result_quota or policies.min_sendwork_interval)
-        self._rates_hosts = self._replicates_adaptively or self._limits_hosts
+        self.counters = Counters()
+        self.states = StateTable(policies)
+        self.feeder = Feeder(policies.feeder_slots, policies.feeder_interval)
+        self.backend = Backend(clock, policies, self.feeder, self.counters)
+        self.data_server = DataServer(policies.bandwidth)
+        self.on_task_event: Callable[[int, Task], None] | None = None
+        """Called with each Event that happens to a task."""
         self.outage_until = 0.0
-        """The end of the current outage; no work is sent before this time."""
+        """No work is sent before this time."""
+        self.max_delay_bound = 0.0
+        """The longest time allowed for any task sent so far."""
+        self.replies_take_time = bool(policies.request_cost or policies.dispatch_cost)
+        self._host_count = 0
+        self._deadlines: dict[float, Deadlines[Task]] = {}  # by delay bound
+        self._schedulers_free_at = [0.0] * policies.servers
+        # These properties are too slow to evaluate for every task.
+        self._tracks_hosts = policies.tracks_hosts
+        self._replicates_adaptively = policies.replicates_adaptively
 
-    def register(self, number: int, flops: float, cores: int) -> HostRecord:
-        """Create a host's record.  Hosts must register in the order of their numbers."""
+    def register_host(self, number: int, flops: float, cores: int) -> HostRecord:
         policies = self.policies
-        max_jobs = policies.max_wus_to_send * cores
+        max_tasks = policies.max_wus_to_send * cores
         if policies.jobs_at_a_time:
-            max_jobs = min(max_jobs, policies.jobs_at_a_time)
-        record = HostRecord(number, flops, cores, max_jobs, policies.daily_result_quota)
-        self.hosts.append(record)
-        return record
-
-    # Workunits and their states.
+            max_tasks = min(max_tasks, policies.jobs_at_a_time)
+        self._host_count += 1
+        return HostRecord(number, flops, cores, max_tasks, policies.daily_result_quota)
 
     def create_job(self, sequence: int, template: JobTemplate) -> Job:
-        """Make a workunit; the transitioner will make its first instances."""
-        change = self.first_change(template)
-        job = Job(sequence, template, change.new_state)
-        self.measures.workunits += 1
-        self.apply_change(job, change)
+        """Create a job; the transitioner will create its first instances."""
+        change = self.states.creation(template)
+        job = Job(sequence, template, change.new_state, self.deadlines_for(template.delay_bound))
+        self.counters.jobs += 1
+        self.backend.apply(job, change)
         return job
 
-    def first_change(self, template: JobTemplate) -> StateChange:
-        """Return the state change that creates a workunit from *template*."""
-        change = self._first_changes.get(template)
-        if change is None:
-            workunit = create_workunit(0, "", 0.0, **template.workunit_columns())
-            change = self._first_changes[template] = self._state_table.first_change(workunit)
-        return change
+    def deadlines_for(self, delay_bound: float) -> Deadlines[Task]:
+        if delay_bound not in self._deadlines:
+            self._deadlines[delay_bound] = Deadlines(delay_bound, self._expire)
+        return self._deadlines[delay_bound]
 
-    def handle_event(self, job: Job, event: Event, number: int = 0) -> None:
-        """Apply an event to a workunit.  :class:`Event` documents the meaning of *number*."""
-        self.apply_change(job, job.state.after(event, number))
-
-    def apply_change(self, job: Job, change: StateChange) -> None:
-        """Move a workunit to its new state, apply side effects, and queue it for due daemons."""
-        job.state = state = change.new_state
-        if change.has_effects:
-            if change.new_instances:
-                self.feeder.add(job, change.new_instances)
-            if change.verdicts:
-                self._count_verdicts(job, change.verdicts)
-            if change.assimilation is not None:
-                self._record_outcome(job, change.assimilation)
-        for number in state.daemons_due:
-            daemon = self._daemons[number]
-            if not daemon.queue:
-                daemon.schedule_pass()
-            daemon.queue.append(job)
-
-    def _count_verdicts(self, job: Job, verdicts: tuple[tuple[int, bool], ...]) -> None:
-        measures = self.measures
-        for instance, is_valid in verdicts:
-            if is_valid:
-                measures.valid += 1
-                measures.flops_valid += job.flops
-            else:
-                measures.invalid += 1
-                measures.flops_invalid += job.flops
-            if self._rates_hosts:
-                self._update_trust(self.hosts[job.host_numbers[instance]], job, is_valid)
-
-    def _update_trust(self, host: HostRecord, job: Job, is_valid: bool) -> None:
-        """Raise or lower the trust in a host whose result the validator has judged."""
-        if is_valid:
-            host.quota = trust.quota_after_valid(host.quota)
-            # With adaptive replication, a result that was never cross-checked earns no trust.
-            if len(job.host_numbers) > 1 or not self._replicates_adaptively:
-                host.consecutive_valid += 1
-        else:
-            host.quota = trust.quota_after_invalid(host.quota, self._daily_quota)
-            host.consecutive_valid = 0
-
-    def _record_outcome(self, job: Job, assimilation: Assimilation) -> None:
-        """Count a workunit that is done or has failed, and tell its owner."""
-        measures, instance = self.measures, assimilation.instance
-        if instance is None:
-            measures.failed += 1
-        else:
-            measures.done += 1
-            measures.flops_done += job.flops
-            if assimilation.output != RIGHT_OUTPUT:
-                measures.wrong += 1
-        if self.on_event is not None:
-            self.on_event("failed" if instance is None else "done", job, None, None)
-        if self.on_outcome is not None:
-            self.on_outcome(job, assimilation)
-
-    # Reports from hosts.
-
-    def take_report(self, host: HostRecord, task: Task) -> None:
-        """Process a host's report of a finished instance."""
-        job, instance, event = task.job, task.instance, task.event
-        measures, state = self.measures, job.state
-        if self.on_event is not None:
-            self.on_event(_EVENT_NAMES[event], job, instance, host)
-        change = state.changes[event].get(instance) or state.after(event, instance)
-        task.stop_awaiting()
-        if change.is_report_ignored:
-            measures.ignored += 1
-        elif event < FIRST_ERROR:
-            measures.successes += 1
-            measures.flops_returned += job.flops
-            if host.quota < self._daily_quota:  # rare; the test saves a call
-                host.quota = trust.quota_after_success(host.quota, self._daily_quota)
-        else:
-            measures.errors += 1
-            measures.flops_errors += task.seconds * host.flops
-            host.quota = trust.quota_after_error(host.quota)
-            host.consecutive_valid = 0
-        self.apply_change(job, change)
-
-    def unneeded(self, tasks: list[Task]) -> list[Task]:
-        """Return the unstarted *tasks* that the client should abort as overdue or redundant."""
-        return [
-            task
-            for task in tasks
-            if task.awaited_among is None or task.instance in task.job.state.unneeded
-        ]
-
-    def take_abort(self, host: HostRecord, task: Task) -> None:
-        """Process the report of an instance aborted on request.  It counts as no wasted work."""
-        if self.on_event is not None:
-            self.on_event("abort", task.job, task.instance, host)
-        task.stop_awaiting()
-        self.measures.aborted += 1
-        self.handle_event(task.job, Event.ERROR, task.instance)
-
-    def _watch_deadlines(self, first: Task) -> Deadlines:
-        """Start tracking the deadlines of all instances with the same delay bound as *first*."""
-        delay_bound = first.job.template.delay_bound
-        self.max_delay_bound = max(self.max_delay_bound, delay_bound)
-        deadlines = Deadlines(delay_bound, self._deadlines, self._miss_deadline)
-        self._deadlines[delay_bound] = deadlines
-        self.clock.set(deadlines, first.deadline)
-        return deadlines
-
-    def _miss_deadline(self, task: Task) -> None:
-        job = task.job
-        host = self.hosts[job.host_numbers[task.instance]]
-        if self.on_event is not None:
-            self.on_event("expire", job, task.instance, host)
-        self.measures.no_replies += 1
-        host.quota = trust.quota_after_error(host.quota)
-        host.consecutive_valid = 0
-        self.handle_event(job, Event.EXPIRE, task.instance)
+    def handle_event(self, job: Job, event: Event, instance: int = 0) -> None:
+        self.backend.apply(job, job.state.after(event, instance))
 
     # Work requests.
 
@@ -231,32 +85,30 @@ class Server:
         time that it is switched on.
         """
         tasks: list[Task] = []
-        max_jobs = self._jobs_allowed(host, now) if self._limits_hosts else host.max_jobs
-        if max_jobs <= 0 or now < self.outage_until:
+        max_tasks = self._allowance(host, now) if self._tracks_hosts else host.max_tasks_per_reply
+        if max_tasks <= 0 or now < self.outage_until:
             return tasks
         feeder = self.feeder
         if now >= feeder.sleeps_until or now <= feeder.sleeps_from:
-            feeder.fill_slots(now)
+            feeder.catch_up(now)
         slots = feeder.slots
-        skipped: list[Task] = []
+        skipped: list[Unsent] = []
         while slots and seconds > 0.0:
-            task = slots.popleft()
-            job = task.job
-            if task.instance not in job.state.unsent:
+            job, instance = slots.popleft()
+            if instance not in job.state.unsent:
                 continue
-            task.seconds = duration = job.flops / host.flops
-            if (host.number in job.host_numbers and self._is_kept_for_other_hosts(job)) or (
-                backlog > 0.0
-                and self._checks_deadlines
+            duration = job.template.flops / host.flops
+            is_repeat = host in job.hosts and self._waits_for_another_host(job)
+            would_be_late = (
+                backlog > 0.0  # an idle host gets the task all the same
+                and self.policies.deadline_check
                 and backlog / host.cores + duration > job.template.delay_bound * on_fraction
-            ):
-                skipped.append(task)
+            )
+            if is_repeat or would_be_late:
+                skipped.append((job, instance))
                 continue
-            if self._replicates_adaptively and job.state.workunit.target_nresults == 1:
-                self._replicate_unless_trusted(host, job)
-            self._send_instance(host, task, now)
-            tasks.append(task)
-            if len(tasks) == max_jobs:
+            tasks.append(self._send(job, instance, host, now, duration))
+            if len(tasks) == max_tasks:
                 break
             backlog += duration
             seconds -= duration / on_fraction
@@ -264,61 +116,100 @@ class Server:
             slots.extendleft(reversed(skipped))
         return tasks
 
-    def _jobs_allowed(self, host: HostRecord, now: float) -> int:
-        """Return how many jobs *host* may receive now, given its quota and the send interval."""
-        policies, max_jobs = self.policies, host.max_jobs
-        if policies.daily_result_quota:
+    def _allowance(self, host: HostRecord, now: float) -> int:
+        """Return how many tasks *host* may receive now, given its quota and the send interval."""
+        max_tasks = host.max_tasks_per_reply
+        if self.policies.daily_result_quota:
             day = int(now / DAY)
             if day != host.last_request_day:
-                host.last_request_day, host.instances_sent_before = day, host.instances_sent
-            sent_today = host.instances_sent - host.instances_sent_before
-            max_jobs = min(max_jobs, host.quota * host.cores - sent_today)
-        interval = policies.min_sendwork_interval
-        if interval and now - host.last_sent_at < interval:
-            return 0
-        return max_jobs
+                host.last_request_day, host.tasks_sent_before_today = day, host.tasks_sent
+            sent_today = host.tasks_sent - host.tasks_sent_before_today
+            max_tasks = min(max_tasks, host.quota * host.cores - sent_today)
+        return 0 if now - host.last_sent_at < self.policies.min_sendwork_interval else max_tasks
 
-    def _is_kept_for_other_hosts(self, job: Job) -> bool:
-        """Return whether *job* should go to a host that has had no instance of it, if any."""
-        if not self.policies.one_result_per_host:
-            return False
-        # `<=` rather than `<`, because the unsent instance adds NO_HOST to the job's hosts.
-        hosts, all_hosts = job.host_numbers, len(self.hosts)
-        return len(hosts) <= all_hosts or len(set(hosts)) <= all_hosts
+    def _waits_for_another_host(self, job: Job) -> bool:
+        """Return whether *job* must go to a host that has not had it, and there still is one."""
+        return self.policies.one_result_per_host and len({*job.hosts} - {None}) < self._host_count
 
-    def _send_instance(self, host: HostRecord, task: Task, now: float) -> None:
-        job, instance = task.job, task.instance
-        state = job.state
-        job.state = (state.changes[_SEND].get(instance) or state.after(_SEND, instance)).new_state
-        job.host_numbers[instance] = host.number
-        if self._rates_hosts:
-            host.instances_sent += 1
+    def _send(self, job: Job, instance: int, host: HostRecord, now: float, duration: float) -> Task:
+        if self._tracks_hosts:
+            if self._replicates_adaptively and job.state.workunit.target_nresults == 1:
+                self._replicate_unless_trusted(job, host)
+            host.tasks_sent += 1
             host.last_sent_at = now
-        self.measures.sent += 1
-        if self.on_event is not None:
-            self.on_event("send", job, instance, host)
-        delay_bound = job.template.delay_bound
-        task.deadline = now + delay_bound
-        deadlines = self._deadlines.get(delay_bound) or self._watch_deadlines(task)
-        task.awaited_among = awaited = deadlines.tasks
-        awaited[task] = None
+        state, deadlines = job.state, job.deadlines
+        job.state = (state.changes[instance][SEND] or state.after(SEND, instance)).new_state
+        job.hosts[instance] = host
+        self.counters.sent += 1
+        task = Task(job, instance, duration, now + deadlines.delay_bound)
+        deadlines.awaited[task] = None
+        if not deadlines.is_set:
+            deadlines.is_set = True
+            self.clock.set_alarm(deadlines, task.deadline)
+            self.max_delay_bound = max(self.max_delay_bound, deadlines.delay_bound)
+        if self.on_task_event is not None:
+            self.on_task_event(SEND, task)
+        return task
 
-    def _replicate_unless_trusted(self, host: HostRecord, job: Job) -> None:
+    def _replicate_unless_trusted(self, job: Job, host: HostRecord) -> None:
         stream = draws.stream(self.seed, host.number, draws.TRUST)
-        draw = draws.uniform(stream, host.instances_sent)
-        if not trust.is_trusted(host.consecutive_valid, draw):
-            self.measures.replicated += 1
-            self.handle_event(job, Event.REPLICATE, self.policies.adaptive_target)
+        if not host.is_trusted(draws.uniform(stream, host.tasks_sent)):
+            self.counters.jobs_replicated += 1
+            self.handle_event(job, Event.REPLICATE)
 
-    def schedule_reply(self, now: float, jobs: int) -> float:
-        """Queue a request for the first free scheduler, and return the time of its reply.
-
-        The request arrives at *now*, and the reply carries *jobs* jobs.
-        """
-        cost = self._request_cost + self._dispatch_cost * jobs
+    def schedule_reply(self, now: float, task_count: int = 0) -> float:
+        """Occupy the first free scheduler with a request, and return the time of its reply."""
+        policies = self.policies
+        slowdown = 1.0 + policies.contention * (policies.servers - 1)
+        cost = policies.request_cost * slowdown + policies.dispatch_cost * slowdown * task_count
         if not cost:
             return now
         free_at = min(self._schedulers_free_at)
         replied_at = max(now, free_at) + cost
         self._schedulers_free_at[self._schedulers_free_at.index(free_at)] = replied_at
         return replied_at
+
+    # The ends of tasks.
+
+    def accept_report(self, host: HostRecord, task: Task) -> None:
+        """Process a host's report of a finished task."""
+        job, event, counters = task.job, task.report, self.counters
+        if self.on_task_event is not None:
+            self.on_task_event(event, task)
+        job.deadlines.awaited.pop(task, None)
+        change = job.state.changes[task.instance][event] or job.state.after(event, task.instance)
+        if change.is_report_ignored:
+            counters.ignored += 1
+        elif event < FIRST_ERROR:
+            counters.successes += 1
+            counters.work_in_successes += job.template.flops
+            if self._tracks_hosts:
+                host.record_success(self.policies.daily_result_quota)
+        else:
+            counters.errors += 1
+            counters.work_in_errors += task.cpu_seconds * host.flops
+            host.record_error()
+        self.backend.apply(job, change)
+
+    def abort_unneeded(self, unstarted: list[Task]) -> list[Task]:
+        """Abort the *unstarted* tasks that are overdue or redundant, and return them."""
+        unneeded = [
+            task
+            for task in unstarted
+            if task.instance in task.job.state.unneeded or task not in task.job.deadlines.awaited
+        ]
+        for task in unneeded:
+            task.job.deadlines.awaited.pop(task, None)
+            self.counters.aborted += 1
+            self._end_task(task, Event.UNNEEDED)
+        return unneeded
+
+    def _expire(self, task: Task) -> None:
+        self.counters.missed_deadlines += 1
+        task.host.record_error()
+        self._end_task(task, Event.EXPIRE)
+
+    def _end_task(self, task: Task, event: Event) -> None:
+        if self.on_task_event is not None:
+            self.on_task_event(event, task)
+        self.handle_event(task.job, event, task.instance)

@@ -1,169 +1,132 @@
-"""A lazily built state machine for workunits, which caches BOINC's rules for the simulator.
+"""A lazily built state machine for jobs, which caches BOINC's rules for the simulator.
 
-The rules in :mod:`pyboinc.project` use the time only to detect missed deadlines.  The simulator
-treats a missed deadline as an explicit event, so times and names can be dropped from a workunit's
-database rows.  That leaves a few hundred distinct *states*.  The rules run once per pair of state
-and event, and the resulting change is cached.
+BOINC stores a job as database rows: one *workunit*, and one *result* for each instance (attempt) of
+it.  The rules in :mod:`pyboinc.project` turn these rows into new rows, and use the time only to
+detect missed deadlines.  The simulator treats a missed deadline as an explicit event, so times and
+names can be dropped from the rows.  That leaves a few hundred distinct *states*.  The rules run
+once per pair of state and event, and the resulting change is cached.
 
-In a state's rows, every time is either 0 (reached) or NEVER.  Outputs are replaced by labels: all
+In a state's rows, every time is either NOW (reached) or NEVER.  Outputs are replaced by labels: all
 right outputs are equal, and every wrong output is unique.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
-from pyboinc.project import (
-    DEFAULT_ORDER,
-    NEVER,
-    AbortRequest,
-    Assimilation,
-    ClientState,
-    Daemon,
-    Outcome,
-    Output,
-    Report,
-    Result,
-    Results,
-    ServerState,
-    ValidateState,
-    Workunit,
-    abort_request,
-    assimilate,
-    cancel,
-    delete_files,
-    expire,
-    has_work,
-    may_send,
-    reissue,
-    report,
-    send,
-    settle,
-    transition,
-    validate,
-)
+from pyboinc import project as rules
+from pyboinc.project import NEVER, Assimilation, Output, Report, Result, Results, Workunit
 from pyboinc.project.states import result_columns, workunit_columns
+from pyboinc_simulator.world.policies import JobTemplate, Policies
 
+NOW: Final = 0.0
+"""The time at which every rule is applied."""
 
-class Event(IntEnum):
-    """What can happen to a workunit.
-
-    Each event comes with a number: the instance number, unless stated otherwise.
-    """
-
-    SEND = 0
-    RIGHT = 1
-    """Reported with the right output."""
-    WRONG = 2
-    """Reported with a wrong output, which equals no other."""
-    GARBAGE = 3
-    """Reported with an output that can not be used."""
-    NO_FILE = 4
-    """Reported as a success, without a file."""
-    ERROR = 5
-    """Reported as a client error."""
-    UPLOAD_FAILED = 6
-    """Reported as a client error because its file could not be uploaded."""
-    ABORTED = 7
-    """Reported as aborted by the volunteer."""
-    EXPIRE = 8
-    """The instance's deadline passes."""
-    DAEMON_PASS = 9
-    """A daemon processes the workunit.  The number is the daemon's index in DAEMONS."""
-    REPLICATE = 10
-    """Adaptive replication requires several hosts.  The number says how many."""
-    CANCEL = 11
-    """The workunit is cancelled.  The number is unused (0)."""
-    REISSUE = 12
-    """The finished workunit is run again.  The number is unused (0)."""
-
-
-FIRST_ERROR: Final = 5
-"""Report events from this value up are client errors.  An int is faster than an enum member."""
-assert int(Event.ERROR) == FIRST_ERROR
+ANY_HOST: Final = ""
 
 RIGHT_OUTPUT, UNUSABLE_OUTPUT = "right", "garbage"
 """Labels of outputs; a wrong one is ("wrong", instance)."""
 
-DAEMONS = DEFAULT_ORDER
+DAEMONS = rules.DEFAULT_ORDER
 
 
+class Event(IntEnum):
+    """What can happen to a job."""
+
+    # The pass of a daemon.  The value is the daemon's index in DAEMONS.
+    TRANSITION = 0
+    VALIDATE = 1
+    ASSIMILATE = 2
+    DELETE_FILES = 3
+    FINISH = 4  # the first three in a row: see StateTable._merge_last_passes()
+
+    # Other events of the whole job.
+    REPLICATE = 5  # adaptive replication demands that several hosts agree
+    CANCEL = 6
+    REISSUE = 7  # the finished job is run again
+
+    # Events of one instance.
+    SEND = 8
+    EXPIRE = 9  # its deadline passes
+
+    # The instance is reported as a success, with this output.
+    RIGHT = 10
+    WRONG = 11
+    GARBAGE = 12
+    NO_FILE = 13
+
+    # The instance is reported as an error.  These come last: see FIRST_ERROR.
+    ERROR = 14
+    UPLOAD_FAILED = 15
+    ABORTED = 16  # by the volunteer
+    UNNEEDED = 17  # aborted at the server's request
+
+
+# Plain ints for the code that runs for every task; they are faster than enum members.
+SEND: Final = int(Event.SEND)
+FIRST_ERROR: Final = int(Event.ERROR)
+_EVENT_COUNT: Final = len(Event)
+
+
+@dataclass(slots=True)
 class StateChange:
-    """What an event does to a workunit.
+    """What an event does to a job."""
 
-    ``new_instances`` lists the numbers of newly created instances.  ``verdicts`` lists ``(instance,
-    is_valid)`` for each new or revised verdict of the validator.  ``assimilation`` is the
-    workunit's outcome, if it just got one.  ``has_effects`` is true if any of these three is
-    present. ``is_report_ignored`` is true if the server ignored a report.
-    """
+    new_state: WorkunitState
+    new_instances: tuple[int, ...]
+    verdicts: tuple[tuple[int, bool], ...]
+    """``(instance, is_valid)`` for each new or revised verdict of the validator."""
+    assimilation: Assimilation | None
+    """The job's outcome, if it has just been delivered."""
+    is_report_ignored: bool
+    has_effects: bool = field(init=False)
 
-    __slots__ = (
-        "assimilation",
-        "has_effects",
-        "is_report_ignored",
-        "new_instances",
-        "new_state",
-        "verdicts",
-    )
-
-    def __init__(
-        self,
-        new_state: WorkunitState,
-        new_instances: tuple[int, ...],
-        verdicts: tuple[tuple[int, bool], ...],
-        assimilation: Assimilation | None,
-        is_report_ignored: bool,
-    ) -> None:
-        self.new_state = new_state
-        self.new_instances = new_instances
-        self.verdicts = verdicts
-        self.assimilation = assimilation
-        self.is_report_ignored = is_report_ignored
-        self.has_effects = bool(new_instances or verdicts or assimilation is not None)
+    def __post_init__(self) -> None:
+        self.has_effects = bool(self.new_instances or self.verdicts or self.assimilation)
 
 
 class WorkunitState:
-    """The state of a workunit: its rows without times, hosts and names.
-
-    ``changes[event][number]`` caches the results of :meth:`after`.  ``unsent`` lists the instances
-    that may be sent, and ``unneeded`` those that clients should abort if not yet started.
-    ``daemons_due`` lists the daemons with work to do, as indices into DAEMONS.
-    """
+    """The state of a job: its rows without times, hosts and names."""
 
     __slots__ = ("_table", "changes", "daemons_due", "results", "unneeded", "unsent", "workunit")
 
     def __init__(self, workunit: Workunit, results: Results, table: StateTable) -> None:
         self.workunit = workunit
         self.results = results
-        self._table = table
-        self.changes: list[dict[int, StateChange]] = [{} for _ in range(len(Event))]
-        sendable = results if may_send("", workunit, results) else ()
+        self.changes: list[list[StateChange | None]]
+        self.changes = [[None] * _EVENT_COUNT for _ in range(len(results) or 1)]
+        """The cache of :meth:`after`, by instance and event."""
+        sendable = results if rules.may_send(ANY_HOST, workunit, results) else ()
         self.unsent = tuple(
-            row.instance for row in sendable if row.server_state == ServerState.UNSENT
+            result.instance
+            for result in sendable
+            if result.server_state == rules.ServerState.UNSENT
         )
-        self.unneeded = tuple(
-            row.instance for row in results if abort_request(workunit, row) is not AbortRequest.NONE
-        )
+        self.unneeded = [
+            result.instance
+            for result in results
+            if rules.abort_request(workunit, result) is not rules.AbortRequest.NONE
+        ]
+        """The instances that clients should abort if they have not started them."""
         self.daemons_due = tuple(
-            number
-            for number, daemon in enumerate(DAEMONS)
-            if has_work(daemon, workunit, results, 0.0)
+            event
+            for event, daemon in enumerate(DAEMONS)
+            if rules.has_work(daemon, workunit, results, NOW)
         )
+        """The passes of the daemons that have work to do."""
+        self._table = table
 
-    def after(self, event: int, number: int) -> StateChange:
+    def after(self, event: int, instance: int = 0) -> StateChange:
         """Return the change that an event causes in this state, computing it on first use."""
-        change = self.changes[event].get(number)
-        if change is None:
-            change = self._table.compute_change(self, event, number)
-            self.changes[event][number] = change
+        change = self.changes[instance][event] or self._table.compute_change(self, event, instance)
+        self.changes[instance][event] = change
         return change
 
 
 class _Rows(NamedTuple):
-    """A workunit's rows after an event, and the event's side effects."""
+    """A job's rows after an event, and the event's side effects."""
 
     workunit: Workunit
     results: Results
@@ -172,125 +135,132 @@ class _Rows(NamedTuple):
 
 
 class StateTable:
-    """Interns all workunit states seen so far.  With *instant_daemons*, daemons act immediately."""
+    """Interns all states seen so far on a server with these *policies*."""
 
-    def __init__(self, instant_daemons: bool = False) -> None:
-        self._instant_daemons = instant_daemons
+    def __init__(self, policies: Policies) -> None:
+        self._instant_daemons = not any(policies.daemon_intervals)
+        self._daemons_in_step = len(set(policies.daemon_intervals)) == 1
+        self._replicated_quorum = policies.adaptive_target
         self._states: dict[Any, WorkunitState] = {}
+        self._creations: dict[JobTemplate, StateChange] = {}
 
-    def first_change(self, workunit: Workunit) -> StateChange:
-        """Return the change that creates *workunit*, with its first state and any instances."""
-        return self._change_to(_Rows(_without_name(workunit), ()), results_before=())
+    def creation(self, template: JobTemplate) -> StateChange:
+        """Return the change that creates a job, with its first state and any instances."""
+        change = self._creations.get(template)
+        if change is None:
+            workunit = rules.create_workunit(0, "", NOW, **template.workunit_columns())
+            change = self._creations[template] = self._change_to(_Rows(workunit, ()), ())
+        return change
 
-    def compute_change(self, state: WorkunitState, event: int, number: int) -> StateChange:
-        """Apply the rules to see what an event does to a workunit in *state*."""
-        rows = _apply_event(state.workunit, state.results, event, number)
+    def compute_change(self, state: WorkunitState, event: int, instance: int) -> StateChange:
+        """Apply the rules to see what an event does to a job in *state*."""
+        rows = self._apply_event(state.workunit, state.results, event, instance)
         return self._change_to(rows, state.results)
+
+    def _apply_event(
+        self, workunit: Workunit, results: Results, event: int, instance: int
+    ) -> _Rows:
+        match event:
+            case Event.TRANSITION:
+                return _Rows(*rules.transition(workunit, results, NOW))
+            case Event.VALIDATE:
+                return _Rows(*rules.validate(workunit, results, NOW, valid=_is_usable))
+            case Event.ASSIMILATE:
+                workunit, assimilation = rules.assimilate(workunit, results, NOW)
+                return _Rows(workunit, results, assimilation)
+            case Event.DELETE_FILES:
+                return _Rows(*rules.delete_files(workunit, results))
+            case Event.REPLICATE:  # as in BOINC's sched_send.cpp, add_result_to_reply()
+                quorum = self._replicated_quorum
+                workunit = replace(workunit, target_nresults=quorum, min_quorum=quorum)
+                return _Rows(replace(workunit, transition_time=NOW), results)
+            case Event.CANCEL:
+                return _Rows(*rules.cancel(workunit, results, NOW))
+            case Event.REISSUE:
+                return _Rows(*rules.reissue(workunit, results, NOW))
+            case Event.SEND:
+                return _Rows(*rules.send(workunit, results, instance, ANY_HOST, NOW))
+            case Event.EXPIRE:
+                return _Rows(*rules.expire(workunit, results, (instance,), NOW))
+        report = client_report(event, instance)
+        workunit, results, ignored = rules.report(workunit, results, report, NOW)
+        return _Rows(workunit, results, is_report_ignored=bool(ignored))
 
     def _change_to(self, rows: _Rows, results_before: Results) -> StateChange:
         workunit, results, assimilation, is_report_ignored = rows
-        if self._instant_daemons:
-            workunit, results, assimilations = settle(workunit, results, 0.0, valid=_is_usable)
-            assimilation = assimilations[-1] if assimilations else assimilation
-        workunit, results = _skip_idle_passes(*_without_times(workunit, results))
+        # Nobody can tell when the daemons tidy up a job that is over, so they do it at once.
+        if self._instant_daemons or (workunit.delivered and _are_closed(results)):
+            workunit, results, outcomes = rules.settle(workunit, results, NOW, valid=_is_usable)
+            assimilation = outcomes[-1] if outcomes else assimilation
+        workunit, results = _without_times(workunit, results)
+        if workunit.transition_time == NOW and _is_transition_idle(workunit, results):
+            workunit = replace(workunit, transition_time=NEVER)
         return StateChange(
-            self._find_state(workunit, results),
-            tuple(row.instance for row in results[len(results_before) :]),
+            self._intern(workunit, results),
+            tuple(result.instance for result in results[len(results_before) :]),
             _new_verdicts(results_before, results),
             assimilation,
             is_report_ignored,
         )
 
-    def _find_state(self, workunit: Workunit, results: Results) -> WorkunitState:
-        """Return the unique state with these rows, creating it if necessary."""
+    def _intern(self, workunit: Workunit, results: Results) -> WorkunitState:
         key = workunit_columns(workunit), *map(result_columns, results)
         state = self._states.get(key)
         if state is None:
             state = self._states[key] = WorkunitState(workunit, results, self)
+            if self._daemons_in_step and _are_closed(results):
+                self._merge_last_passes(state)
         return state
 
+    def _merge_last_passes(self, state: WorkunitState) -> None:
+        """If *state* is only three passes from its outcome, make them one event, FINISH.
 
-def _skip_idle_passes(workunit: Workunit, results: Results) -> tuple[Workunit, Results]:
-    """Apply at once the daemon passes whose timing is irrelevant, to save their events.
-
-    This covers every pass over a permanently finished workunit, and any transitioner pass that
-    changes nothing (an intervening event would schedule another pass anyway).
-    """
-    if workunit.delivered and all(_is_closed(row) for row in results):
-        workunit, results, _ = settle(workunit, results, 0.0, valid=_is_usable)
-        return _without_times(workunit, results)
-    if workunit.transition_time <= 0.0:
-        new_workunit, new_results = transition(workunit, results, 0.0)
-        new_workunit.transition_time = 0.0
-        if new_workunit == workunit and new_results == results:
-            new_workunit.transition_time = NEVER
-            return new_workunit, results
-    return workunit, results
-
-
-def _is_closed(row: Result) -> bool:
-    """Return whether an instance is over and can't be revived by a late report."""
-    return row.server_state == ServerState.OVER and row.outcome != Outcome.NO_REPLY
+        No host holds an instance, so no report can come between them.  The outcome is delivered at
+        the same time as before; the verdicts are recorded with it, a second or two late.
+        """
+        if state.daemons_due != (Event.TRANSITION,):
+            return
+        transition = state.after(Event.TRANSITION)
+        if transition.has_effects or transition.new_state.daemons_due != (Event.VALIDATE,):
+            return
+        validation = transition.new_state.after(Event.VALIDATE)
+        if Event.ASSIMILATE in validation.new_state.daemons_due:
+            assimilation = validation.new_state.after(Event.ASSIMILATE)
+            state.changes[0][Event.FINISH] = replace(assimilation, verdicts=validation.verdicts)
+            state.daemons_due = (int(Event.FINISH),)
 
 
-def _without_name(workunit: Workunit) -> Workunit:
-    """Return a copy without name, batch and priority, which do not affect its states."""
-    return replace(workunit, id=0, name="", batch=0, priority=0, transition_time=0.0)
+def _are_closed(results: Results) -> bool:
+    """Return whether no report can arrive any more, not even a late one."""
+    return all(
+        result.server_state == rules.ServerState.OVER and result.outcome != rules.Outcome.NO_REPLY
+        for result in results
+    )
 
 
-def _apply_event(workunit: Workunit, results: Results, event: int, number: int) -> _Rows:
-    """Apply the project's rule for an event."""
-    if event == Event.SEND:
-        return _Rows(*send(workunit, results, number, "", 0.0))
-    if event == Event.EXPIRE:
-        return _Rows(*expire(workunit, results, (number,), 0.0))
-    if event == Event.DAEMON_PASS:
-        return _run_daemon(DAEMONS[number], workunit, results)
-    if event == Event.REPLICATE:
-        return _Rows(_with_target(workunit, number), results)
-    if event == Event.CANCEL:
-        return _Rows(*cancel(workunit, results, 0.0))
-    if event == Event.REISSUE:
-        return _Rows(*reissue(workunit, results, 0.0))
-    workunit, results, ignored = report(workunit, results, client_report(event, number), 0.0)
-    return _Rows(workunit, results, is_report_ignored=bool(ignored))
-
-
-def _run_daemon(daemon: Daemon, workunit: Workunit, results: Results) -> _Rows:
-    if daemon is Daemon.TRANSITIONER:
-        return _Rows(*transition(workunit, results, 0.0))
-    if daemon is Daemon.VALIDATOR:
-        return _Rows(*validate(workunit, results, 0.0, valid=_is_usable))
-    if daemon is Daemon.ASSIMILATOR:
-        workunit, assimilation = assimilate(workunit, results, 0.0)
-        return _Rows(workunit, results, assimilation)
-    return _Rows(*delete_files(workunit, results))
+def _is_transition_idle(workunit: Workunit, results: Results) -> bool:
+    """Return whether the transitioner would change nothing but the time of its next pass."""
+    new_workunit, new_results = rules.transition(workunit, results, NOW)
+    new_workunit.transition_time = workunit.transition_time  # new_workunit is our own copy
+    return new_workunit == workunit and new_results == results
 
 
 def client_report(event: int, instance: int) -> Report:
     """Build the client report that corresponds to *event*."""
-    outputs: dict[int, Output] = {
-        Event.RIGHT: RIGHT_OUTPUT,
-        Event.WRONG: ("wrong", instance),
-        Event.GARBAGE: UNUSABLE_OUTPUT,
-        Event.NO_FILE: None,
-    }
-    if event in outputs:
-        return Report.success(instance, outputs[event])
-    if event == Event.ABORTED:
-        return Report.abort(instance)
-    if event == Event.UPLOAD_FAILED:
-        return Report.error(instance, 0, ClientState.UPLOAD_FAILED)
+    match event:
+        case Event.RIGHT:
+            return Report.success(instance, RIGHT_OUTPUT)
+        case Event.WRONG:
+            return Report.success(instance, ("wrong", instance))
+        case Event.GARBAGE:
+            return Report.success(instance, UNUSABLE_OUTPUT)
+        case Event.NO_FILE:
+            return Report.success(instance, None)
+        case Event.ABORTED:
+            return Report.abort(instance)
+        case Event.UPLOAD_FAILED:
+            return Report.error(instance, 0, rules.ClientState.UPLOAD_FAILED)
     return Report.error(instance)
-
-
-def _with_target(workunit: Workunit, instances: int) -> Workunit:
-    """Raise the quorum from one to *instances*, and wake the transitioner.
-
-    BOINC ``sched/sched_send.cpp``, ``add_result_to_reply()``: target and quorum become the
-    application's ``target_nresults``.
-    """
-    return replace(workunit, target_nresults=instances, min_quorum=instances, transition_time=0.0)
 
 
 def _is_usable(output: Output) -> bool:
@@ -299,28 +269,27 @@ def _is_usable(output: Output) -> bool:
 
 def _new_verdicts(before: Results, after: Results) -> tuple[tuple[int, bool], ...]:
     """Return ``(instance, is_valid)`` for each verdict in *after* that is not in *before*."""
-    verdicts = (ValidateState.VALID, ValidateState.INVALID)
-    earlier = {row.instance: row.validate_state for row in before}
+    valid, invalid = rules.ValidateState.VALID, rules.ValidateState.INVALID
     return tuple(
-        (row.instance, row.validate_state == ValidateState.VALID)
-        for row in after
-        if row.validate_state in verdicts
-        and row.outcome != Outcome.CLIENT_ERROR
-        and earlier.get(row.instance) != row.validate_state
+        (new.instance, new.validate_state == valid)
+        for old, new in zip(before, after, strict=False)  # new instances have no verdict
+        if new.validate_state != old.validate_state
+        and new.validate_state in (valid, invalid)
+        and new.outcome != rules.Outcome.CLIENT_ERROR
     )
 
 
-def _without_times(workunit: Workunit, results: Sequence[Result]) -> tuple[Workunit, Results]:
-    """Normalise the rows' times: 0 for times already reached, NEVER for future ones.
-
-    The rules are applied at the time 0, so all times of sending and receiving are 0 already.
-    """
-    if 0.0 < workunit.transition_time < NEVER:
+def _without_times(workunit: Workunit, results: Results) -> tuple[Workunit, Results]:
+    """Replace future times by NEVER.  Those of sending and receiving are NOW already."""
+    if NOW < workunit.transition_time < NEVER:
         workunit = replace(workunit, transition_time=NEVER)
     return workunit, tuple(map(_without_deadline, results))
 
 
-def _without_deadline(row: Result) -> Result:
-    is_awaited = row.server_state != ServerState.OVER and row.report_deadline > 0.0
-    deadline = NEVER if is_awaited else 0.0
-    return row if row.report_deadline == deadline else replace(row, report_deadline=deadline)
+def _without_deadline(result: Result) -> Result:
+    is_awaited = result.server_state != rules.ServerState.OVER and result.report_deadline > NOW
+    deadline = NEVER if is_awaited else NOW
+    if result.report_deadline != deadline:
+        result = result.copy()
+        result.report_deadline = deadline
+    return result

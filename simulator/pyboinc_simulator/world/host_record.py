@@ -1,0 +1,63 @@
+"""What the server knows about a host, and how far it trusts it.
+
+Trust takes two forms: a daily *quota* of tasks, which shrinks with errors, and *adaptive
+replication*, under which jobs of a host with many valid results are rarely cross-checked.  The
+rules are those of BOINC's ``sched_result.cpp``, ``validator.cpp`` and ``sched_send.cpp``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+
+MIN_CONSECUTIVE_VALID = 10
+"""The consecutive valid results needed before a host's jobs go unreplicated."""
+
+
+@dataclass(slots=True, eq=False)
+class HostRecord:
+    """The server's record of a host.  *flops* is the speed of one core."""
+
+    number: int
+    flops: float
+    cores: int
+    max_tasks_per_reply: int
+    quota: int
+    """The most tasks per core and day."""
+    consecutive_valid: int = 0
+    """The number of valid results since the last error, timeout or invalid result."""
+
+    # The server keeps these up to date only if a policy needs them.
+    tasks_sent: int = 0
+    tasks_sent_before_today: int = 0
+    last_request_day: int = 0
+    last_sent_at: float = -inf
+
+    def record_success(self, daily_quota: int) -> None:
+        """Double the quota, up to the project's *daily_quota*."""
+        if self.quota < daily_quota:
+            self.quota = min(2 * self.quota, daily_quota)
+
+    def record_error(self) -> None:
+        """Lower the trust after an error or a missed deadline."""
+        self.quota = max(self.quota - 1, 1)
+        self.consecutive_valid = 0
+
+    def record_valid(self, earns_trust: bool) -> None:
+        """Raise the quota, even beyond the project's daily quota."""
+        self.quota += 1
+        self.consecutive_valid += earns_trust
+
+    def record_invalid(self, daily_quota: int) -> None:
+        """Lower the trust, but not the quota below the project's *daily_quota*."""
+        if self.quota > daily_quota:
+            self.quota -= 1
+        self.consecutive_valid = 0
+
+    def is_trusted(self, draw: float) -> bool:
+        """Return whether the next job can skip replication.  *draw* is uniform in [0, 1).
+
+        A host whose last n results were valid is still spot-checked with probability 1/n.
+        """
+        streak = self.consecutive_valid
+        return streak >= MIN_CONSECUTIVE_VALID and draw > 1.0 / streak
