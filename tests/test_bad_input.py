@@ -835,7 +835,7 @@ def test_a_project_that_is_none(place: Place) -> None:
         2,
         "give its directory in PYBOINC_DIR, or to a program with --project-dir",
     )
-    stops(place.run("--project-dir", "."), 2, "is no BOINC project: it has no config.xml")
+    stops(place.run("--project-dir", "."), 2, "is not a BOINC project: it has no config.xml")
     assert not (place / ".pyboinc/run.json").exists()
 
 

@@ -24,15 +24,16 @@ from contract import BoincSide
 
 from pyboinc import config, disk
 from pyboinc.backends import Counts, Failure
-from pyboinc.backends.boinc import database, queries, standstill, watch
-from pyboinc.backends.boinc.archives import NotSigned
+from pyboinc.backends.boinc import batch, database, standstill, watch
+from pyboinc.backends.boinc.archive_signing import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
+from pyboinc.backends.boinc.batch import BatchState
+from pyboinc.backends.boinc.batch_table import create_batch
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.permissions import user_name, why_no_access
+from pyboinc.backends.boinc.permissions import explain_access_denied, user_name
 from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.boinc.queries import ABORTED, IN_PROGRESS, INIT, RETIRED, BatchTable
 from pyboinc.backends.boinc.setup import validate
-from pyboinc.backends.boinc.templates import input_template, template_name
+from pyboinc.backends.boinc.templates import input_template, template_path
 from pyboinc.backends.pace import counts_text
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
@@ -113,14 +114,14 @@ def test_a_project_that_is_not_prepared(make: Make) -> None:
     side = make(1)
     for name in ("templates/pyboinc_out", "pyboinc/batches", "pyboinc"):
         os.rename(side.project.root / name, side.project.root / "gone")
-        with pytest.raises(ConfigurationError, match="types: pyboinc setup"):
+        with pytest.raises(ConfigurationError, match="must run: pyboinc setup"):
             side.open()
         os.rename(side.project.root / "gone", side.project.root / name)
     program = side.project.root / "bin/create_work"
     program.chmod(0o644)
     with pytest.raises(ConfigurationError, match="create_work can not be run: .* chmod ") as told:
         side.open()
-    subprocess.run(str(told.value).partition("type: ")[2], shell=True, check=True)
+    subprocess.run(str(told.value).partition("to allow it: ")[2], shell=True, check=True)
     side.open()
     program.unlink()
     with pytest.raises(ConfigurationError, match="create_work can not be run: .*tools/upgrade"):
@@ -135,10 +136,10 @@ def test_a_user_who_is_a_stranger_is_told_what_is_missing(
     monkeypatch.setattr(os, "geteuid", lambda: 54321)
     monkeypatch.setattr(os, "getegid", lambda: 54321)
     monkeypatch.setattr(os, "getgroups", lambda: [54321])
-    told = why_no_access(side.project.root / "download", side.project.root)
+    told = explain_access_denied(side.project.root / "download", side.project.root)
     assert re.search(r"54321 is neither \S+, who owns .*: usermod -a -G \S+ 54321", told)
     monkeypatch.setattr(os, "getgroups", lambda: [side.project.root.stat().st_gid])
-    assert "chmod g+rwX" in why_no_access(side.project.root / "download", side.project.root)
+    assert "chmod g+rwX" in explain_access_denied(side.project.root / "download", side.project.root)
 
 
 def test_a_project_in_a_closed_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -150,7 +151,7 @@ def test_a_project_in_a_closed_home(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         raise PermissionError(self)
 
     monkeypatch.setattr(Path, "read_bytes", closed)
-    with pytest.raises(ConfigurationError, match=rf"does not let .*: chmod go\+x {home}"):
+    with pytest.raises(ConfigurationError, match=rf"may not enter .*: chmod go\+x {home}"):
         Project(home / "projects/test", "pyboinc")
 
 
@@ -166,9 +167,11 @@ def test_new_is_opened_for_the_assimilator(make: Make, monkeypatch: pytest.Monke
     side.path.chmod(0o700)
     above = [*reversed(side.path.parents), side.path]
     for each in [each for each in above if not each.stat().st_mode & 0o11]:
-        with pytest.raises(ConfigurationError, match=r"can not get to .*new: .* pass; ") as told:
+        with pytest.raises(
+            ConfigurationError, match=r"can not get to .*new: it may not enter .*; "
+        ) as told:
             side.open()
-        command = str(told.value).partition("; type: ")[2]
+        command = str(told.value).partition("; run: ")[2]
         assert re.fullmatch(rf"chmod [go]\+x {re.escape(str(each))}", command)
         subprocess.run(command, shell=True, check=True)
     side.open()
@@ -191,10 +194,10 @@ def owned_by(path: Path, user: int, group: int) -> Any:
 
 def test_an_unknown_app_or_user(make: Make) -> None:
     """Batch: an application or a user that the project does not have is named."""
-    with pytest.raises(ConfigurationError, match=r"templates/stars_out, so no job of the app"):
+    with pytest.raises(ConfigurationError, match=r"templates/stars_out, which jobs of the app"):
         make(1, app="stars").open()
     side = make(1, batch_user="eve@example.org")
-    with pytest.raises(ConfigurationError, match=r"no user 'eve@example\.org'; give"):
+    with pytest.raises(ConfigurationError, match=r"no user 'eve@example\.org'; pass"):
         side.open()
     (side.project.root / "templates/stars_out").write_text("")
     with pytest.raises(ConfigurationError, match="no application 'stars'"):
@@ -207,7 +210,7 @@ def test_whose_batch_it_is(make: Make, user: str | None, number: int) -> None:
     side = make(1, batch_user=user)
     side.open()
     row = side.project.batch()
-    assert (row["user_id"], row["app_id"], row["state"]) == (number, 1, INIT)
+    assert (row["user_id"], row["app_id"], row["state"]) == (number, 1, BatchState.INIT)
     assert row["name"] == "pyboinc-job0"
     assert row["description"] == f"m.py in {side.path}"
 
@@ -217,8 +220,8 @@ def test_a_directory_in_another_script(make: Make, charset: str, kept: str) -> N
     """Batch: its description is what the project's table can hold of the directory's name."""
     project = make(1).project
     project.execute(f"alter table batch convert to character set {charset}")
-    batches = BatchTable(Database(Project(project.root, "pyboinc").login))
-    number = batches.create("x", "pyboinc", None, "é ж\N{SNAKE}")
+    connection = Database(Project(project.root, "pyboinc").login)
+    number = create_batch(connection, "x", "pyboinc", None, "é ж\N{SNAKE}")
     ((said,),) = project.select("select description from batch where id=%s", number)
     assert said.startswith(kept)
 
@@ -317,7 +320,7 @@ def test_a_database_that_is_away_is_told_of(
         side.backend.wait(0.1)
     said = capsys.readouterr().err
     assert said.count("database does not answer (") == 1
-    assert "mend db_host in the project's config.xml" in said
+    assert "correct db_host in the project's config.xml" in said
     way.mend()
     side.backend.wait(0.1)
     assert "answers again" in capsys.readouterr().err
@@ -331,7 +334,7 @@ def test_a_database_that_is_away_is_told_of(
     told = verb("status", side.path)
     assert "0 of 1 handled: 0 done, 0 failed, 0 running, 1 queued" in told.stdout
     assert "does not answer" in told.stderr
-    assert "shown is what has come into the job directory" in told.stderr
+    assert "showing only what has arrived in the job directory" in told.stderr
 
 
 def test_fresh_keeps_a_batch_if_none_can_begin(tmp_path: Path) -> None:
@@ -348,7 +351,7 @@ def test_fresh_keeps_a_batch_if_none_can_begin(tmp_path: Path) -> None:
             assert run.code in (2, 3) and "has no user 'eve@example.org'" in run.stderr, run
             config.write_text(text.replace(PASSWORD, "wrong"))
             run = place.run("--fresh")
-            assert run.code in (2, 3) and "mend db_host, db_name, db_user or" in run.stderr, run
+            assert run.code in (2, 3) and "correct db_host, db_name, db_user or" in run.stderr, run
             config.write_text(text)
             assert not (place / ".pyboinc/previous").exists()
             assert "resume: 4 of 4 handled" in place.run().stderr
@@ -366,7 +369,7 @@ def test_a_project_that_stands_still(
     side.open()
     side.submit()
     told = ""
-    while "the project's daemons do nothing with them" not in told:
+    while "the project's daemons are not processing them" not in told:
         side.backend.wait(0.1)
         told += capsys.readouterr().err
     assert f"pyboinc doctor --project {side.project.root}" in told
@@ -422,22 +425,22 @@ def test_a_refusal_is_told_at_once_and_without_the_password(make: Make) -> None:
     side = make(2)
     config_xml = side.project.root / "config.xml"
     config_xml.write_text(config_xml.read_text().replace(PASSWORD, "wrong password"))
-    with pytest.raises(BackendError, match=r"does not let test_.* in: Access denied") as caught:
+    with pytest.raises(BackendError, match=r"denies access to test_.*: Access denied") as caught:
         side.open()
     assert "wrong password" not in f"{caught.value} {caught.value.__cause__!r}"
     assert "wrong password" not in repr(Project(side.project.root, "pyboinc").login)
     config_xml.write_text(config_xml.read_text().replace("wrong password", PASSWORD))
-    with pytest.raises(BackendError, match="refuses what it is asked: .*syntax"):
-        Database(Project(side.project.root, "pyboinc").login).select("selekt 1")
+    with pytest.raises(BackendError, match="rejected a query: .*syntax"):
+        Database(Project(side.project.root, "pyboinc").login).execute("selekt 1")
 
 
 def test_a_database_that_is_full(make: Make) -> None:
-    """Database: what has no room is said to have none, and that nothing is lost."""
+    """Database: what is full is said to have none, and that nothing is lost."""
     full = Database(Project(make(2).project.root, "pyboinc").login)
-    full.change("set max_heap_table_size=16384")
-    full.change("create table small (text char(250)) engine=memory")
-    with closing(full), pytest.raises(BackendError, match="has no room: .*; free some space"):
-        full.change(
+    full.execute("set max_heap_table_size=16384")
+    full.execute("create table small (text char(250)) engine=memory")
+    with closing(full), pytest.raises(BackendError, match="is full: .*; free some space"):
+        full.execute(
             "insert into small with recursive n as "
             "(select 1 as i union all select i+1 from n where i<900) select i from n"
         )
@@ -462,7 +465,7 @@ def test_the_database_is_sent_the_bytes_of_the_config(
             b"alter user '%s'@'localhost' identified by '%s'"
             % (login.user.encode(), password.encode(encoding))
         )
-    assert Database(login).select("select 7") == [(7,)]
+    assert Database(login).execute("select 7") == [(7,)]
 
 
 def test_how_often_a_waiting_master_asks(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -471,20 +474,20 @@ def test_how_often_a_waiting_master_asks(make: Make, monkeypatch: pytest.MonkeyP
     side.open()
     side.submit()
     clock, asked = [1000.0], []
-    execute = Database._execute
+    execute = Database._run_once
 
-    def count(self: Database, query: str, values: tuple[object, ...]) -> Any:
+    def count(self: Database, query: str, values: object) -> Any:
         asked.append((clock[0], query.split()[1]))
         clock[0] += 0.1 if "count" in query or "sum(" in query else 0.0
         return execute(self, query, values)
 
-    monkeypatch.setattr(Database, "_execute", count)
+    monkeypatch.setattr(Database, "_run_once", count)
     monkeypatch.setattr(watch, "POLL_SECONDS", 1.0)
     monkeypatch.setattr(watch, "MAX_PAUSE_SECONDS", 30.0)
     monkeypatch.setattr(watch.time, "monotonic", lambda: clock[0])
     backend: Any = side.backend
     while clock[0] < 1100.0:
-        backend._open_batch().watcher.poll()
+        backend._session.watcher.poll()
         clock[0] += 0.25
     glances = [when for when, what in asked if what == "state"]
     counts = [when for when, what in asked if what != "state"]
@@ -531,7 +534,7 @@ def test_a_template_leaves_nothing_to_the_server(make: Make) -> None:
     assert (found["rsc_fpops_est"], found["rsc_fpops_bound"]) == ("1e+10", "1e+15")
     assert "<file_info/>" not in text
     assert "<sticky_lifetime>172800</sticky_lifetime>" in text
-    assert template_name("pyboinc", text) != template_name("pyboinc", input_template(Limits()))
+    assert template_path("pyboinc", text) != template_path("pyboinc", input_template(Limits()))
     side = make()
     side.call(1)
     side.call(2, priority=5)
@@ -558,11 +561,13 @@ def test_what_create_work_returns_is_not_believed(make: Make) -> None:
     side = make(2, 3)
     side.open()
     program(side, "cat > /dev/null; echo 'can not read result template' >&2; exit 0")
-    with pytest.raises(BackendError, match=r"did not make 2 of .*status 0: can not read result"):
+    with pytest.raises(
+        BackendError, match=r"failed to create 2 of .*status 0: can not read result"
+    ):
         side.submit()
-    assert side.project.batch()["state"] == INIT
+    assert side.project.batch()["state"] == BatchState.INIT
     program(side, "exit 7")
-    with pytest.raises(BackendError, match=r"did not make 2 of .*status 7: it said nothing"):
+    with pytest.raises(BackendError, match=r"failed to create 2 of .*status 7: no error message"):
         side.submit()
     (side.project.root / "bin/create_work").unlink()
     with pytest.raises(BackendError, match="create_work can not be started: No such file"):
@@ -570,7 +575,7 @@ def test_what_create_work_returns_is_not_believed(make: Make) -> None:
     side.project.put_program("create_work")
     side.submit()
     assert side.jobs() == [0, 1]
-    assert side.project.batch()["state"] == IN_PROGRESS
+    assert side.project.batch()["state"] == BatchState.IN_PROGRESS
 
 
 def test_an_insert_that_fails_costs_nothing_but_time(make: Make) -> None:
@@ -581,13 +586,13 @@ def test_an_insert_that_fails_costs_nothing_but_time(make: Make) -> None:
     side.kill()
     side.open()
     backend: Any = side.backend
-    backend._open_batch().maker.make_jobs([0, 1, 2, 3])
+    backend._session.job_maker.create([0, 1, 2, 3])
     assert side.jobs() == [0, 1, 2, 3]
 
 
 def test_jobs_are_made_page_by_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Creation: each page is staged and made by itself, and the next master reads all of them."""
-    monkeypatch.setattr(queries, "PAGE_SIZE", 2)
+    monkeypatch.setattr(batch, "PAGE_SIZE", 2)
     side = make(2, 3, 4, 5, 6)
     for _ in range(2):
         side.open()
@@ -617,17 +622,21 @@ def test_the_row_of_a_batch_is_true(make: Make) -> None:
     side.open()
     side.submit()
     row = side.project.batch()
-    assert (row["state"], row["njobs"], row["completion_time"]) == (IN_PROGRESS, 2, 0)
+    assert (row["state"], row["njobs"], row["completion_time"]) == (BatchState.IN_PROGRESS, 2, 0)
     side.until(2)
     side.until_decided()
     side.backend.close()
     row = side.project.batch()
-    assert (row["state"], row["fraction_done"], row["nerror_jobs"]) == (IN_PROGRESS, 1.0, 1)
+    assert (row["state"], row["fraction_done"], row["nerror_jobs"]) == (
+        BatchState.IN_PROGRESS,
+        1.0,
+        1,
+    )
     handle_all(side)
     side.open()
     side.backend.close()
     row = side.project.batch()
-    assert (row["state"], row["fraction_done"], row["nerror_jobs"]) == (RETIRED, 1.0, 1)
+    assert (row["state"], row["fraction_done"], row["nerror_jobs"]) == (BatchState.RETIRED, 1.0, 1)
     assert row["completion_time"] > 0
     ours = side.project.ours
     assert [path.name for path in (ours / "batches").iterdir()] == []
@@ -659,6 +668,19 @@ def test_an_archive_goes_with_the_last_batch_that_needs_it(make: Make) -> None:
     assert sides[0].project.downloads() == set()
 
 
+def test_no_archive_goes_while_a_list_of_them_is_damaged(make: Make) -> None:
+    """Archives: the batch whose list can not be read may need any of them."""
+    side = make(2)
+    side.open()
+    side.submit()
+    side.until(1)
+    handle_all(side)
+    (side.project.root / "pyboinc/archives/99").write_bytes(b"\xff")
+    side.backend.close()
+    assert side.project.batch()["state"] == BatchState.RETIRED
+    assert any(name.endswith(".zip") for name in side.project.downloads())
+
+
 def test_an_abort_through_the_web_is_noticed(make: Make) -> None:
     """Batch: BOINC's abort_batch tells no daemon of jobs that were never sent; the master does."""
     side = make(2, 3, 4)
@@ -669,7 +691,7 @@ def test_an_abort_through_the_web_is_noticed(make: Make) -> None:
     # What html/inc/submit_util.inc does: all workunits are flagged, also the good one.
     side.project.execute("update workunit set error_mask=error_mask|16, file_delete_state=1")
     side.project.execute("update workunit set transition_time=2147483647")
-    side.project.execute("update batch set state=%s", ABORTED)
+    side.project.execute("update batch set state=%s", BatchState.ABORTED)
     while len(side.outcomes()) < 3:
         side.backend.wait(0.1)
     assert sorted(side.outcomes()) == ["0.out", "1.error", "2.error"]
@@ -693,7 +715,7 @@ def test_a_batch_that_is_retired_on_the_web_pages(make: Make) -> None:
         "update workunit set error_mask=16, file_delete_state=1, transition_time=2147483647 "
         "where name='pyb_1_1'"
     )
-    side.project.execute("update batch set state=%s", RETIRED)
+    side.project.execute("update batch set state=%s", BatchState.RETIRED)
     while len(side.outcomes()) < 2:
         side.backend.wait(0.1)
     assert side.failure("0").cancelled
@@ -709,7 +731,7 @@ def test_a_batch_that_was_retired_while_no_master_ran(make: Make) -> None:
     side.project.execute(
         "update workunit set error_mask=16, file_delete_state=1, transition_time=2147483647"
     )
-    side.project.execute("update batch set state=%s", RETIRED)
+    side.project.execute("update batch set state=%s", BatchState.RETIRED)
     side.open()
     side.submit()
     assert sorted(side.outcomes()) == ["0.error", "1.error"]
@@ -776,7 +798,7 @@ def test_a_failure_whose_rows_were_purged(make: Make) -> None:
     assert side.outcomes()["0.out"] == 4
     failure = side.failure("1")
     assert (failure.error_mask, failure.attempts) == (2, ())
-    assert "too many errors, what its hosts said is gone" in failure.reason
+    assert "too many errors, the hosts' reports are no longer" in failure.reason
 
 
 def test_a_failure_that_an_old_server_has_purged(make: Make) -> None:
@@ -1198,7 +1220,7 @@ def test_what_is_not_signed_is_not_made_into_jobs(make: Make) -> None:
 
     side = make(2, signing_key=None)
     side.open()
-    with pytest.raises(BackendError, match=r"it is not signed yet.*type pyboinc sign") as caught:
+    with pytest.raises(BackendError, match=r"it is not signed yet.*run pyboinc sign") as caught:
         side.submit()
     assert caught.value.exit_code == 3
     other = signing.generate()
@@ -1240,7 +1262,7 @@ def test_what_the_backend_needs_is_named(make: Make) -> None:
     """Configuration: no project named."""
     side = make(2)
     settings = config.load(side.path, arguments={"backend": "boinc"}, environ={})
-    with pytest.raises(ConfigurationError, match="give its directory in PYBOINC_DIR"):
+    with pytest.raises(ConfigurationError, match="set PYBOINC_DIR to its directory"):
         BoincBackend(side.directory, settings)
 
 

@@ -9,8 +9,10 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from contract import BoincSide
 
-from pyboinc.backends.boinc.failures import make_attempt, make_failure, slave_stderr
-from pyboinc.backends.boinc.queries import InstanceRow
+from pyboinc.backends.boinc.batch import Workunit
+from pyboinc.backends.boinc.failures import JobLimits, make_attempt, make_failure
+from pyboinc.backends.boinc.results import ResultRow
+from pyboinc.backends.boinc.workunit_names import WorkunitName
 from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
 
@@ -39,6 +41,12 @@ upload failure: <file_xfer_error>
 </message>
 ]]>
 """
+
+
+def slave_stderr(text: str) -> str:
+    """What is shown of a failed result whose client has reported *text*."""
+    row = ResultRow(1, "pyb_1_1_0", 5, 3, 2, 1, text, 1, 0, 0, 0.0, None, None, 0)
+    return make_attempt(row).stderr
 
 
 def test_what_a_slave_wrote_is_shown_as_it_wrote_it() -> None:
@@ -93,7 +101,7 @@ def test_a_slave_that_failed_without_an_error_of_its_client(outcome: int) -> Non
     text = NO_OUTPUT if outcome == 3 else NO_OUTPUT.partition("<message>")[0]
     text = text.replace("</stderr", "OSError: no luck\n\npyboinc: exit status 3\n\n</stderr")
     row = (7, "pyb_1_0_0", 5, outcome, 0, 0, text, 3, 0, 0, 1.5, "a.example.org", "Linux", 0)
-    attempt = make_attempt(InstanceRow(*row))
+    attempt = make_attempt(ResultRow(*row))
     assert (attempt.outcome, attempt.exit_status) == ("client error", 3)
     assert attempt.stderr == "OSError: no luck\n"
 
@@ -107,7 +115,8 @@ def test_an_output_that_was_too_large_to_be_uploaded_has_advice() -> None:
 
 def test_each_bit_of_an_error_mask_is_said() -> None:
     """A job that uses up both its errors and its instances has both bits: 10 is seen most often."""
-    assert make_failure(1, "1_1", 10, (), limits=Limits()).reason == (
+    workunit = Workunit(1, WorkunitName(1, 1), succeeded=False, error_mask=10)
+    assert make_failure(workunit, (), JobLimits(Limits())).reason == (
         "too many errors, too many total results"
     )
 
@@ -115,7 +124,7 @@ def test_each_bit_of_an_error_mask_is_said() -> None:
 def test_a_signal_that_a_slave_writes_of_is_not_its_own() -> None:
     """A slave may tell how a program ended that it had started; only the client tells of itself."""
     text = RAISED.replace("ValueError", "a tool: process got signal 9")
-    row = InstanceRow(7, "pyb_1_0_0", 5, 3, 0, 1, text, 3, 0, 0, 1.5, "a.example.org", "Linux", 0)
+    row = ResultRow(7, "pyb_1_0_0", 5, 3, 0, 1, text, 3, 0, 0, 1.5, "a.example.org", "Linux", 0)
     attempt = make_attempt(row)
     assert (attempt.signal, attempt.exit_status) == (False, 1)
     killed = text.replace("process exited with code 1 (0x1, -255)", "process got signal 11")

@@ -15,7 +15,7 @@ from contract import BoincSide
 from masters import PATIENCE
 
 from pyboinc.backends import failure_from_bytes
-from pyboinc.backends.boinc import queries as rows
+from pyboinc.backends.boinc.batch import BatchState
 from pyboinc.cli import main
 from pyboinc.jobdir import ERROR, OUTPUT
 
@@ -154,7 +154,7 @@ def test_a_batch_that_is_cleaned_away_leaves_nothing_at_the_project(side: Late) 
     for place in ("batches", "failed", "kept"):
         assert not (side.project.ours / place / number).exists()
     assert not {name for name in side.project.downloads() if name.startswith("pyb_slave")}
-    assert side.project.batch()["state"] == rows.ABORTED
+    assert side.project.batch()["state"] == BatchState.ABORTED
     masks = side.project.select("select distinct error_mask & 16 from workunit")
     assert masks == [(16,)]
 
@@ -165,4 +165,4 @@ def test_the_row_of_the_batch_is_true_while_the_master_waits(side: Late) -> None
     side.cancel(1)
     side.until_so(lambda: side.project.batch()["nerror_jobs"] == 1)
     side.until_so(lambda: abs(side.project.batch()["fraction_done"] - 2 / 3) < 1e-6)
-    assert side.project.batch()["state"] == rows.IN_PROGRESS
+    assert side.project.batch()["state"] == BatchState.IN_PROGRESS

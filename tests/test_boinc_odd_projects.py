@@ -80,7 +80,7 @@ def test_an_odd_project_does_a_batch(
     with world.at_work():
         run = place.run()
     # Who purges at age 0 may have removed a host's words before the master can ask for them.
-    purged = "too many errors, what its hosts said is gone from the project's database"
+    purged = "too many errors, the hosts' reports are no longer in the project's database"
     answer = run.stdout.replace(purged, "ValueError: unlucky")
     assert (run.code, answer) == (0, EXPECTED), run
     assert not re.search("Traceback|Error:(?! unlucky)", run.stderr), run.stderr

@@ -91,11 +91,11 @@ def test_a_validator_with_an_older_pyboinc(
     side.open()
     side.submit()
     assert len(side.project.workunits()) == 2
-    assert "has an older PyBOINC; its owner installs this one, and" in capfd.readouterr().err
+    assert "has an older PyBOINC; the project's owner must install" in capfd.readouterr().err
     side.project.execute("delete from workunit")
     side.call(4)
     side.open()
-    with pytest.raises(ConfigurationError, match=r"byte for byte.* types: pyboinc setup "):
+    with pytest.raises(ConfigurationError, match=r"byte for byte.* run: pyboinc setup "):
         side.submit()
 
 
@@ -125,7 +125,7 @@ def test_a_validator_that_may_not_read_the_rules(
     (side.path / "app_types.py").chmod(0o600)
     monkeypatch.setattr(User, "find_barrier", lambda self, path: None)
     for name, cure in (("app_types.py", "chmod o+r "), ("run.json", "umask 022, and start the")):
-        with pytest.raises(ConfigurationError, match=f"54321, who can .*{name}; type: ") as told:
+        with pytest.raises(ConfigurationError, match=f"54321, who can .*{name}; run: ") as told:
             side.submit()
         assert cure in str(told.value)
         (side.path / "app_types.py").chmod(0o644)
@@ -145,7 +145,7 @@ def test_a_quorum_that_comes_later(side: BoincSide) -> None:
     side.submit()
     record.limits["quorum"] = 2
     side.open()
-    with pytest.raises(ConfigurationError, match="takes all outputs for the same; .*quorum 1"):
+    with pytest.raises(ConfigurationError, match="treats all outputs as equal; .*quorum 1"):
         side.submit()
     assert side.project.select("select min_quorum from workunit") == [(1,)]
 
@@ -163,8 +163,8 @@ def test_a_validator_that_asks_no_rules(side: BoincSide) -> None:
 @pytest.mark.parametrize(
     ("validator", "words"),
     [
-        ("script", "agree with itself; its owner types: pyboinc setup "),
-        ("trivial", "takes all outputs for the same; .* --validator script"),
+        ("script", "agree with itself; its owner must run: pyboinc setup "),
+        ("trivial", "treats all outputs as equal; .* --validator script"),
     ],
 )
 def test_a_quorum_that_means_nothing_is_refused(

@@ -19,7 +19,7 @@ from contract import BoincSide
 from project_directory import cached_key
 
 from pyboinc.app.versions import app_version, place, version_xml
-from pyboinc.backends.boinc import queries, standstill, watch
+from pyboinc.backends.boinc import standstill, stuck_jobs, watch
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project
 
@@ -69,19 +69,19 @@ def test_a_master_says_why_no_job_is_sent(make: Make, capsys: pytest.CaptureFixt
     execute("update result set create_time=create_time-100")
 
     execute("update host set rpc_time=unix_timestamp()-200")
-    line = told(side, capsys, "has asked for any since they were made (the last time was 20")
+    line = told(side, capsys, "for work since the jobs were created (last request: 20")
     assert re.search(r"boinccmd --project http\S+ update$", line)
 
     execute("update host set rpc_time=unix_timestamp()")
     execute("insert ignore into result (name, server_state) select 'other', 4")
-    told(side, capsys, "are at work on 1 other job")
+    told(side, capsys, "are busy with 1 other job")
     execute("delete from result where name='other'")
 
     text = config.read_text()
     feeder = "<daemons><daemon><cmd>feeder -d 3</cmd></daemon>"
     config.write_text(text.replace("<daemons>", feeder))
-    line = told(side, capsys, "failed on every computer keep all others back")
-    assert line.endswith(f"types: pyboinc setup {side.project.root}")
+    line = told(side, capsys, "failed on every computer block the queue")
+    assert line.endswith(f"must run: pyboinc setup {side.project.root}")
     config.write_text(text)
     told(side, capsys, f"pyboinc doctor --project {side.project.root}")
 
@@ -89,7 +89,7 @@ def test_a_master_says_why_no_job_is_sent(make: Make, capsys: pytest.CaptureFixt
     line = told(side, capsys, "no computer is attached to the project")
     assert "boinccmd --project_attach http" in line
     side.backend.wait(0.3)
-    assert "none is sent" not in capsys.readouterr().err, "it is said once"
+    assert "waiting to be sent" not in capsys.readouterr().err, "it is said once"
 
 
 def test_one_more_attempt_may_wait(make: Make) -> None:
@@ -105,7 +105,7 @@ def test_jobs_that_nobody_can_do_are_offered_last(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Waiting: any master sees to it, for that of such jobs may have ended."""
-    monkeypatch.setattr(queries, "FEEDER_SLOTS", 1)
+    monkeypatch.setattr(stuck_jobs, "_FEEDER_SLOTS", 1)
     bad = make(13, 13, max_errors=8)
     bad.world.hosts = bad.world.hosts[:2]
     bad.world.fate = lambda name: "error"
@@ -160,7 +160,7 @@ def test_jobs_of_one_user_that_fail_everywhere(
     Another user's jobs are done, but not by a feeder without the flags that `setup` gives it.
     """
     monkeypatch.setattr(Feeder, "SLOTS", 5)
-    monkeypatch.setattr(queries, "FEEDER_SLOTS", 5)
+    monkeypatch.setattr(stuck_jobs, "_FEEDER_SLOTS", 5)
     bad = make(*range(6), max_errors=8)
     config = bad.project.root / "config.xml"
     given = " --purge_stale 1 --random_order"
@@ -182,5 +182,5 @@ def test_jobs_of_one_user_that_fail_everywhere(
 def test_a_slow_answer_does_not_leave_a_master_blind() -> None:
     """Counting: a fiftieth of the time, but not minutes later because one look took 8 s."""
     now = time.monotonic()
-    assert watch._next_check_time(now - 0.1) - now > 4
-    assert watch._next_check_time(now - 8) - now < 31
+    assert watch._next_scan_time(now - 0.1) - now > 4
+    assert watch._next_scan_time(now - 8) - now < 31

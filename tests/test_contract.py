@@ -227,7 +227,7 @@ def test_a_restored_directory_with_another_call(make: Make) -> None:
     side.directory.spool.truncate(1)
     side.call(77)
     side.open()
-    with pytest.raises(CheckpointMismatch, match="was made before, with another input"):
+    with pytest.raises(CheckpointMismatch, match="already exists with another input"):
         side.submit()
 
 

@@ -25,15 +25,16 @@ from project_directory import (
     start_project,
 )
 
+from pyboinc.backends.boinc.app_versions import VersionId, VersionRow
+from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.permissions import Barrier, User
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.registration import AppRegistration
-from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.cli import doctor_permissions, doctor_project, doctor_web, doctor_work
 from pyboinc.cli.doctor_checks import Finding, Status
 from pyboinc.cli.doctor_project import ProjectFacts
 
-WELL = AppRegistration(True, frozenset({"linux"}), frozenset({(100, "linux")}), 0)
+WELL = AppRegistration(True, frozenset({"linux"}), {VersionId(100, "linux"): VersionRow(False, "")})
 
 
 OURS = ("pyboinc_validator", "pyboinc_assimilator")
@@ -151,7 +152,7 @@ def test_a_project_that_is_none(tmp_path: Path) -> None:
     """doctor --project: a directory without a config.xml, and one whose config.xml is broken."""
     result = verb("doctor", "--project", tmp_path)
     assert result.exit_code == 2
-    assert "is no BOINC project: it has no config.xml" in result.stdout
+    assert "is not a BOINC project: it has no config.xml" in result.stdout
     assert result.stdout.endswith("1 to mend.\n")
     assert "has no config.xml" in verb("doctor", "--project", tmp_path / "none").stdout
     (tmp_path / "config.xml").write_text("<boinc>")
@@ -218,7 +219,7 @@ HARMS = [
     ),
     (config(" --purge_stale 1 --random_order", ""), f"{NEEDS}config.xml", SETUP),
     (config("script_assimilator -d", "x -d"), f"{NEEDS}config.xml", SETUP),
-    (config("--script pyboinc_a", "--script a"), "can not prepare", "take it out"),
+    (config("--script pyboinc_a", "--script a"), "can not prepare", "remove it"),
     (gone("pid_{host}/feeder.pid"), "not running: feeder", "no log yet"),
     (dead, "not running: script_assimilator --app pyboinc", "ends with: handler error 256;"),
     (
@@ -274,14 +275,14 @@ def test_a_project_that_was_copied_or_moved(project: Path, tmp_path: Path) -> No
     """
     other = tmp_path / "other"
     shutil.copytree(project, other)
-    (copied,) = [one for one in bad(everything(other)) if "that of the project" in one.text]
-    assert str(project) in copied.text and f"write {other} for {project}" in copied.remedy
+    (copied,) = [one for one in bad(everything(other)) if "belongs to the project" in one.text]
+    assert str(project) in copied.text and f"replace {project} with {other}" in copied.remedy
     copy = verb("setup", other, "--yes")
     assert (copy.exit_code, copy.stderr) == (2, f"pyboinc: {copied.text}; {copied.remedy}\n")
 
     shutil.rmtree(project)
     (moved,) = [one for one in bad(everything(other)) if "is gone" in one.text]
-    assert f"write {other} for {project}" in moved.remedy
+    assert f"replace {project} with {other}" in moved.remedy
     (other / "config.xml").write_text(
         (other / "config.xml").read_text().replace(str(project), str(other))
     )
@@ -345,7 +346,7 @@ def test_pid_files_that_may_not_be_read(project: Path, monkeypatch: pytest.Monke
     ("known", "text"),
     [
         (WELL._replace(has_app=False), "bin/xadd  (adds the app)"),
-        (WELL._replace(versions=frozenset()), "app versions: none"),
+        (WELL._replace(versions={}), "app versions: none"),
     ],
 )
 def test_an_app_that_is_not_registered(
@@ -468,4 +469,4 @@ def test_a_batch_whose_outputs_go_into_its_own_new_has_a_master(tmp_path: Path) 
     """Doctor: a registration may leave the job directory out, and still leads to it."""
     directory = tmp_path / "jobs"
     for text in (f"{directory}/new\n", f"{tmp_path}/elsewhere\n{directory}\n"):
-        assert registered_directory(text) == directory
+        assert BatchRegistration.from_bytes(text.encode()).job_directory == directory

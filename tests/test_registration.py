@@ -10,6 +10,7 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 
 from pyboinc.app.versions import Version
+from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.cli import doctor_project
@@ -35,12 +36,13 @@ def test_the_database_is_asked_what_it_knows(stand_in: StandIn) -> None:
             number,
             plan,
         )
-    known = registration.read_registration(Project(stand_in.root, "pyboinc").login, "pyboinc")
+    login = Project(stand_in.root, "pyboinc").login
+    known = registration.read_registration(login, "pyboinc")
     assert known.has_app
-    assert known.unfinished_jobs == 0
+    assert registration.count_unfinished_jobs(login, "pyboinc") == 0
     linux = "x86_64-pc-linux-gnu"
     versions = [Version("1.0", linux), Version("1.2", f"{linux}__cuda"), Version("1.2", linux)]
-    assert known.find_missing(versions) == [Version("1.2", linux)]
+    assert [VersionId.of(version) in known.versions for version in versions] == [True, True, False]
     assert not registration.read_registration(
         Project(stand_in.root, "other").login, "other"
     ).has_app

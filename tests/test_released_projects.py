@@ -28,7 +28,7 @@ from released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
 from pyboinc import codec
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.daemon_config import VALIDATOR_COMMANDS
+from pyboinc.backends.boinc.daemon_config import validator_command
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.errors import ConfigurationError
@@ -88,7 +88,7 @@ def test_a_project_is_set_up_again_while_jobs_wait(tmp_path: Path, validator: st
     digests = [sha256(text).hexdigest() for text in (now, then)]
     record.write_text(record.read_text().replace(*digests))
     command, of_then = (
-        VALIDATOR_COMMANDS[validator].format(app="pyboinc"),
+        validator_command("pyboinc", validator),
         f"sample_{validator}_validator",
     )
     of_then += " -d 3 --app pyboinc --max_granted_credit 100000"
@@ -122,7 +122,7 @@ def test_a_quorum_is_refused_until_the_project_is_set_up_again(
     project = Project(root, "pyboinc")
     with pytest.raises(ConfigurationError, match="agree with itself") as refused:
         check_quorum(project, 2)
-    typed = str(refused.value).partition("its owner types: ")[2]
+    typed = str(refused.value).partition("its owner must run: ")[2]
     command = shlex.split(typed.partition(";")[0])
     assert command[:3] == ["pyboinc", "setup", str(root)]
     assert verb(*command[1:], "--yes", "--no-compiler").exit_code == 0
@@ -184,8 +184,8 @@ def test_a_batch_with_a_quorum_goes_on(
         begun.until(3)
         assert begun.outcomes() == {"0.out": 4, "1.out": 9, "2.out": 16}
         told = capfd.readouterr().err
-        assert told.count("agree with itself; its owner types: pyboinc setup ") == 1
-        assert "this batch was begun before, and goes on" in told
+        assert told.count("agree with itself; its owner must run: pyboinc setup ") == 1
+        assert "this batch is already under way, so it continues" in told
         new.call(2)
         new.open()
         with pytest.raises(ConfigurationError, match="agree with itself"):

@@ -34,8 +34,10 @@ from source import ROOT
 from pyboinc import disk
 from pyboinc.app.versions import app_version, place, version_xml
 from pyboinc.backends.boinc import scripts
+from pyboinc.backends.boinc.app_versions import VersionId, VersionRow
 from pyboinc.backends.boinc.project import DatabaseLogin
 from pyboinc.backends.boinc.setup import registration
+from pyboinc.backends.boinc.setup.config_editor import ConfigEditor
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 
 PLATFORMS = ("riscv64-unknown-linux-gnu", "x86_64-pc-linux-gnu")
@@ -555,12 +557,12 @@ def another_template(project: Path) -> None:
 @pytest.mark.parametrize(
     ("harm", "words"),
     [
-        (no_project, "is no BOINC project"),
+        (no_project, "is not a BOINC project"),
         (no_xml, "config.xml can not be read"),
         (no_project_xml, "has no project.xml"),
         (no_assimilator, "bin/script_assimilator is missing"),
         (another_assimilator, "another assimilator for the app pyboinc: 'my_assimilator"),
-        (another_template, "templates/pyboinc_out is there already"),
+        (another_template, "templates/pyboinc_out exists, and"),
     ],
 )
 def test_a_project_that_is_not_as_it_should_be(project: Path, harm, words: str) -> None:  # type: ignore[no-untyped-def]  # one of the functions above
@@ -604,7 +606,7 @@ def test_two_names_for_one_version(project: Path, tmp_path: Path) -> None:
     assert setup(project, "--apps", make_versions(tmp_path / "a", "1.5/linux")).exit_code == 0
     result = setup(project, "--apps", make_versions(tmp_path / "b", "1.05/linux"))
     assert result.exit_code == 2
-    assert "BOINC takes 1.05 for 1.5" in result.stderr
+    assert "BOINC reads 1.05 as 1.5" in result.stderr
 
 
 def test_what_is_no_directory_of_versions(project: Path, built: Path, tmp_path: Path) -> None:
@@ -613,7 +615,7 @@ def test_what_is_no_directory_of_versions(project: Path, built: Path, tmp_path: 
     (tmp_path / "empty/apps/pyboinc").mkdir(parents=True)
     assert "holds no app version" in setup(project, "--apps", tmp_path / "empty").stderr
     (built / "apps/pyboinc/1.0/riscv64-unknown-linux-gnu/link").symlink_to("/etc/passwd")
-    assert "is no plain file" in setup(project, "--apps", built).stderr
+    assert "is not a regular file" in setup(project, "--apps", built).stderr
 
 
 def test_a_key_is_looked_at(project: Path, tmp_path: Path, key: str) -> None:
@@ -644,7 +646,7 @@ def test_app_versions_with_another_key(project: Path, built: Path, tmp_path: Pat
     assert setup(project, "--public-key", tmp_path / "ours").exit_code == 0
     result = setup(project, "--apps", tmp_path / "other_built")
     assert result.exit_code == 2
-    assert re.search("runs only what the key .* has signed, and this project's key", result.stderr)
+    assert re.search("trusts only the key .*, but this project's key", result.stderr)
     assert not (project / "apps/pyboinc").exists()
     assert setup(project, "--apps", tmp_path / "ours_built").exit_code == 0
     assert setup(project, "--apps", built).exit_code == 0  # of a version that did not name it
@@ -667,9 +669,9 @@ def test_boinc_s_programs_are_not_believed(
     def look(login: DatabaseLogin, app: str) -> registration.AppRegistration:
         """Tell what these programs have put into the database: here it is a file for each."""
         paths = [Path(line) for line in lines(project / "database") if line]
-        versions = frozenset((100, path.name) for path in paths)
+        versions = {VersionId(100, path.name): VersionRow(False, "") for path in paths}
         has_app = "xadd" in lines(project / "calls")
-        return registration.AppRegistration(has_app, frozenset(PLATFORMS), versions, 0)
+        return registration.AppRegistration(has_app, frozenset(PLATFORMS), versions)
 
     for name in ("calls", "database"):
         (project / name).touch()
@@ -678,13 +680,33 @@ def test_boinc_s_programs_are_not_believed(
     put_program(project / "bin" / program, f"#!/bin/sh\n{text}\n")
     result = setup(project, "--apps", built)
     assert result.exit_code == 3
-    assert f"bin/{program} did not do what it is for" in result.stderr
+    assert f"bin/{program} failed (" in result.stderr
     assert daemons(project) == BOINC_S
     put_program(project / "bin" / program, good)
     result = setup(project, "--apps", built)
     assert result.exit_code == 0, result.output
     assert len(daemons(project)) == 5
     assert "There is nothing to do." in setup(project).output
+
+
+def test_a_private_key_in_another_directory_is_closed_too(project: Path) -> None:
+    """setup: it is looked for where config.xml says that the keys are."""
+    (project / "keys").rename(project / "secrets")
+    config = project / "config.xml"
+    text = re.sub("<key_dir>.*</key_dir>", "", config.read_text())
+    config.write_text(text.replace("<config>", "<config><key_dir>secrets</key_dir>"))
+    key = project / "secrets/code_sign_private"
+    key.chmod(0o644)
+    assert setup(project).exit_code == 0
+    assert key.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_command_that_is_extended_stays_xml() -> None:
+    """setup: what is escaped in the feeder's command is escaped again, and other bytes stay."""
+    command = b"<cmd>cd_\xe9/feeder 2&gt;&amp;1"
+    editor = ConfigEditor(b"<b><daemons><daemon>%s</cmd></daemon></daemons></b>" % command, [])
+    editor.add_feeder_flags()
+    assert command + b" --purge_stale 1 --random_order</cmd>" in editor.data
 
 
 # Undoing it
@@ -694,8 +716,7 @@ def test_boinc_s_programs_are_not_believed(
 def no_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
     """A database that answers only when one asks for unfinished jobs: there are none."""
     monkeypatch.setattr(registration, "read_registration_if_possible", lambda login, app: None)
-    none = registration.AppRegistration(True, frozenset(), frozenset(), 0)
-    monkeypatch.setattr(registration, "read_registration", lambda login, app: none)
+    monkeypatch.setattr(registration, "count_unfinished_jobs", lambda login, app: 0)
 
 
 EMPTY_DAEMONS = CONFIG[: CONFIG.index("<daemons>")] + "<daemons/>\n</boinc>\n"
@@ -744,9 +765,8 @@ def test_nothing_is_removed_while_somebody_waits(
 ) -> None:
     """setup --remove: batches, outputs nobody took, unfinished jobs, and when nobody can tell."""
     assert setup(project).exit_code == 0
-    assert "can not be told" in setup(project, "--remove").stderr
-    two = registration.AppRegistration(True, frozenset(), frozenset(), 2)
-    monkeypatch.setattr(registration, "read_registration", lambda login, app: two)
+    assert "could not check for unfinished jobs" in setup(project, "--remove").stderr
+    monkeypatch.setattr(registration, "count_unfinished_jobs", lambda login, app: 2)
     assert "2 jobs of the app pyboinc are not finished" in setup(project, "--remove").stderr
     (project / "pyboinc/kept/7").mkdir()
     (project / "pyboinc/kept/7/7_0.out").write_text("an output")
@@ -763,7 +783,7 @@ def test_nothing_is_removed_while_somebody_waits(
     (project / "pyboinc/batches/7").write_text("/x/new\n")
     result = setup(project, "--remove")
     assert result.exit_code == 2
-    assert "batches that are not over: 7 in /x; let" in result.stderr
+    assert "batches have not finished: 7 in /x; let" in result.stderr
     assert len(daemons(project)) == 5
     result = setup(project, "--remove", "--force")
     assert result.exit_code == 0, result.output

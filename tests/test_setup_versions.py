@@ -85,7 +85,7 @@ def test_another_key_after_all_was_removed(site: Site) -> None:
     other = ("--apps", site.build("new", "1.0"), "--public-key", site.key("new"))
     result = site.setup(*other)
     assert result.exit_code == 2
-    assert "would never fetch these" in result.stderr
+    assert "would never download these" in result.stderr
     assert "pyboinc build --version 1.1" in result.stderr
     assert not (site.root / "pyboinc").exists(), "nothing was done"
     other = ("--apps", site.build("new", "1.1"), "--public-key", site.key("new"))

@@ -78,7 +78,7 @@ class Server:
         return str(path)
 
 
-def here(load: Callable[[], Any], judge: Callable[[Any], str]) -> str:
+def here(load: Callable[[], Any], judge: Callable[[Any], str | None]) -> str | None:
     """As the program does it, but in this very process."""
     try:
         rules = load()
@@ -92,7 +92,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     """A project, with everything in its place."""
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    monkeypatch.setattr(validate, "_judge_in_child", here)
+    monkeypatch.setattr(validate, "_check_in_child", here)
     server = Server(tmp_path)
     monkeypatch.setenv("BOINC_PROJECT_DIR", str(server.project))
     yield server
@@ -146,7 +146,7 @@ def test_two_outputs_are_compared(server: Server, said: Said) -> None:
 
 def test_an_output_that_is_not_there(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """Validator: no file, a link or a directory is no output; if all are gone, that is ours."""
-    monkeypatch.setattr(validate, "_is_given_up", lambda name: False)
+    monkeypatch.setattr(validate, "_require_needed", lambda name: None)
     path = Path(server.upload(1.0))
     path.unlink()
     assert validate.main([str(path)]) == REJECT
@@ -188,7 +188,7 @@ def test_the_rules_of_one_batch_can_not_be_had(server: Server, said: Said, what:
     breaks, why = UNKNOWN[what]
     breaks(server)
     assert validate.main([one]) == ACCEPT, "its master looks at it once more"
-    assert re.search(f"is not looked at: .*{why}", said())
+    assert re.search(f"is accepted unchecked: .*{why}", said())
     assert validate.main(["--compare", one, one]) == ACCEPT, "equal to the byte"
     assert validate.main(["--compare", one, other]) == RETRY_LATER
     assert re.search(f"is compared later: .*{why}", said())
@@ -210,7 +210,7 @@ def test_a_project_that_is_broken(server: Server, said: Said, what: str) -> None
     breaks, why = OURS[what]
     breaks(server)
     assert validate.main([one]) == PROJECT_BROKEN
-    assert re.search(f"can not be judged: .*{why}", said())
+    assert re.search(f"can not be checked: .*{why}", said())
 
 
 @pytest.mark.parametrize("words", [(), ("--compare",), ("--compare", "one")])
@@ -254,7 +254,7 @@ def test_a_quorum_that_would_compare_nothing(tmp_path: Path) -> None:
         check_quorum(project, 2)
     config.write_text(text.replace("</daemons>", daemon.format("trivial", "pyboinc")))
     check_quorum(project, 1)
-    with pytest.raises(ConfigurationError, match=r"would compare nothing .*--validator script"):
+    with pytest.raises(ConfigurationError, match=r"would have no effect .*--validator script"):
         check_quorum(project, 2)
 
 
@@ -306,7 +306,9 @@ def test_a_package_that_the_server_lacks(
     server.say("import no_such_package\n" + TYPES)
     looked = call(scripts.VALIDATE, output)
     assert looked.returncode == 0
-    assert "is not looked at: app_types can not be imported: ModuleNotFoundError" in looked.stderr
+    assert (
+        "is accepted unchecked: app_types can not be imported: ModuleNotFoundError" in looked.stderr
+    )
     assert call(scripts.COMPARE, output, other).returncode == 3
     check = [sys.executable, "-P", "-m", "pyboinc.backends.boinc.setup.validate", "--check"]
     checked = subprocess.run([*check, server.job], capture_output=True, text=True, check=False)
@@ -368,7 +370,7 @@ def test_an_app_types_that_ends_who_imports_it(server: Server) -> None:
     ]
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     assert run.returncode == ACCEPT
-    assert "is not looked at: app_types.py ends the process that imports it" in run.stderr
+    assert "is accepted unchecked: importing app_types.py exits or hangs" in run.stderr
 
 
 def test_programs_that_an_author_s_function_starts(server: Server) -> None:

@@ -49,6 +49,9 @@ class _Evidence(IntEnum):
 WITHDRAWN = "withdrawn"
 """The outcome of an instance that the project took back from its host; not an error."""
 
+SUCCESS, CLIENT_ERROR, VALIDATE_ERROR = "success", "client error", "validate error"
+"""Values of ``Attempt.outcome``.  They are plain strings, which programs compare and store."""
+
 INCONCLUSIVE = "inconclusive"
 """The outcome of an instance whose output was compared with others, but too few agreed."""
 

@@ -14,9 +14,8 @@ from pyboinc.backends.boinc.permissions import current_user, find_user, group_na
 from pyboinc.backends.boinc.project import cron_line
 from pyboinc.backends.boinc.quorum_check import (
     FILES_READ_BY_VALIDATOR,
-    RefusedForNewBatches,
-    command_to_grant_read,
-    why_rules_do_not_load,
+    explain_how_to_grant_read,
+    try_loading_rules,
 )
 from pyboinc.cli.doctor_checks import MIN_FREE_BYTES, Finding
 from pyboinc.cli.doctor_project import ProjectFacts
@@ -125,26 +124,25 @@ def check_job_directory(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
             f"mkdir -p {quoted} && chgrp {group} {quoted} && chmod 2775 {quoted}",
         )
     for name in FILES_READ_BY_VALIDATOR:
-        if command := command_to_grant_read(owner, path / name):
+        if command := explain_how_to_grant_read(owner, path / name):
             remedy = f"a script validator asks it: {command}"
             yield Finding.fault(f"{name} can not be read by {owner.name}", remedy)
         elif (path / name).is_file():
             yield Finding.ok(f"{name} can be read by {owner.name}")
-    if facts.validator_name == "script":
+    if facts.read_validator_name() == "script":
         yield from _check_output_rules(facts, path)
 
 
 def _check_output_rules(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
     """Check that the validator's interpreter can import the classes of outputs."""
-    try:
-        problem = why_rules_do_not_load(facts, path)
-    except RefusedForNewBatches as refusal:
-        yield Finding.fault("the validator has an older PyBOINC than this one", str(refusal))
-        return
-    if problem:
+    problem = try_loading_rules(facts, path)
+    if problem and not problem.is_fatal:
+        remedy = f"it compares outputs byte for byte only: {problem.message}"
+        yield Finding.fault("the validator has an older PyBOINC than this one", remedy)
+    elif problem:
         yield Finding.fault(
             "the validator can not load the classes of outputs",
-            f"it judges nothing meanwhile: {problem}",
+            f"it judges nothing meanwhile: {problem.message}",
         )
 
 

@@ -16,17 +16,18 @@ from functools import cached_property
 from pathlib import Path
 
 from pyboinc.app import signing
+from pyboinc.backends.boinc.batch_registration import BatchRegistration
+from pyboinc.backends.boinc.batch_table import find_account_id
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.permissions import user_name, why_no_access
+from pyboinc.backends.boinc.permissions import explain_access_denied, user_name
 from pyboinc.backends.boinc.project import CONFIG_XML, Project
-from pyboinc.backends.boinc.queries import BatchTable
+from pyboinc.backends.boinc.project_checks import find_misplacement
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.daemon_processes import find_process, host_name
+from pyboinc.backends.boinc.setup.daemon_processes import find_pid, host_name
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.record import RECORD_FILE
 from pyboinc.backends.boinc.setup.registration import AppRegistration
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
-from pyboinc.backends.boinc.workunit_names import registered_directory
 from pyboinc.backends.causes import last_line
 from pyboinc.cli.doctor_checks import Finding
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedArchive
@@ -62,7 +63,7 @@ class ProjectFacts(Project):
 
 def check_location(facts: ProjectFacts) -> Iterator[Finding]:
     """Check that the project is located where config.xml says."""
-    if misplacement := facts.find_misplacement():
+    if misplacement := find_misplacement(facts):
         yield Finding.fault(misplacement.problem, misplacement.remedy)
 
 
@@ -96,7 +97,7 @@ def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
     user = user_name(os.geteuid())
     try:
         with closing(Database(facts.login, timeout=0)) as database:
-            account_id = BatchTable(database).account_id(user)
+            account_id = find_account_id(database, user)
     except BackendError as error:
         yield Finding.fault("the accounts can not be read", str(error))
         return
@@ -122,7 +123,7 @@ def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
 def _has_no_master(registration: Path) -> bool:
     """Return whether the batch's job directory is gone, or now holds a different batch."""
     try:
-        directory = registered_directory(registration.read_text("utf-8", "surrogateescape"))
+        directory = BatchRegistration.from_bytes(registration.read_bytes()).job_directory
         path = directory / ".pyboinc" / "run.json"
         return parse_record(path, path.read_bytes()).batch not in (None, registration.name)
     except FileNotFoundError:
@@ -191,7 +192,7 @@ def check_running(facts: ProjectFacts) -> Iterator[Finding]:
     pid_folder = facts.root / f"pid_{host_name()}"
     if pid_folder.is_dir() and not os.access(pid_folder, os.X_OK):
         yield Finding.note(
-            "whether the daemons run can not be told", why_no_access(pid_folder, facts.root)
+            "whether the daemons run can not be told", explain_access_denied(pid_folder, facts.root)
         )
         return
     expected = [
@@ -199,7 +200,7 @@ def check_running(facts: ProjectFacts) -> Iterator[Finding]:
         for daemon in facts.daemons
         if not daemon.disabled and (daemon.host or facts.options.value("host")) == host_name()
     ]
-    down = [daemon for daemon in expected if not find_process(facts.root, daemon)]
+    down = [daemon for daemon in expected if not find_pid(facts.root, daemon)]
     running = len(expected) - len(down)
     yield Finding.fault_unless(
         not down, f"daemons running: {running} of {len(expected)}", "in the project: bin/start"

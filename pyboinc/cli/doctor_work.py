@@ -8,11 +8,13 @@ from contextlib import closing
 
 from pyboinc.app import signing
 from pyboinc.app.versions import versions_in
-from pyboinc.backends.boinc import app_versions, queries
+from pyboinc.backends.boinc import app_versions
+from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
+from pyboinc.backends.boinc.batch import BatchState
+from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.setup.registration import AppRegistration
+from pyboinc.backends.boinc.setup.registration import AppRegistration, files_match
 from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, oldest_unsent_time
-from pyboinc.backends.boinc.workunit_names import registered_imports
 from pyboinc.cli.doctor_checks import Finding
 from pyboinc.cli.doctor_project import ProjectFacts
 from pyboinc.errors import BackendError, RejectedArchive
@@ -36,12 +38,12 @@ def check_waiting_batches(facts: ProjectFacts) -> Iterator[Finding]:
 
 
 def _diagnose_batches(facts: ProjectFacts, database: Database) -> Iterator[Finding]:
-    rows = database.select(
+    rows = database.execute(
         "select b.id from batch b where b.name like 'pyboinc-%%' and b.state in %s "
         "and b.app_id=(select id from app where name=%s) and not exists (select * from workunit w "
         "join result r on r.workunitid=w.id where w.batch=b.id and r.server_state=%s) "
         "order by b.id",
-        (queries.INIT, queries.IN_PROGRESS),
+        (BatchState.INIT.value, BatchState.IN_PROGRESS.value),
         facts.app,
         int(ServerState.IN_PROGRESS),
     )
@@ -54,7 +56,7 @@ def _diagnose_batches(facts: ProjectFacts, database: Database) -> Iterator[Findi
             minutes = pluralize(int(time.time() - created) // 60, "minute")
             text = f"batch {batch} has waited for {minutes}, and none of its jobs is sent"
             finding = Finding.fault if diagnosis.is_fault else Finding.note
-            yield finding(f"{text}: {diagnosis.text}", diagnosis.remedy)
+            yield finding(f"{text}: {diagnosis.cause}", diagnosis.remedy)
 
 
 def check_versions(facts: ProjectFacts) -> Iterator[Finding]:
@@ -62,20 +64,19 @@ def check_versions(facts: ProjectFacts) -> Iterator[Finding]:
     registered = facts.registered
     if registered is None or not registered.versions:
         return
-    apps = facts.root / "apps" / facts.app
-    current = app_versions.current_versions(registered.active, apps)
+    current = app_versions.read_newest_versions(registered.active, facts)
     yield from _check_keys(facts, registered, current)
     for path in sorted((facts.pyboinc_folder / "batches").glob("*")):
-        imports = registered_imports(path.read_text("utf-8", "surrogateescape"))
-        if missing := app_versions.modules_in_no_version(imports, current):
+        imports = BatchRegistration.from_bytes(path.read_bytes()).imports
+        if missing := app_versions.missing_from_all_versions(imports, current):
             yield Finding.fault(
                 f"batch {path.name} imports {', '.join(missing)}, which no app version has",
-                app_versions.commands_to_add_packages(missing, current, facts.setup_command),
+                app_versions.explain_how_to_add(missing, current, facts.setup_command),
             )
 
 
 def _check_keys(
-    facts: ProjectFacts, registered: AppRegistration, current: list[app_versions.CurrentVersion]
+    facts: ProjectFacts, registered: AppRegistration, current: list[VersionContents]
 ) -> Iterator[Finding]:
     """Check that the versions sent to hosts accept code signed with the project's key."""
     apps = facts.root / "apps" / facts.app
@@ -87,20 +88,21 @@ def _check_keys(
         return  # doctor_project.check_keys() reports it
     if not code_sign_public:
         return  # likewise
-    installed = {(version.number, version.platform): version for version in versions_in(apps)}
+    installed = {VersionId.of(version): version for version in versions_in(apps)}
     mismatched = []
     for version in current:
-        on_disk = installed.get((version.number, version.platform))
+        on_disk = installed.get(version.id)
         if on_disk is None:
             continue
         folder = apps / str(on_disk)
-        trusts_other_key = version.key not in (None, project_key)
-        if trusts_other_key or registered.files_differ(on_disk, folder, code_sign_public):
-            mismatched.append(str(version))
+        trusts_other_key = version.key_id not in (None, project_key)
+        row = registered.versions[version.id]
+        if trusts_other_key or not files_match(row, folder, code_sign_public):
+            mismatched.append(str(version.id))
     if not mismatched:
         yield Finding.ok(f"volunteers run what the key {project_key} has signed")
         return
-    number = app_versions.next_version(number for number, _ in registered.versions)
+    number = app_versions.next_version_text(registered.versions)
     build = shell_quote("pyboinc", "build", "--version", number, "--public-key", key_file)
     yield Finding.fault(
         f"{', '.join(mismatched)}: volunteers have files of another key, and refuse all slaves",

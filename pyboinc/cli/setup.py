@@ -6,9 +6,9 @@ from pathlib import Path
 
 import click
 
-from pyboinc.backends.boinc.daemon_config import VALIDATOR_COMMANDS
+from pyboinc.backends.boinc.daemon_config import VALIDATOR_SCRIPTS
 from pyboinc.backends.boinc.project import cron_line
-from pyboinc.backends.boinc.setup.daemon_processes import EndDaemon
+from pyboinc.backends.boinc.setup.daemon_processes import StopDaemon
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.removal_planner import RemovalPlanner
 from pyboinc.backends.boinc.setup.setup_planner import (
@@ -48,7 +48,7 @@ The app and its versions stay in the project's database, where no host gets them
 )
 @click.option(
     "--validator",
-    type=click.Choice(list(VALIDATOR_COMMANDS)),
+    type=click.Choice(list(VALIDATOR_SCRIPTS)),
     help="What judges results: any that succeeded (trivial), equal bytes (bitwise), or validate"
     " and compare of the author's app_types.py (script).",
 )
@@ -102,7 +102,7 @@ def command(
             advice_for_scripts="to do it: the same command with --yes, to see it: --dry-run",
         )
     for step in plan.steps:
-        if isinstance(step, RunProgram | EndDaemon):
+        if isinstance(step, RunProgram | StopDaemon):
             echo(step.describe())  # these steps can be slow, so show progress
         step.do(root)
     echo("Done.")

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc import config
+from pyboinc.backends.boinc.batch_table import find_owner_id
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.project import find_project
-from pyboinc.backends.boinc.queries import BatchTable
 from pyboinc.errors import ConfigurationError
 from pyboinc.lab.account_manager import ProjectAccount
 
@@ -40,8 +40,8 @@ class RealProject:
         """Return the project's URL, with the key of the account that owns the batches."""
         project = find_project(self.settings(lab_folder), None)
         database = Database(project.login, READER_TIMEOUT_SECONDS)
-        owner = BatchTable(database).owner_id(self.user)
-        rows = database.select("select authenticator from user where id=%s", owner)
+        owner = find_owner_id(database, self.user)
+        rows = database.execute("select authenticator from user where id=%s", owner)
         url = project.read_config().value("master_url")
         if not rows or not url:
             raise ConfigurationError(

@@ -102,7 +102,7 @@ class StandIn:
     @property
     def validator(self) -> str | None:
         """Which validator config.xml has: "trivial", "bitwise" or "script"."""
-        return Project(self.root, "pyboinc").validator_name
+        return Project(self.root, "pyboinc").read_validator_name()
 
     @classmethod
     def at(cls, root: Path) -> StandIn:

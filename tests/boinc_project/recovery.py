@@ -10,8 +10,8 @@ from masters import TYPES
 from boinc_project.masters import BoincPlace
 from boinc_project.world import World
 from pyboinc import codec
+from pyboinc.backends.boinc.batch import BatchState
 from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS
-from pyboinc.backends.boinc.queries import RETIRED
 
 PROGRAM = """
 import os
@@ -100,7 +100,7 @@ def check_recovery(place: BoincPlace, world: World, killed: bool) -> None:
     if recorded:
         assert place.logged()[-1][: len(recorded)] == recorded
     place.check(run, EXPECTED)
-    assert world.project.batch()["state"] == RETIRED
+    assert world.project.batch()["state"] == BatchState.RETIRED
     ours = world.project.ours
     left = [path.name for folder in PYBOINC_SUBFOLDERS for path in (ours / folder).iterdir()]
     assert left == ["lock"], "what the project was told of the batch is removed"

@@ -12,27 +12,45 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.app.versions import Version, key_in, modules_in, versions_in
+from pyboinc.backends.boinc.batch_table import find_app_id
 from pyboinc.backends.boinc.database import Database, as_text
+from pyboinc.backends.boinc.project import Project
 from pyboinc.printed import shell_quote
 
-VERSIONS_QUERY = (
-    "select v.version_num, p.name, v.plan_class, v.deprecated, v.xml_doc from app_version v "
-    "join platform p on p.id=v.platformid where v.appid=(select id from app where name=%s)"
-)
 
-
-class CurrentVersion(NamedTuple):
-    """The app version that is currently sent to hosts of one platform."""
+class VersionId(NamedTuple):
+    """Identifies an app version in the database; ``str()`` gives ``1.0/PLATFORM``."""
 
     number: int
+    #: the platform's name; ``PLATFORM__PLAN_CLASS`` for a version that needs special hardware
     platform: str
-    #: short name of the key that slaves must be signed with; None if unknown
-    key: str | None = None
-    #: third-party modules that slaves can import; None if unknown
-    modules: frozenset[str] | None = None
 
     def __str__(self) -> str:
         return f"{version_text(self.number)}/{self.platform}"
+
+    @classmethod
+    def of(cls, version: Version) -> VersionId:
+        """Return the ID of a *version* that was found on disk."""
+        return cls(version.number, version.platform)
+
+
+class VersionRow(NamedTuple):
+    """What the database knows about an app version."""
+
+    #: whether the version is no longer sent to hosts
+    is_deprecated: bool
+    #: BOINC's description of the version's files
+    xml_document: str
+
+
+class VersionContents(NamedTuple):
+    """What an app version's ``version.xml`` says; None where that is unknown."""
+
+    id: VersionId
+    #: the short name of the key that slaves must be signed with
+    key_id: str | None = None
+    #: the third-party modules that slaves can import
+    modules: frozenset[str] | None = None
 
 
 def version_text(number: int) -> str:
@@ -40,58 +58,67 @@ def version_text(number: int) -> str:
     return f"{number // 100}.{number % 100}"
 
 
-def next_version(numbers: Iterable[int]) -> str:
-    """Return the formatted version that follows the highest of *numbers*."""
-    return version_text(max(numbers, default=99) + 1)  # the first version is 1.0
+def next_version_text(ids: Iterable[VersionId]) -> str:
+    """Format the number that follows the highest among *ids*; ``1.0`` if there are none."""
+    return version_text(max((number + 1 for number, _ in ids), default=100))
 
 
-def read_version(version: Version, folder: Path) -> CurrentVersion:
-    """Read the signing key and the modules from ``version.xml`` in the version's *folder*."""
+def read_contents(version: Version, directory: Path) -> VersionContents:
+    """Read ``version.xml`` in the *directory* of *version*."""
     try:
-        version_xml = (folder / "version.xml").read_bytes()
+        xml = (directory / "version.xml").read_bytes()
     except OSError:
-        version_xml = b""
-    return CurrentVersion(
-        version.number, version.platform, key_in(version_xml) or None, modules_in(version_xml)
-    )
+        xml = b""
+    return VersionContents(VersionId.of(version), key_in(xml) or None, modules_in(xml))
 
 
-def current_versions(registered: Collection[tuple[int, str]], folder: Path) -> list[CurrentVersion]:
-    """Return the highest *registered* version for each platform.
-
-    *registered* holds (number, platform) pairs.  *folder* is the project's ``apps/APP``.
-    """
-    installed = {(version.number, version.platform): version for version in versions_in(folder)}
-    newest = {platform: number for number, platform in sorted(registered)}
-    current = []
-    for platform, number in sorted(newest.items()):
-        version = installed.get((number, platform))
-        if version is None:
-            current.append(CurrentVersion(number, platform))
-        else:
-            current.append(read_version(version, folder / str(version)))
-    return current
+def read_newest_versions(ids: Iterable[VersionId], project: Project) -> list[VersionContents]:
+    """Of the versions with these *ids*, read the one with the highest number for each platform."""
+    directory = project.root / "apps" / project.app
+    installed = {VersionId.of(version): version for version in versions_in(directory)}
+    newest = {version_id.platform: version_id for version_id in sorted(ids)}
+    return [
+        read_contents(installed[version_id], directory / str(installed[version_id]))
+        if version_id in installed
+        else VersionContents(version_id)
+        for _, version_id in sorted(newest.items())
+    ]
 
 
-def read_current_versions(database: Database, root: Path, app: str) -> list[CurrentVersion]:
-    """Query the project in *root* for the current version of *app* on each platform."""
-    registered = {
-        (int(number), platform_name(platform, plan_class))
-        for number, platform, plan_class, is_deprecated, _ in database.select(VERSIONS_QUERY, app)
-        if not is_deprecated
+def query_versions(database: Database, app: str) -> dict[VersionId, VersionRow]:
+    """Return all versions of *app* that are in the database."""
+    query = """
+        select v.version_num, p.name, v.plan_class, v.deprecated, v.xml_doc
+        from app_version v join platform p on p.id=v.platformid
+        where v.appid=(select id from app where name=%s)"""
+    versions = {}
+    for number, platform, plan_class, deprecated, xml_document in database.execute(query, app):
+        name = as_text(platform) + (f"__{as_text(plan_class)}" if plan_class else "")
+        versions[VersionId(int(number), name)] = VersionRow(bool(deprecated), as_text(xml_document))
+    return versions
+
+
+def query_current_versions(database: Database, project: Project) -> list[VersionContents]:
+    """Return the version that hosts currently get, for each platform."""
+    rows = query_versions(database, project.app)
+    active = [version_id for version_id, row in rows.items() if not row.is_deprecated]
+    return read_newest_versions(active, project)
+
+
+def query_platforms(database: Database, app: str) -> tuple[list[str], bool]:
+    """Return the platforms that *app* has versions for, and whether one job may go to several."""
+    query = "select homogeneous_redundancy or homogeneous_app_version from app where id=%s"
+    is_homogeneous = database.execute(query, find_app_id(database, app))[0][0]
+    platforms = {
+        version_id.platform.partition("__")[0]
+        for version_id, row in query_versions(database, app).items()
+        if not row.is_deprecated
     }
-    return current_versions(registered, root / "apps" / app)
+    return sorted(platforms), not is_homogeneous
 
 
-def platform_name(platform: object, plan_class: object) -> str:
-    """Return the name of a version's folder, given these two database columns."""
-    if plan_class:
-        return f"{as_text(platform)}__{as_text(plan_class)}"
-    return as_text(platform)
-
-
-def modules_in_no_version(
-    imports: Iterable[str], versions: Collection[CurrentVersion]
+def missing_from_all_versions(
+    imports: Iterable[str], versions: Collection[VersionContents]
 ) -> list[str]:
     """Return the *imports* that none of the *versions* provides.
 
@@ -104,8 +131,8 @@ def modules_in_no_version(
 
 
 def find_outdated_versions(
-    versions: Collection[CurrentVersion],
-) -> list[tuple[CurrentVersion, list[str]]]:
+    versions: Collection[VersionContents],
+) -> list[tuple[VersionContents, list[str]]]:
     """Return (version, missing modules) for each version that lacks modules of a newer one.
 
     The newer versions belong to other platforms.  A job can be sent to any platform, so it would
@@ -117,7 +144,7 @@ def find_outdated_versions(
             continue
         newer_modules: set[str] = set()
         for other in versions:
-            if other.number > version.number and other.modules:
+            if other.id.number > version.id.number and other.modules:
                 newer_modules |= other.modules
         if missing := newer_modules - version.modules:
             outdated.append((version, sorted(missing)))
@@ -132,10 +159,9 @@ def build_command(modules: Iterable[str], version: str) -> str:
     return shell_quote(*words, "--version", version)
 
 
-def commands_to_add_packages(
-    modules: Iterable[str], versions: Iterable[CurrentVersion], setup_command: str
+def explain_how_to_add(
+    modules: Iterable[str], versions: Iterable[VersionContents], setup_command: str
 ) -> str:
     """Return instructions for building and installing an app version that includes *modules*."""
-    number = next_version(version.number for version in versions)
-    build = build_command(modules, number)
-    return f"{build}, and then the project's owner types: {setup_command} --apps DIR"
+    build = build_command(modules, next_version_text(version.id for version in versions))
+    return f"{build}, and then the project's owner must run: {setup_command} --apps DIR"

@@ -25,7 +25,7 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError
 
 _TIMEOUT_SECONDS = 900.0
-_LOCK_FILE = "create_work"
+_LOCK_FILE_NAME = "create_work"
 _MAX_STDERR_BYTES = 1 << 16
 _MAX_ERROR_CHARACTERS = 300
 
@@ -37,73 +37,64 @@ class StagedJob(NamedTuple):
     archive: str
 
 
-class CreateWork:
-    """Runs create_work for one batch; *state_folder* is ``.pyboinc`` in the job directory."""
+def run_create_work(
+    project: Project, batch: int, jobs: Iterable[StagedJob], limits: Limits, lock_directory: Path
+) -> str | None:
+    """Try to create a workunit for each job; return an error message, or None if there was none.
 
-    def __init__(self, project: Project, batch: int, state_folder: Path) -> None:
-        self._project = project
-        self._batch = batch
-        self._lock_file = state_folder / _LOCK_FILE
-
-    def run(self, jobs: Iterable[StagedJob], limits: Limits) -> str | None:
-        """Create a workunit for each job; return the program's error message, if any.
-
-        All *jobs* share the same *limits*, because old servers allow only one template per run.
-        """
-        template = ensure_template(self._project, limits)
-        command = [
-            self._project.program_path("create_work"),
-            *("--appname", self._project.app),
-            *("--batch", str(self._batch)),
-            *("--wu_template", template),
-            *("--result_template", self._project.output_template),
-            *("--priority", str(limits.priority)),
-            "--stdin",
-        ]
-        lines = "".join(f"--wu_name {job.name} {job.archive} {job.name}.in\n" for job in jobs)
-        disk.crash_point("create work", template)
-        try:
-            status, stderr = self._execute(command, lines)
-        except subprocess.TimeoutExpired:
-            return f"it was not done after {_TIMEOUT_SECONDS:.0f} s, and was stopped"
-        except OSError as error:
-            raise BackendError(
-                f"{command[0]} can not be started: {error.strerror}; mend that and run the same "
-                "command"
-            ) from error
-        if status == 0 and not stderr.strip():
-            return None
-        return f"status {status}: {_shorten_error(stderr)}"
-
-    def _execute(self, command: list[str], lines: str) -> tuple[int, str]:
-        """Run *command* with *lines* as its input; return its exit status and its stderr."""
-        # Use files rather than pipes, so that no line is cut short if the master is killed.
-        with (
-            TemporaryFile() as stdin,
-            TemporaryFile() as stderr,
-            open(self._lock_file, "a") as lock,
-        ):
-            stdin.write(lines.encode())
-            stdin.seek(0)
-            fcntl.flock(lock, fcntl.LOCK_SH)
-            process = subprocess.run(
-                command,
-                cwd=self._project.root,
-                env={**os.environ, "BOINC_PROJECT_DIR": str(self._project.root)},
-                stdin=stdin,
-                stdout=subprocess.DEVNULL,
-                stderr=stderr,
-                pass_fds=[lock.fileno()],
-                start_new_session=True,  # Ctrl-C must reach only the master
-                timeout=_TIMEOUT_SECONDS,
-            )
-            stderr.seek(0)
-            return process.returncode, stderr.read(_MAX_STDERR_BYTES).decode("utf-8", "replace")
+    All *jobs* share the same *limits*, because old servers allow only one template per run.
+    Raises :class:`BackendError` only if a retry is pointless, because the program can't be started.
+    """
+    template = ensure_template(project, limits)
+    command = [
+        project.program_path("create_work"),
+        *("--appname", project.app),
+        *("--batch", str(batch)),
+        *("--wu_template", template),
+        *("--result_template", project.output_template),
+        *("--priority", str(limits.priority)),
+        "--stdin",
+    ]
+    lines = "".join(f"--wu_name {job.name} {job.archive} {job.name}.in\n" for job in jobs)
+    disk.crash_point("create work", template)
+    try:
+        status, stderr = _run(command, lines, project.root, lock_directory / _LOCK_FILE_NAME)
+    except subprocess.TimeoutExpired:
+        return f"timed out after {_TIMEOUT_SECONDS:.0f} s"
+    except OSError as error:
+        raise BackendError(
+            f"{command[0]} can not be started: {error.strerror}; fix that and run the same command"
+        ) from error
+    if status == 0 and not stderr.strip():
+        return None
+    return f"status {status}: {_shorten_error(stderr)}"
 
 
-def wait_for_create_work(state_folder: Path) -> None:
+def _run(command: list[str], lines: str, root: Path, lock_file: Path) -> tuple[int, str]:
+    """Run *command* in *root* with *lines* as its input; return its exit status and its stderr."""
+    # Use files rather than pipes, so that no line is cut short if the master is killed.
+    with TemporaryFile() as stdin, TemporaryFile() as stderr, open(lock_file, "a") as lock:
+        stdin.write(lines.encode())
+        stdin.seek(0)
+        fcntl.flock(lock, fcntl.LOCK_SH)
+        process = subprocess.run(
+            command,
+            cwd=root,
+            env={**os.environ, "BOINC_PROJECT_DIR": str(root)},
+            stdin=stdin,
+            stdout=subprocess.DEVNULL,
+            stderr=stderr,
+            pass_fds=[lock.fileno()],
+            start_new_session=True,  # Ctrl-C must reach only the master
+            timeout=_TIMEOUT_SECONDS,
+        )
+        stderr.seek(0)
+        return process.returncode, stderr.read(_MAX_STDERR_BYTES).decode("utf-8", "replace")
+
+
+def wait_for_create_work(lock_directory: Path) -> None:
     """Wait until any create_work left running by a killed master has exited."""
-    path = state_folder / _LOCK_FILE
+    path = lock_directory / _LOCK_FILE_NAME
     with disk.wrap_os_errors("lock", path), open(path, "a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
 
@@ -111,4 +102,4 @@ def wait_for_create_work(state_folder: Path) -> None:
 def _shorten_error(stderr: str) -> str:
     """Return the beginning of *stderr*, without the SQL statement that may follow it."""
     text = re.split(r"insert into|INSERT INTO|values ?\(", stderr, maxsplit=1)[0]
-    return " ".join(text.split())[:_MAX_ERROR_CHARACTERS] or "it said nothing"
+    return " ".join(text.split())[:_MAX_ERROR_CHARACTERS] or "no error message"

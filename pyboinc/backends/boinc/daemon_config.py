@@ -1,20 +1,21 @@
-"""Parses the daemons in a project's config.xml, and defines the commands that PyBOINC needs."""
+"""Parses the daemons in a BOINC project's config.xml, and defines those that PyBOINC needs.
+
+Each app needs a *validator*, which checks results, and an *assimilator*, which delivers them.
+PyBOINC uses BOINC's generic ones, which call its scripts.  All apps share the *feeder*, which picks
+the results that are offered to hosts.
+"""
 
 from __future__ import annotations
 
 import os
 import shlex
 from collections.abc import Iterable
+from enum import StrEnum
 from itertools import pairwise
 from typing import NamedTuple
 
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.xml_elements import Element
-
-VALIDATOR, ASSIMILATOR = "validator", "assimilator"
-
-KINDS = (VALIDATOR, ASSIMILATOR)
-"""The daemons that each app needs: a validator checks results, and an assimilator delivers them."""
 
 MAX_CREDIT = 100_000
 """The cap on a result's credit, equal to 25 days on a 20 GFLOPS core.
@@ -22,26 +23,21 @@ MAX_CREDIT = 100_000
 Credit depends on the run time that a host claims, which no workunit limit restricts.
 """
 
-_CREDIT_FLAG = f"--max_granted_credit {MAX_CREDIT}"
-
-_VALIDATOR_COMMAND = f"script_validator -d 3 --app {{app}} {_CREDIT_FLAG} --init_script"
-
-VALIDATOR_COMMANDS = {
-    "trivial": f"{_VALIDATOR_COMMAND} {scripts.PRESENT}",
-    "bitwise": f"{_VALIDATOR_COMMAND} {scripts.PRESENT} --compare_script {scripts.SAME}",
-    "script": f"{_VALIDATOR_COMMAND} {scripts.VALIDATE} --compare_script {scripts.COMPARE}",
+VALIDATOR_SCRIPTS = {
+    # Accepts any output that exists.
+    "trivial": {"--init_script": scripts.PRESENT},
+    # Also requires the outputs of a job to be identical.
+    "bitwise": {"--init_script": scripts.PRESENT, "--compare_script": scripts.SAME},
+    # Calls the user's own `validate` and `compare` functions.
+    "script": {"--init_script": scripts.VALIDATE, "--compare_script": scripts.COMPARE},
 }
-"""The command for each name that `pyboinc setup --validator` accepts."""
+"""The scripts for each validator name that `pyboinc setup --validator` accepts."""
 
 _SAMPLE_VALIDATORS = {"sample_trivial_validator": "trivial", "sample_bitwise_validator": "bitwise"}
-"""Maps BOINC's sample validators to their equivalents in :data:`VALIDATOR_COMMANDS`.
+"""Maps BOINC's sample validators to their equivalents in :data:`VALIDATOR_SCRIPTS`.
 
 Earlier PyBOINC releases installed these.  They may treat two missing outputs as equal.
 """
-
-_ASSIMILATOR_COMMAND = (
-    f"script_assimilator -d 3 --app {{app}} --sleep_interval 1 --script {scripts.ASSIMILATE}"
-)
 
 _ASSIMILATOR_SCRIPTS = {scripts.ASSIMILATE, "pyboinc_deliver"}
 """The programs that an assimilator may call to deliver results to PyBOINC.
@@ -58,12 +54,12 @@ _FEEDER_ORDER_FLAGS = (
     "batch_accel",
 )
 
-_DAEMON_XML = """\
-<daemon>
-    <cmd>{command}</cmd>
-    <output>{name}.log</output>
-    <pid_file>{name}.pid</pid_file>
-</daemon>"""
+
+class DaemonKind(StrEnum):
+    """The daemons that each app needs.  BOINC's programs for them have these words in the name."""
+
+    VALIDATOR = "validator"
+    ASSIMILATOR = "assimilator"
 
 
 class Daemon(NamedTuple):
@@ -71,10 +67,17 @@ class Daemon(NamedTuple):
 
     element: Element
     command: str
-    output: str
-    pid_file: str
     host: str
     disabled: bool
+
+    @property
+    def output(self) -> str:
+        """The name of the log file."""
+        return self.element.value("output") or f"{self.program}.log"
+
+    @property
+    def pid_file(self) -> str:
+        return self.element.value("pid_file") or f"{self.program}.pid"
 
     @property
     def words(self) -> list[str]:
@@ -97,89 +100,70 @@ class Daemon(NamedTuple):
                 return next_word
         return None
 
-    @property
-    def delivers_to_pyboinc(self) -> bool:
-        """Whether this is an assimilator that calls PyBOINC's script, whatever its other flags."""
-        calls_script = not _ASSIMILATOR_SCRIPTS.isdisjoint(self.words)
-        return self.program == "script_assimilator" and calls_script
-
-    @property
-    def validator_name(self) -> str | None:
-        """This validator's key in :data:`VALIDATOR_COMMANDS`, or None if it matches none."""
-        if self.program == "script_validator":
-            for name, command in VALIDATOR_COMMANDS.items():
-                if _scripts_in(self.words) == _scripts_in(command.split()):
-                    return name
-        return _SAMPLE_VALIDATORS.get(self.program)
-
-    @property
-    def missing_feeder_flags(self) -> list[str]:
-        """The required flags that this feeder lacks; empty for other daemons.
-
-        The feeder has 100 slots, and a result stays in its slot until a host takes it.  No host is
-        eligible for a job that has failed on every host, so 100 such jobs block the project.
-        `--purge_stale` evicts them after a minute, and `--random_order` keeps them from returning
-        immediately.  An order that the administrator chose is left alone.
-        """
-        if self.program != "feeder":
-            return []
-        flags = {word.lstrip("-") for word in self.words if word.startswith("-")}
-        missing = []
-        if "purge_stale" not in flags:
-            missing.append("--purge_stale 1")
-        if flags.isdisjoint(_FEEDER_ORDER_FLAGS):
-            missing.append("--random_order")
-        return missing
-
-
-def daemon_command(kind: str, app: str, validator: str) -> str:
-    """Return the command of a daemon; *validator* is a name in :data:`VALIDATOR_COMMANDS`."""
-    command = _ASSIMILATOR_COMMAND if kind == ASSIMILATOR else VALIDATOR_COMMANDS[validator]
-    return command.format(app=app)
-
-
-def daemon_xml(kind: str, app: str, validator: str) -> str:
-    """Return the ``<daemon>`` element for config.xml.
-
-    The log and pid files are named after the app, because other apps may use the same program.
-    """
-    return _DAEMON_XML.format(command=daemon_command(kind, app, validator), name=f"{app}_{kind}")
-
 
 def parse_daemons(xml_root: Element) -> list[Daemon]:
     """Return all daemons in config.xml; *xml_root* is its root element."""
     return [
-        _parse_daemon(element)
+        Daemon(tag, tag.value("cmd"), tag.value("host"), tag.value("disabled") not in ("", "0"))
         for parent in xml_root.find_all("daemons")
-        for element in parent.find_all("daemon")
+        for tag in parent.find_all("daemon")
     ]
 
 
-def find_daemons(daemons: Iterable[Daemon], app: str, kind: str) -> list[Daemon]:
+def find_daemons(daemons: Iterable[Daemon], app: str, kind: DaemonKind) -> list[Daemon]:
     """Return the *daemons* of the given *kind* that serve *app*."""
     return [daemon for daemon in daemons if daemon.app == app and kind in daemon.program]
 
 
+def assimilator_command(app: str) -> str:
+    """Return the command of PyBOINC's assimilator."""
+    return f"script_assimilator -d 3 --app {app} --sleep_interval 1 --script {scripts.ASSIMILATE}"
+
+
+def delivers_to_pyboinc(daemon: Daemon) -> bool:
+    """Return whether *daemon* is an assimilator that calls PyBOINC, whatever its other flags."""
+    calls_script = not _ASSIMILATOR_SCRIPTS.isdisjoint(daemon.words)
+    return daemon.program == "script_assimilator" and calls_script
+
+
+def validator_command(app: str, name: str) -> str:
+    """Return the command of the validator *name*, a key of :data:`VALIDATOR_SCRIPTS`."""
+    flags = " ".join(f"{flag} {script}" for flag, script in VALIDATOR_SCRIPTS[name].items())
+    return f"script_validator -d 3 --app {app} --max_granted_credit {MAX_CREDIT} {flags}"
+
+
+def identify_validator(daemon: Daemon) -> str | None:
+    """Return the key of :data:`VALIDATOR_SCRIPTS` that describes *daemon*, or None."""
+    if daemon.program == "script_validator":
+        called_scripts = set(daemon.words).intersection(scripts.NAMES)
+        for name, scripts_by_flag in VALIDATOR_SCRIPTS.items():
+            if called_scripts == set(scripts_by_flag.values()):
+                return name
+    return _SAMPLE_VALIDATORS.get(daemon.program)
+
+
 def detects_missing_outputs(daemons: Iterable[Daemon], app: str) -> bool:
     """Return whether the validators of *app* refuse a result that has no output."""
-    validators = find_daemons(daemons, app, VALIDATOR)
+    validators = find_daemons(daemons, app, DaemonKind.VALIDATOR)
     return bool(validators) and all(
-        daemon.validator_name and daemon.program not in _SAMPLE_VALIDATORS for daemon in validators
+        daemon.program == "script_validator" and identify_validator(daemon) for daemon in validators
     )
 
 
-def _scripts_in(words: Iterable[str]) -> set[str]:
-    return set(words).intersection(scripts.NAMES)
+def missing_feeder_flags(daemon: Daemon) -> list[str]:
+    """Return the flags that PyBOINC needs and *daemon* lacks, if it is a feeder.
 
-
-def _parse_daemon(element: Element) -> Daemon:
-    command = element.value("cmd")
-    program = os.path.basename(command.split()[0]) if command.split() else ""
-    return Daemon(
-        element=element,
-        command=command,
-        output=element.value("output") or f"{program}.log",
-        pid_file=element.value("pid_file") or f"{program}.pid",
-        host=element.value("host"),
-        disabled=element.value("disabled") not in ("", "0"),
-    )
+    The feeder has 100 slots, and a result stays in its slot until a host takes it.  No host is
+    eligible for a job that has failed on every host, so 100 such jobs block the project.
+    `--purge_stale` evicts them after a minute, and `--random_order` keeps them from returning
+    immediately.  An order that the administrator chose is left alone.
+    """
+    if daemon.program != "feeder":
+        return []
+    flags = {word.lstrip("-") for word in daemon.words if word.startswith("-")}
+    missing = []
+    if "purge_stale" not in flags:
+        missing.append("--purge_stale 1")
+    if flags.isdisjoint(_FEEDER_ORDER_FLAGS):
+        missing.append("--random_order")
+    return missing

@@ -32,13 +32,16 @@ _CONNECT_TIMEOUT_SECONDS = 10
 _READ_TIMEOUT_SECONDS = 600
 _MAX_ERROR_CHARACTERS = 300
 
-_TEMPORARY_ERRORS = frozenset(
-    {0, 1040, 1053, 1205, 1213, 1927, 2002, 2003, 2006, 2013, 2014, 2055, 4031}
-)
-"""MySQL's error numbers for no connection, too many connections, a shutdown and a deadlock."""
-
-_ACCESS_ERRORS = frozenset({1044, 1045, 1049, 1698})  # access denied, or unknown database
-_DISK_FULL_ERRORS = frozenset({1021, 1114})
+# MySQL's error numbers.
+_TEMPORARY_ERRORS = {
+    *(0, 2002, 2003),  # no connection
+    *(2006, 2013, 2014, 2055),  # the connection broke
+    *(1053, 1927, 4031),  # the server closed it: shutdown, KILL, inactivity
+    1040,  # too many connections
+    *(1205, 1213),  # lock timeout, deadlock
+}
+_ACCESS_ERRORS = {1044, 1045, 1049, 1698}  # access denied, or unknown database
+_DISK_FULL_ERRORS = {1021, 1114}
 
 _SOCKET_PATHS = ("/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock", "/tmp/mysql.sock")
 
@@ -60,24 +63,25 @@ class Database:
         self._connection: Any = None
         self._unavailable_since: float | None = None
 
-    def select(self, query: str, *values: object) -> list[Row]:
-        """Run *query* and return its rows, waiting for the server if it is unavailable."""
-        while (rows := self.select_if_available(query, *values)) is None:
+    def execute(self, query: str, /, *values: object, **named_values: object) -> list[Row]:
+        """Run an idempotent *query* and return its rows, waiting while the server is unavailable.
+
+        The query has either ``%s`` placeholders for *values*, or ``%(name)s`` for *named_values*.
+        """
+        while (rows := self.try_execute(query, *values, **named_values)) is None:
             time.sleep(_RETRY_SECONDS)
         return rows
 
     def count(self, source: str, *values: object) -> int:
         """Return the number of rows in *source*: a table name and an optional ``where`` clause."""
-        return int(self.select(f"select count(*) from {source}", *values)[0][0])
+        return int(self.execute(f"select count(*) from {source}", *values)[0][0])
 
-    def change(self, query: str, *values: object) -> None:
-        """Change rows.  The statement may be executed twice, so it must be idempotent."""
-        self.select(query, *values)
-
-    def select_if_available(self, query: str, *values: object) -> list[Row] | None:
-        """Run *query* and return its rows, or None if the server is currently unavailable."""
+    def try_execute(
+        self, query: str, /, *values: object, **named_values: object
+    ) -> list[Row] | None:
+        """Like :meth:`execute`, but return None during an outage, until it exceeds the timeout."""
         try:
-            rows = self._execute(query, values)
+            rows = self._run_once(query, values or named_values)
         except _ServerUnavailable as error:
             self._handle_outage(error)
             return None
@@ -85,8 +89,8 @@ class Database:
         if self._has_warned:
             self._has_warned = False
             say(
-                "pyboinc: the project's database answers again (BOINC's daemons end without it: "
-                "bin/start starts them, if cron does not)"
+                "pyboinc: the project's database answers again (BOINC's daemons exit during an "
+                "outage: run bin/start, unless cron does)"
             )
         return rows
 
@@ -98,18 +102,18 @@ class Database:
         if waited >= self.timeout:
             raise BackendError(
                 f"the project's database does not answer: {error}; nothing is lost: run the same "
-                "command when the project is well again"
+                "command again once the database is back"
             ) from None
-        waits_long = self.timeout > READER_TIMEOUT_SECONDS
-        if waits_long and waited > _WARN_AFTER_SECONDS and not self._has_warned:
+        will_give_up_soon = self.timeout <= READER_TIMEOUT_SECONDS  # then the error is enough
+        if not will_give_up_soon and waited > _WARN_AFTER_SECONDS and not self._has_warned:
             self._has_warned = True
             say(
                 f"pyboinc: the project's database does not answer ({error}); nothing is lost, and "
-                "the master goes on when it is back; if it is elsewhere, stop, and mend db_host in "
-                "the project's config.xml"
+                "the program continues when it is back; if it has moved, stop and correct db_host "
+                "in the project's config.xml"
             )
 
-    def _execute(self, query: str, values: tuple[object, ...]) -> list[Row]:
+    def _run_once(self, query: str, values: object) -> list[Row]:
         from pymysql import err  # slow to import, and no other backend needs it
 
         try:
@@ -134,18 +138,18 @@ class Database:
         name, excerpt = self._login.database, message[:_MAX_ERROR_CHARACTERS]
         if number in _ACCESS_ERRORS:
             return BackendError(
-                f"the project's database {name} does not let {self._login.user} in: "
-                f"{excerpt}; mend db_host, db_name, db_user or db_passwd in the project's "
+                f"the project's database {name} denies access to {self._login.user}: "
+                f"{excerpt}; correct db_host, db_name, db_user or db_passwd in the project's "
                 "config.xml"
             )
         if number in _DISK_FULL_ERRORS or "error 28 " in message:  # ENOSPC
             return BackendError(
-                f"the project's database {name} has no room: {excerpt}; free some space on "
+                f"the project's database {name} is full: {excerpt}; free some space on "
                 "its disk, and run the same command: nothing is lost"
             )
         return BackendError(
-            f"the project's database {name} refuses what it is asked: {excerpt}; is it one "
-            f"of BOINC's, of 2014 or later, and may {self._login.user} change it?"
+            f"the project's database {name} rejected a query: {excerpt}; check that it is a BOINC "
+            f"database from 2014 or later, and that {self._login.user} may change it"
         )
 
     def close(self) -> None:

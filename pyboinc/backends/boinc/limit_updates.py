@@ -1,7 +1,8 @@
-"""Applies changed job limits to the unfinished workunits in the project's database.
+"""Applies changed job limits, such as memory or deadline, to a batch's unfinished workunits.
 
-The scheduler reads a workunit's limits when it sends a result (one instance of the job) to a host.
-Results that were already sent keep their limits, but their deadlines may be extended.
+Users may change limits between two runs of their program.  BOINC reads a workunit's limits when it
+sends a result (one attempt at the job) to a host.  Results that were already sent keep their
+limits, but their deadlines may be extended.
 """
 
 from __future__ import annotations
@@ -10,43 +11,60 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 
+from pyboinc.backends.boinc.batch import PAGE_SIZE, UNFINISHED_SQL, Batch
 from pyboinc.backends.boinc.database import Database, Row
-from pyboinc.backends.boinc.queries import PAGE_SIZE, UNDECIDED
 from pyboinc.backends.boinc.quorum_check import QuorumCheck
 from pyboinc.backends.boinc.templates import workunit_columns
-from pyboinc.backends.boinc.workunit_names import parse_workunit
+from pyboinc.backends.boinc.workunit_names import parse_workunit_name
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir import JobDirectory
 from pyboinc.project.states import Outcome, ServerState, ValidateState
 
-_LIMIT_COLUMNS = (
-    *("priority", "delay_bound", "min_quorum", "max_error_results"),
-    *("rsc_memory_bound", "rsc_disk_bound", "rsc_fpops_est", "rsc_fpops_bound"),
+_COMPARED_COLUMNS = (
+    "priority",
+    "delay_bound",
+    "min_quorum",
+    "max_error_results",
+    "rsc_memory_bound",
+    "rsc_disk_bound",
+    "rsc_fpops_est",
+    "rsc_fpops_bound",
 )
+"""The columns that reveal a changed limit.  The other ones are derived from these."""
+
+_UPDATE_RESULTS = f"""
+    update result set priority=%(priority)s,
+        report_deadline=if(server_state={ServerState.IN_PROGRESS:d},
+            greatest(report_deadline, sent_time + %(delay_bound)s), report_deadline)
+    where server_state<={ServerState.IN_PROGRESS:d} and workunitid in %(ids)s"""
+
+_VALIDATE_IF_QUORUM_IS_REACHED = f"""
+    update workunit set need_validate=1
+    where id in %(ids)s and {UNFINISHED_SQL} and min_quorum <= (
+        select count(*) from result where workunitid=workunit.id and outcome={Outcome.SUCCESS:d}
+        and validate_state in ({ValidateState.INIT:d}, {ValidateState.INCONCLUSIVE:d}))"""
 
 
-def update_limits(
-    directory: JobDirectory, database: Database, batch: int, quorum_check: QuorumCheck
-) -> None:
+def update_limits(directory: JobDirectory, batch: Batch, quorum_check: QuorumCheck) -> None:
     """Update the unfinished workunits of *batch* to the limits now stored in *directory*.
 
-    A job inherits the batch's limits unless it overrides them.  Raises if a job needs a quorum but
-    the project would not compare its outputs.
+    A job inherits the batch's limits unless it overrides them.  Overrides are part of the job and
+    never change, so the database can skip the rows that already have the batch's limits.
     """
     batch_limits = Limits(**directory.run_record.limits)
-    has_batch_limits = " and ".join(f"{name}=%s" for name in _LIMIT_COLUMNS)
-    query = (
-        f"select id, name, {', '.join(_LIMIT_COLUMNS)} from workunit where batch=%s and id>%s "
-        f"and {UNDECIDED} and not ({has_batch_limits}) order by id limit {PAGE_SIZE}"
-    )
+    equals_batch_limits = " and ".join(f"{name}=%s" for name in _COMPARED_COLUMNS)
+    query = f"""
+        select id, name, {", ".join(_COMPARED_COLUMNS)} from workunit
+        where batch=%s and id>%s and {UNFINISHED_SQL} and not ({equals_batch_limits})
+        order by id limit {PAGE_SIZE}"""
     last_id, batch_values = 0, _column_values(batch_limits)
-    while rows := database.select(query, batch, last_id, *batch_values):
+    while rows := batch.database.execute(query, batch.id, last_id, *batch_values):
         last_id = int(rows[-1][0])
         outdated = _group_outdated(rows, directory, batch_limits)
         for job_limits in outdated:
-            quorum_check.check(job_limits.quorum)
+            quorum_check.require(job_limits.quorum)
         for job_limits, workunit_ids in outdated.items():
-            _write_limits(database, workunit_ids, job_limits)
+            _write_limits(batch.database, workunit_ids, job_limits)
 
 
 def _group_outdated(
@@ -55,7 +73,7 @@ def _group_outdated(
     """Return the IDs of the *rows* with outdated limits, grouped by the limits that they need."""
     outdated = defaultdict(list)
     for workunit_id, name, *values in rows:
-        job = parse_workunit(str(name))
+        job = parse_workunit_name(str(name))
         if job is None or job.sequence >= len(directory.spool):
             continue
         job_limits = batch_limits.replace(**directory.spool.call(job.sequence).limits)
@@ -66,38 +84,19 @@ def _group_outdated(
 
 def _column_values(limits: Limits) -> tuple[float, ...]:
     columns = workunit_columns(limits)
-    return tuple(float(columns[name]) for name in _LIMIT_COLUMNS)
+    return tuple(float(columns[name]) for name in _COMPARED_COLUMNS)
 
 
 def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limits) -> None:
     """Write *limits* to the workunits' rows, and have the project's daemons re-examine them."""
     columns = workunit_columns(limits)
-    quorum = columns.pop("target_nresults")
-    assignments = ", ".join(f"{name}=%s" for name in columns)
+    assignments = [f"{name}=%({name})s" for name in columns if name != "target_nresults"]
     # Keep target_nresults, which a validator may have raised, unless the quorum changes.  MySQL
     # assigns from left to right, so the first assignment still sees the old min_quorum.
-    database.change(
-        "update workunit set target_nresults=if(min_quorum=%s, target_nresults, %s), "
-        f"{assignments}, transition_time=%s where {UNDECIDED} and id in %s",
-        quorum,
-        quorum,
-        *columns.values(),
-        int(time.time()),
-        list(workunit_ids),
-    )
-    database.change(
-        "update result set priority=%s, report_deadline="
-        f"if(server_state={ServerState.IN_PROGRESS:d}, "
-        "greatest(report_deadline, sent_time+%s), report_deadline) "
-        f"where server_state<={ServerState.IN_PROGRESS:d} and workunitid in %s",
-        columns["priority"],
-        columns["delay_bound"],
-        list(workunit_ids),
-    )
-    # If the quorum is lower now, there may be enough successes already.
-    database.change(
-        f"update workunit w set need_validate=1 where {UNDECIDED} and id in %s and min_quorum<="
-        f"(select count(*) from result r where r.workunitid=w.id and outcome={Outcome.SUCCESS:d} "
-        f"and validate_state in ({ValidateState.INIT:d}, {ValidateState.INCONCLUSIVE:d}))",
-        list(workunit_ids),
-    )
+    update_workunits = f"""
+        update workunit
+        set target_nresults=if(min_quorum=%(min_quorum)s, target_nresults, %(min_quorum)s),
+            {", ".join(assignments)}, transition_time=%(now)s
+        where id in %(ids)s and {UNFINISHED_SQL}"""
+    for statement in (update_workunits, _UPDATE_RESULTS, _VALIDATE_IF_QUORUM_IS_REACHED):
+        database.execute(statement, **columns, ids=workunit_ids, now=int(time.time()))

@@ -84,30 +84,26 @@ def current_user() -> User:
     return User(os.geteuid(), frozenset({os.getegid(), *os.getgroups()}))
 
 
-def why_no_access(path: Path, root: Path, rights: str = "rwX") -> str:
-    """Explain why the current user can't access *path*, and how to fix that.
-
-    *root* is the project's directory.  *rights* are the required permissions, in `chmod` syntax.
-    """
+def explain_access_denied(path: Path, root: Path, chmod_letters: str = "rwX") -> str:
+    """Explain why the current user can't access *path* in the project *root*, and how to fix it."""
     user = current_user()
+    # The kernel is asked rather than find_barrier(), because access control lists may be involved.
     for directory in reversed(path.absolute().parents):
         if not os.access(directory, os.X_OK):
             command = shell_quote("chmod", "go+x", directory)
-            return (
-                f"{directory} does not let {user.name} pass; its owner, or root, types: {command}"
-            )
+            return f"{user.name} may not enter {directory}; its owner or root must run: {command}"
     root_stat = root.stat()
     group = group_name(root_stat.st_gid)
     if user.uid != root_stat.st_uid and root_stat.st_gid not in user.groups:
         return (
             f"{user.name} is neither {user_name(root_stat.st_uid)}, who owns the project, nor a "
             f"member of its group {group}; as root: "
-            f"{shell_quote('usermod', '-a', '-G', group, user.name)}, then log in anew"
+            f"{shell_quote('usermod', '-a', '-G', group, user.name)}, then log in again"
         )
     if path.stat().st_uid == user.uid:
-        return f"type: {shell_quote('chmod', f'u+{rights}', path)}"
+        return f"to allow it: {shell_quote('chmod', f'u+{chmod_letters}', path)}"
     return (
-        f"its owner, or root, types: {shell_quote('chgrp', group, path)} && "
-        f"{shell_quote('chmod', f'g+{rights}', path)} "
+        f"its owner or root must run: {shell_quote('chgrp', group, path)} && "
+        f"{shell_quote('chmod', f'g+{chmod_letters}', path)} "
         f"({user.name} is in the project's group {group})"
     )

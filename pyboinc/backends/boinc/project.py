@@ -1,27 +1,25 @@
-"""Reads the configuration of a local BOINC project, and checks that the current user can use it.
+"""Reads the configuration of a BOINC project on this computer, and locates its files.
 
-Like BOINC's own programs, PyBOINC takes all paths from ``config.xml``.  The user must own the
-project or belong to its group.  Error messages include the command that fixes the problem.
+Like BOINC's own programs, PyBOINC takes all paths from the project's ``config.xml``.  The paths and
+the database login are read once.  The ``read_...`` methods read the file again, because an
+administrator may change options and daemons while a batch runs.
 """
 
 from __future__ import annotations
 
-import os
 import re
-import stat
 from dataclasses import dataclass, field
 from hashlib import md5
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.backends.boinc.daemon_config import (
-    VALIDATOR,
     Daemon,
-    detects_missing_outputs,
+    DaemonKind,
     find_daemons,
+    identify_validator,
     parse_daemons,
 )
-from pyboinc.backends.boinc.permissions import find_user, user_name, why_no_access
+from pyboinc.backends.boinc.permissions import explain_access_denied
 from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
@@ -34,14 +32,11 @@ PYBOINC_FOLDER = "pyboinc"
 """PyBOINC's own directory inside a project, created by ``pyboinc setup``."""
 
 PYBOINC_SUBFOLDERS = ("batches", "failed", "kept", "archives")
-"""The group-writable directories in :data:`PYBOINC_FOLDER`."""
+"""The subdirectories that hold files for each batch; the README beside them describes them."""
 
 ONE_RESULT_PER_HOST = "one_result_per_host_per_wu"
 ONE_RESULT_PER_USER = "one_result_per_user_per_wu"
 """Options in ``<config>``; either one prevents a host from getting two results of the same job."""
-
-_FOLDER_OPTIONS = ("download_dir", "upload_dir", "app_dir", "log_dir")
-"""Options in ``<config>`` for the directories that ``make_project`` creates inside the project."""
 
 _DEFAULT_FANOUT = "1024"
 """BOINC's default number of subdirectories in the download and upload hierarchies."""
@@ -61,13 +56,6 @@ class DatabaseLogin:
     password: str = field(repr=False)
 
 
-class Misplacement(NamedTuple):
-    """How config.xml disagrees with the project's location, and what to do about it."""
-
-    problem: str
-    remedy: str
-
-
 class Project:
     """The BOINC project in the directory *root*, used with its application *app*."""
 
@@ -83,9 +71,6 @@ class Project:
         )
         self.download_folder = self.root / self._required_value(config, "download_dir")
         self.upload_folder = self.root / self._required_value(config, "upload_dir")
-        self._configured_folders = [
-            self.root / config.value(name) for name in _FOLDER_OPTIONS if config.value(name)
-        ]
         self.key_folder = self.root / (config.value("key_dir") or "keys")
         self.fanout = self._read_fanout(config)
         self.pyboinc_folder = self.root / PYBOINC_FOLDER
@@ -97,14 +82,14 @@ class Project:
             data = path.read_bytes()
         except FileNotFoundError:
             raise ConfigurationError(
-                f"{self.root} is no BOINC project: it has no {name}; name one that has it "
-                "(a program is told by --project-dir or PYBOINC_DIR)"
+                f"{self.root} is not a BOINC project: it has no {name}; choose another directory "
+                "(for a program, with --project-dir or PYBOINC_DIR)"
             ) from None
         except PermissionError:
-            reason = why_no_access(path, self.root, "r")
+            reason = explain_access_denied(path, self.root, "r")
             raise ConfigurationError(f"{path} can not be read: {reason}") from None
         except OSError as error:
-            raise ConfigurationError(f"{path} can not be read: {error}; mend that first") from None
+            raise ConfigurationError(f"{path} can not be read: {error}") from None
         return data, parse(data, str(path))
 
     def read_config(self) -> Element:
@@ -113,7 +98,7 @@ class Project:
         elements = xml_root.find_all("config")
         if not elements:
             raise ConfigurationError(
-                f"{self.root / CONFIG_XML} has no <config>: it is not that of a BOINC project"
+                f"{self.root / CONFIG_XML} has no <config>, which every BOINC project needs"
             )
         return elements[-1]
 
@@ -121,6 +106,11 @@ class Project:
         """Read config.xml, and return its daemons."""
         _, xml_root = self.read_xml(CONFIG_XML)
         return parse_daemons(xml_root)
+
+    def read_validator_name(self) -> str | None:
+        """Return which of PyBOINC's validators the app has, such as "bitwise"; None if neither."""
+        validators = find_daemons(self.read_daemons(), self.app, DaemonKind.VALIDATOR)
+        return next(filter(None, map(identify_validator, validators)), None)
 
     def read_code_sign_key(self) -> str:
         """Return BOINC's public key for verifying app version files, or "" if there is none."""
@@ -130,7 +120,7 @@ class Project:
     def _required_value(self, config: Element, name: str) -> str:
         if not config.value(name):
             raise ConfigurationError(
-                f"{self.root / CONFIG_XML} has no <{name}>; a BOINC project has one"
+                f"{self.root / CONFIG_XML} has no <{name}>, which every BOINC project needs"
             )
         return config.value(name)
 
@@ -148,14 +138,6 @@ class Project:
     def setup_command(self) -> str:
         """The command that prepares this project for PyBOINC."""
         return setup_command(self.root, self.app)
-
-    @property
-    def validator_name(self) -> str | None:
-        """The app's validator: a key of ``VALIDATOR_COMMANDS``, or None for any other."""
-        for daemon in find_daemons(self.read_daemons(), self.app, VALIDATOR):
-            if daemon.validator_name is not None:
-                return daemon.validator_name
-        return None
 
     @property
     def output_template(self) -> str:
@@ -179,124 +161,16 @@ class Project:
         digits = md5(name.encode(), usedforsecurity=False).hexdigest()[1:8]
         return f"{int(digits, 16) % self.fanout:x}"
 
-    def find_misplacement(self) -> Misplacement | None:
-        """Return what is wrong if config.xml still points to where the project used to be.
 
-        That happens when a project is copied or moved.  Daemons in the old location do not deliver
-        the outputs of batches registered in the new one.
-        """
-        config_path = self.root / CONFIG_XML
-        for old_root in dict.fromkeys(folder.parent for folder in self._configured_folders):
-            remedy = f"write {self.root} for {old_root} in {config_path}"
-            try:
-                is_copy = not old_root.samefile(self.root) and (old_root / CONFIG_XML).is_file()
-            except FileNotFoundError:
-                problem = f"{config_path} names {old_root}, which is gone"
-                return Misplacement(problem, f"if it was moved here: {remedy}")
-            except PermissionError:
-                continue
-            if is_copy:
-                return Misplacement(
-                    f"{config_path} is that of the project {old_root}",
-                    f"work there; or if this is to be a project of its own: {remedy}, and give it "
-                    "a database of its own",
-                )
-        return None
-
-    def check_location(self) -> None:
-        """Raise if the project was copied or moved, and config.xml names the old directory."""
-        if misplacement := self.find_misplacement():
-            raise ConfigurationError(f"{misplacement.problem}; {misplacement.remedy}")
-
-    def check_ready(self) -> None:
-        """Raise unless the project is set up for PyBOINC and the current user can submit jobs."""
-        self.check_location()
-        self._check_folders()
-        self._check_create_work()
-        self._check_validator()
-
-    def _check_folders(self) -> None:
-        """Raise unless the paths that a master needs exist, and its folders are writable."""
-        folders = (
-            self.pyboinc_folder / "batches",
-            self.pyboinc_folder / "archives",
-            self.download_folder,
-            self.root / "templates",
-        )
-        # Without the output template, create_work would create nothing but still exit with 0.
-        for path in (*folders, self.root / self.output_template):
-            if not path.exists():
-                raise ConfigurationError(
-                    f"the project {self.root} is not prepared for PyBOINC: it has no {path}, so no "
-                    f"job of the app {self.app} can be made; its owner types: "
-                    f"{self.setup_command}"
-                )
-        for path in folders:
-            if not os.access(path, os.W_OK | os.X_OK):
-                raise ConfigurationError(
-                    f"{path} can not be written to: {why_no_access(path, self.root)}"
-                )
-
-    def _check_create_work(self) -> None:
-        program = Path(self.program_path("create_work"))
-        if not os.access(program, os.X_OK):
-            reason = "BOINC's tools/upgrade installs it"
-            if program.exists():
-                reason = why_no_access(program, self.root, "rx")
-            raise ConfigurationError(f"{program} can not be run: {reason}")
-
-    def _check_validator(self) -> None:
-        """Raise if outputs are optional, but the validator would not notice a missing one."""
-        template = (self.root / self.output_template).read_text("utf-8", "replace")
-        if "<optional/>" in template and not detects_missing_outputs(self.read_daemons(), self.app):
-            raise ConfigurationError(
-                f"the project {self.root} has another validator now, which would take jobs that "
-                f"fail for done; its owner types: {self.setup_command}"
-            )
-
-    def grant_write_access(self, folder: Path) -> None:
-        """Let the project's owner, who runs the assimilator, write into *folder*."""
-        owner = self.root.stat().st_uid
-        group = self.root.stat().st_gid
-        status = folder.stat()
-        if owner in (0, status.st_uid):  # root and the folder's owner need no grant
-            return
-        mode = stat.S_IMODE(status.st_mode) | stat.S_ISGID | stat.S_IRWXG
-        try:
-            if status.st_gid != group:
-                os.chown(folder, -1, group)
-            if stat.S_IMODE(folder.stat().st_mode) != mode:
-                os.chmod(folder, mode)
-        except PermissionError:
-            raise ConfigurationError(
-                f"the project's assimilator can not write into {folder}: "
-                f"{why_no_access(folder, self.root)}"
-            ) from None
-        if barrier := find_user(owner).find_barrier(folder):
-            raise ConfigurationError(
-                f"the project's assimilator, run by {user_name(owner)}, can not get to {folder}: "
-                f"{barrier.directory} does not let it pass; type: {barrier.command}"
-            )
+def requires_distinct_hosts(config: Element) -> bool:
+    """Return whether the results of a job must go to different hosts."""
+    return is_enabled(config, ONE_RESULT_PER_USER) or is_enabled(config, ONE_RESULT_PER_HOST)
 
 
-def distinct_result_column(config: Element) -> str | None:
-    """Return the database column in which the results of a job must differ, or None."""
-    if is_enabled(config.find_text(ONE_RESULT_PER_USER)):
-        return "userid"
-    if is_enabled(config.find_text(ONE_RESULT_PER_HOST)):
-        return "hostid"
-    return None
-
-
-def is_enabled(text: str | None) -> bool:
-    """Return whether BOINC treats a boolean option with this *text* as enabled.
-
-    An empty element or a non-zero number enables it.  *text* is None if the element is absent.
-    """
-    if text is None:
-        return False
-    is_nonzero_number = re.match(r"[+-]?0*[1-9]", text.strip()) is not None
-    return is_nonzero_number or not text.strip()
+def is_enabled(config: Element, option: str) -> bool:
+    """Return whether BOINC treats a boolean *option* as set: it is empty or a non-zero number."""
+    text = config.find_text(option)
+    return text is not None and (not text or re.match(r"[+-]?0*[1-9]", text) is not None)
 
 
 def setup_command(root: Path, app: str) -> str:
@@ -313,13 +187,10 @@ def cron_line(root: Path) -> str:
 
 def find_project(settings: Settings, record: RunRecord | None) -> Project:
     """Return the project named in *settings*, falling back on the one saved in *record*."""
-    values = {"app": settings.app}
-    if record is not None:
-        values.update(record.project)
-    values.update(settings.given(["project_dir", "app"]))
+    values = {**(record.project if record else {}), **settings.given(["project_dir", "app"])}
     if "project_dir" not in values:
         raise ConfigurationError(
-            "the backend boinc needs to know the project: give its directory in PYBOINC_DIR, or "
-            "to a program with --project-dir"
+            "the backend boinc needs to know the project: set PYBOINC_DIR to its directory, or run "
+            "the program with --project-dir"
         )
-    return Project(Path(values["project_dir"]), values["app"])
+    return Project(Path(values["project_dir"]), values.get("app", settings.app))

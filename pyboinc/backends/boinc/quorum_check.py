@@ -1,168 +1,157 @@
-"""Checks that a project really compares outputs, before any job gets a quorum above 1.
+"""Checks that a BOINC project really compares outputs, before any job gets a quorum above 1.
 
-The quorum is the number of results that must agree.  The project's validator compares them by the
-*rules* that the user defines in ``app_types.py``.
+The quorum is the number of results that must agree.  It is worthless unless the results come from
+different hosts, and the project's validator can load the *rules* for comparing them, which the
+user defines in ``app_types.py`` in the job directory.
 """
 
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc.backends.boinc import scripts
+from pyboinc.backends.boinc.batch import Batch
 from pyboinc.backends.boinc.permissions import User, find_user
 from pyboinc.backends.boinc.project import (
     CONFIG_XML,
     ONE_RESULT_PER_HOST,
     Project,
-    distinct_result_column,
+    requires_distinct_hosts,
 )
-from pyboinc.backends.boinc.queries import Batch
 from pyboinc.errors import ConfigurationError
 from pyboinc.log import say
 
 FILES_READ_BY_VALIDATOR = ("app_types.py", ".pyboinc/run.json")
 """The files that the validator reads from a job directory: the rules and the list of modules."""
 
-_CHECK_TIMEOUT_SECONDS = 60.0
-"""How long the validator's interpreter may take to load the rules."""
+_LOAD_TIMEOUT_SECONDS = 60.0
 
 
-class RefusedForNewBatches(ConfigurationError):
-    """A configuration problem that is fatal only for new batches.
+class Problem(NamedTuple):
+    """Something that keeps a quorum from working."""
 
-    The first PyBOINC release did not check for it, so batches already under way may continue.
-    """
+    message: str
+    #: False if outputs are still compared in some way, so that a batch under way may continue
+    is_fatal: bool
 
 
 class QuorumCheck:
-    """Checks once that the project would compare the outputs of one batch."""
+    """Checks, at most once, that the project would compare the outputs of one batch."""
 
-    def __init__(self, project: Project, directory: Path, batch: Batch) -> None:
+    def __init__(self, project: Project, job_directory: Path, batch: Batch) -> None:
         self._project = project
-        self._directory = directory
+        self._job_directory = job_directory
         self._batch = batch
-        self._is_checked = False
+        self._has_passed = False
 
-    def check(self, quorum: int) -> None:
-        """Raise if the project would not compare outputs for this *quorum*."""
-        if quorum < 2 or self._is_checked:
+    def require(self, quorum: int) -> None:
+        """Raise if the project can't provide this *quorum*."""
+        if quorum > 1 and not self._has_passed:
+            self._report(_find_config_problem(self._project, quorum))
+            self._report(_find_rules_problem(self._project, self._job_directory))
+            self._has_passed = True
+
+    def _report(self, problem: Problem | None) -> None:
+        if problem is None:
             return
-        with self._tolerate_if_started():
-            check_quorum(self._project, quorum)
-        with self._tolerate_if_started():
-            check_validator_loads_rules(self._project, self._directory)
-        self._is_checked = True
-
-    @contextmanager
-    def _tolerate_if_started(self) -> Iterator[None]:
-        """Turn :class:`RefusedForNewBatches` into a warning if the batch already uses a quorum."""
-        try:
-            yield
-        except RefusedForNewBatches as error:
-            if not self._batch.has_quorum():
-                raise
-            say(f"pyboinc: {error}; this batch was begun before, and goes on meanwhile")
+        if problem.is_fatal or not self._batch.has_quorum():
+            raise ConfigurationError(problem.message)
+        say(f"pyboinc: {problem.message}; this batch is already under way, so it continues")
 
 
 def check_quorum(project: Project, quorum: int) -> None:
-    """Raise if a *quorum* above 1 would be meaningless at *project*.
+    """Raise if the configuration of *project* rules out a new batch with this *quorum*."""
+    if quorum > 1 and (problem := _find_config_problem(project, quorum)):
+        raise ConfigurationError(problem.message)
 
-    The error is :class:`RefusedForNewBatches` if the only problem is that a single host could get
-    all results of a job.
-    """
-    if quorum < 2:
-        return
+
+def _find_config_problem(project: Project, quorum: int) -> Problem | None:
     config = project.read_config()
-    command = project.setup_command
-    problems, remedies = [], []
-    if distinct_result_column(config) is None:
-        problems.append("a host may get all results of a job, and agree with itself")
-        # `pyboinc setup` never overrides an explicit option, so the user must edit this one.
-        if config.find_text(ONE_RESULT_PER_HOST) is not None:
+    causes, remedies = [], []
+    setup_command = None
+    if not requires_distinct_hosts(config):
+        causes.append("a host may get all results of a job, and agree with itself")
+        if config.find_text(ONE_RESULT_PER_HOST) is None:
+            setup_command = project.setup_command
+        else:  # `pyboinc setup` never overrides an explicit option
             remedies.append(
                 f"write <{ONE_RESULT_PER_HOST}>1</{ONE_RESULT_PER_HOST}> into "
                 f"{project.root / CONFIG_XML} (a project with a single host can have no quorum)"
             )
-    error_class: type[ConfigurationError] = RefusedForNewBatches
-    if project.validator_name == "trivial":
-        error_class = ConfigurationError
-        problems.append(f"the validator of {project.app} takes all outputs for the same")
-        command += " --validator script"
-    if not problems:
-        return
-    if len(problems) > len(remedies):  # `pyboinc setup` fixes the rest
-        remedies.append(f"its owner types: {command}")
-    raise error_class(
-        f"a quorum of {quorum} would compare nothing at the project {project.root}: "
-        f"{'; '.join([*problems, *remedies])}; or use quorum 1"
+    accepts_anything = project.read_validator_name() == "trivial"
+    if accepts_anything:
+        causes.append(f"the validator of {project.app} treats all outputs as equal")
+        setup_command = f"{project.setup_command} --validator script"
+    if not causes:
+        return None
+    if setup_command:
+        remedies.append(f"its owner must run: {setup_command}")
+    message = (
+        f"a quorum of {quorum} would have no effect at the project {project.root}: "
+        f"{'; '.join([*causes, *remedies])}; or use quorum 1"
     )
+    return Problem(message, is_fatal=accepts_anything)
 
 
-def check_validator_loads_rules(project: Project, directory: Path) -> None:
-    """Raise if the validator can't load the rules for outputs in *directory*.
-
-    Without rules no outputs would agree, and each job would be sent from host to host until it is
-    given up.
-    """
-    if project.validator_name != "script":
-        return
+def _find_rules_problem(project: Project, job_directory: Path) -> Problem | None:
+    """Without its rules no outputs would agree, and each job would go from host to host in vain."""
+    if project.read_validator_name() != "script":
+        return None
+    bytes_only = f"the validator of {project.root} can only compare outputs byte for byte"
     owner = find_user(project.root.stat().st_uid)
     for name in FILES_READ_BY_VALIDATOR:
-        if command := command_to_grant_read(owner, directory / name):
-            raise RefusedForNewBatches(
-                f"the validator of {project.root} compares outputs byte for byte only, for it is "
-                f"run by {owner.name}, who can not read {directory / name}; type: {command}"
-            )
-    if reason := why_rules_do_not_load(project, directory):
-        raise ConfigurationError(
-            f"the validator of {project.root} can not compare outputs of this program: {reason}; "
-            "or use quorum 1"
-        )
+        path = job_directory / name
+        if advice := explain_how_to_grant_read(owner, path):
+            cause = f"it runs as {owner.name}, who can not read {path}; run: {advice}"
+            return Problem(f"{bytes_only}, because {cause}", is_fatal=False)
+    problem = try_loading_rules(project, job_directory)
+    if problem is None:
+        return None
+    if not problem.is_fatal:
+        return Problem(f"{bytes_only}, because {problem.message}", is_fatal=False)
+    no_comparison = f"the validator of {project.root} can not compare outputs of this program"
+    return Problem(f"{no_comparison}: {problem.message}; or use quorum 1", is_fatal=True)
 
 
-def command_to_grant_read(user: User, file: Path) -> str | None:
-    """Return the command that lets *user* read one of :data:`FILES_READ_BY_VALIDATOR`, or None."""
+def explain_how_to_grant_read(user: User, file: Path) -> str | None:
+    """Return how to let *user* read one of :data:`FILES_READ_BY_VALIDATOR`; None if they can."""
     if not file.is_file():
         return None
     if barrier := user.find_barrier(file):
         return barrier.command
-    command_for_file = user.command_to_grant(file, "r")
-    if command_for_file and file.name == "run.json":
+    chmod = user.command_to_grant(file, "r")
+    if chmod and file.name == "run.json":
         # A chmod would not last, because the running program keeps replacing this file.
         return "umask 022, and start the master again"
-    return command_for_file
+    return chmod
 
 
-def why_rules_do_not_load(project: Project, directory: Path) -> str | None:
-    """Return why the validator can't load the rules and classes in *directory*, or None.
+def try_loading_rules(project: Project, job_directory: Path) -> Problem | None:
+    """Have the validator's interpreter load the rules; return what went wrong, if anything.
 
-    The check calls the validator's interpreter directly, because after some errors the validator's
-    script would block or terminate its caller.  Raises :class:`RefusedForNewBatches` if that
-    interpreter has a PyBOINC too old to read current job directories.
+    The validator's own script is bypassed, because after some errors it blocks or ends its caller.
+    If the check itself can't run, or dies without a message, the rules are assumed to load.
     """
     try:
         script = Path(project.program_path(scripts.VALIDATE)).read_text("utf-8", "replace")
         python = scripts.find_interpreter(script)
         command = [python, "-P", "-m", "pyboinc.backends.boinc.setup.validate"]
-        check = subprocess.run(
-            [*command, "--check", str(directory)],
+        process = subprocess.run(
+            [*command, "--check", str(job_directory)],
             capture_output=True,
             text=True,
-            timeout=_CHECK_TIMEOUT_SECONDS,
+            timeout=_LOAD_TIMEOUT_SECONDS,
         )
     except (OSError, subprocess.TimeoutExpired):
-        return None  # the check is inconclusive, so assume that the rules load
-    if not check.returncode:
         return None
-    remedy = f"its owner installs this one, and types: {project.setup_command}"
-    if "No module named 'pyboinc." in check.stderr:
-        raise RefusedForNewBatches(
-            f"the validator of {project.root} compares outputs byte for byte only, "
-            f"for {python} has an older PyBOINC; {remedy}"
-        )
-    if "No module named 'pyboinc'" in check.stderr:
-        return f"{python} has no PyBOINC any more; {remedy}"
-    return (check.stdout or check.stderr).strip() or None
+    message = (process.stdout or process.stderr).strip()
+    if process.returncode == 0 or not message:
+        return None
+    remedy = f"the project's owner must install this version and run: {project.setup_command}"
+    if "No module named 'pyboinc'" in process.stderr:
+        return Problem(f"{python} has no PyBOINC any more; {remedy}", is_fatal=True)
+    if "No module named 'pyboinc." in process.stderr:  # the package exists, but not the submodule
+        return Problem(f"{python} has an older PyBOINC; {remedy}", is_fatal=False)
+    return Problem(message, is_fatal=True)

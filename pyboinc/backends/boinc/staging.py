@@ -2,8 +2,7 @@
 
 Files appear atomically and never change, because clients cache them by name.  File modes ignore the
 umask, because the web server (which reads the files) and BOINC's file deleter run as other users.
-Each file's checksum is then written to ``NAME.md5``; if that file is the newer of the two,
-create_work skips hashing.
+Each file's checksum is written afterwards, to ``NAME.md5``, which saves create_work from hashing.
 
 Syncing each file would take milliseconds, so the caller syncs the file system once for many files.
 """
@@ -16,7 +15,7 @@ from hashlib import md5
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.boinc.permissions import why_no_access
+from pyboinc.backends.boinc.permissions import explain_access_denied
 from pyboinc.backends.boinc.project import Project
 from pyboinc.errors import BackendError
 
@@ -35,11 +34,11 @@ def stage_file(project: Project, name: str, data: bytes) -> None:
         write_shared_file(path, data)
         _write_in_place(f"{path}.md5", f"{checksum} {len(data)}\n".encode())
     except PermissionError as error:
-        reason = why_no_access(path.parent, project.root)
+        reason = explain_access_denied(path.parent, project.root)
         raise BackendError(f"{path.parent} can not be written to: {reason}") from error
     except OSError as error:
         raise BackendError(
-            f"{path} can not be staged: {error.strerror}; mend that and run the same command"
+            f"{path} can not be staged: {error.strerror}; fix that and run the same command"
         ) from error
 
 
@@ -71,10 +70,12 @@ def _make_shared_directory(path: Path) -> None:
     path.chmod(_DIRECTORY_MODE | (parent.st_mode & stat.S_ISGID))
 
 
-def write_shared_file(path: str | Path, data: bytes) -> None:
-    """Atomically replace *path* with a group-writable file that contains *data*."""
-    directory, name = os.path.split(path)
-    temporary = f"{directory}/.{name}.tmp"
+def write_shared_file(path: Path, data: bytes) -> None:
+    """Atomically replace *path*, which no other process may be writing, with a group-writable file.
+
+    The temporary name is fixed, so that a retry overwrites what a killed process left behind.
+    """
+    temporary = f"{path.parent}/.{path.name}.tmp"
     _write_in_place(temporary, data)
     os.rename(temporary, path)
 

@@ -1,10 +1,15 @@
-"""Diagnoses why a project's waiting jobs are not being sent to any host."""
+"""Explains a standstill: a batch has unfinished jobs, but no host is working on any of them.
+
+The cause is inferred from the project's database: whether there are hosts, whether they have asked
+for work, and whether they are busy with other jobs.
+"""
 
 from __future__ import annotations
 
 import time
 from typing import NamedTuple
 
+from pyboinc.backends.boinc.daemon_config import missing_feeder_flags
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project
 from pyboinc.log import say
@@ -22,47 +27,46 @@ _MAX_HOST_SILENCE_SECONDS = 3600
 
 
 class Diagnosis(NamedTuple):
-    """The reason why no job is sent, and the suggested remedy."""
+    """The cause of a standstill, and the suggested remedy."""
 
-    text: str
+    cause: str
     remedy: str
-    #: whether somebody must intervene; if not, the jobs will be sent eventually
+    #: whether somebody must intervene, so that `pyboinc doctor` reports a fault
     is_fault: bool = True
 
 
 class StandstillReporter:
-    """Tells the user why a batch has stalled, once for each distinct remedy."""
+    """Tells the user about a standstill once it has lasted a while."""
 
     def __init__(self, database: Database, project: Project) -> None:
         self._database = database
         self._project = project
-        self._next_poll = 0.0
-        self._waiting_since: float | None = None
+        self._next_diagnosis_time: float | None = None
         self._reported_remedy: str | None = None
 
     def check(self, batch: int, is_moving: bool) -> None:
-        """Report the cause if *batch* has stalled for too long; *is_moving* resets the timer."""
-        now = time.monotonic()
+        """Report the cause if *batch* has not been moving for too long."""
         if is_moving:
-            self._waiting_since = self._reported_remedy = None
+            self._next_diagnosis_time = self._reported_remedy = None
             return
-        if now < self._next_poll:
-            return
-        self._next_poll = now + _POLL_SECONDS
-        self._waiting_since = self._waiting_since or now
-        if now - self._waiting_since < REPORT_AFTER_SECONDS:
-            return
-        created = oldest_unsent_time(self._database, batch)
-        diagnosis: Diagnosis | None
-        if created is None:  # nothing is waiting to be sent, so the daemons must be behind
-            diagnosis = _refer_to_doctor(
-                self._project, "the project's daemons do nothing with them"
-            )
-        else:
-            diagnosis = diagnose_unsent_jobs(self._database, self._project, created)
+        now = time.monotonic()
+        if self._next_diagnosis_time is None:
+            self._next_diagnosis_time = now + REPORT_AFTER_SECONDS
+        if now >= self._next_diagnosis_time:
+            self._next_diagnosis_time = now + _POLL_SECONDS
+            self._report(self._diagnose(batch))
+
+    def _diagnose(self, batch: int) -> Diagnosis | None:
+        create_time = oldest_unsent_time(self._database, batch)
+        if create_time is None:  # nothing is waiting to be sent, so the daemons must be behind
+            return _refer_to_doctor(self._project, "the project's daemons are not processing them")
+        return diagnose_unsent_jobs(self._database, self._project, create_time)
+
+    def _report(self, diagnosis: Diagnosis | None) -> None:
+        # Remedies are compared rather than causes, which contain numbers that keep changing.
         if diagnosis is not None and diagnosis.remedy != self._reported_remedy:
             self._reported_remedy = diagnosis.remedy
-            say(f"pyboinc: these jobs wait, and none is sent: {diagnosis.text}; {diagnosis.remedy}")
+            say(f"pyboinc: jobs are waiting to be sent: {diagnosis.cause}; {diagnosis.remedy}")
 
 
 def oldest_unsent_time(database: Database, batch: int) -> int | None:
@@ -70,7 +74,7 @@ def oldest_unsent_time(database: Database, batch: int) -> int | None:
 
     Retries of failed jobs are ignored, because they may have to wait for a different host.
     """
-    rows = database.select_if_available(
+    rows = database.try_execute(
         "select min(r.create_time) from workunit w join result r on r.workunitid=w.id "
         "where w.batch=%s and w.canonical_resultid=0 and w.error_mask=0 "
         f"and r.server_state={ServerState.UNSENT:d} "
@@ -81,58 +85,51 @@ def oldest_unsent_time(database: Database, batch: int) -> int | None:
     return int(rows[0][0]) if rows and rows[0][0] is not None else None
 
 
-def diagnose_unsent_jobs(database: Database, project: Project, created: int) -> Diagnosis | None:
-    """Explain why a result *created* at this time is still unsent; None if the database is down."""
-    host_rows = database.select_if_available(
-        "select count(*), coalesce(max(rpc_time), 0), coalesce(sum(rpc_time>%s), 0) from host",
-        created + _OFFERED_AFTER_SECONDS,
-    )
-    running_rows = database.select_if_available(
-        f"select count(*) from result where server_state={ServerState.IN_PROGRESS:d}"
-    )
-    if not host_rows or not running_rows:
+def diagnose_unsent_jobs(
+    database: Database, project: Project, create_time: int
+) -> Diagnosis | None:
+    """Explain why a result from *create_time* is still unsent; None if the database is down."""
+    query = f"""
+        select count(*) as host_count, coalesce(sum(rpc_time>%s), 0) as asking_count,
+            coalesce(max(rpc_time), 0) as last_request_time,
+            (select count(*) from result where server_state={ServerState.IN_PROGRESS:d}) as running
+        from host"""
+    rows = database.try_execute(query, create_time + _OFFERED_AFTER_SECONDS)
+    if not rows:
         return None
-    hosts, last_request, hosts_that_asked = map(int, host_rows[0])
+    host_count, asking_count, last_request_time, running = map(int, rows[0])
     address = project.read_config().value("master_url") or "URL"
-    if not hosts:
+    if not host_count:
         command = shell_quote("boinccmd", "--project_attach", address)
         return Diagnosis(
             "no computer is attached to the project",
-            f"on each that is to work, type: {command} ACCOUNT_KEY (the key is on the page "
+            f"to attach one, run there: {command} ACCOUNT_KEY (the key is on the page "
             "«Your account» of the project's web site)",
         )
-    if not hosts_that_asked:
-        silence = time.time() - last_request
-        ago = f"{silence:.0f} s ago" if last_request else "never"
+    if not asking_count:
+        silence = time.time() - last_request_time
+        ago = f"{silence:.0f} s ago" if last_request_time else "never"
         command = shell_quote("boinccmd", "--project", address, "update")
         return Diagnosis(
-            f"none of its {pluralize(hosts, 'computer')} has asked for any since they were made "
-            f"(the last time was {ago})",
-            "each asks every few minutes, or after hours if jobs crashed there; to have one ask "
-            f"now, type there: {command}",
+            f"the project has {pluralize(host_count, 'computer')}, but none has asked for work "
+            f"since the jobs were created (last request: {ago})",
+            "computers ask every few minutes, or only after hours if jobs have crashed on them; to "
+            f"make one ask now, run there: {command}",
             is_fault=silence > _MAX_HOST_SILENCE_SECONDS,
         )
-    if running := int(running_rows[0][0]):
-        computers_are = pluralize(hosts, "computer is", "computers are")
+    if running:
+        computers_are = pluralize(host_count, "computer is", "computers are")
+        cause = f"the project's {computers_are} busy with {pluralize(running, 'other job')}"
+        return Diagnosis(cause, "the waiting jobs are next", is_fault=False)
+    cause = f"{pluralize(asking_count, 'computer')} asked for work, but got none"
+    if any(map(missing_feeder_flags, project.read_daemons())):
         return Diagnosis(
-            f"its {computers_are} at work on {pluralize(running, 'other job')}",
-            "they get these next",
-            is_fault=False,
+            f"{cause}, because jobs that failed on every computer block the queue",
+            f"the project's owner must run: {project.setup_command}",
         )
-    return _diagnose_empty_replies(project, hosts_that_asked)
+    return _refer_to_doctor(project, cause)
 
 
-def _diagnose_empty_replies(project: Project, hosts_that_asked: int) -> Diagnosis:
-    """Explain why hosts ask for jobs but get none, as far as config.xml reveals it."""
-    text = f"{pluralize(hosts_that_asked, 'computer')} asked, and got nothing"
-    if any(daemon.missing_feeder_flags for daemon in project.read_daemons()):
-        return Diagnosis(
-            f"{text}, for jobs that failed on every computer keep all others back",
-            f"the project's owner types: {project.setup_command}",
-        )
-    return _refer_to_doctor(project, text)
-
-
-def _refer_to_doctor(project: Project, text: str) -> Diagnosis:
+def _refer_to_doctor(project: Project, cause: str) -> Diagnosis:
     doctor = shell_quote("pyboinc", "doctor", "--project", project.root)
-    return Diagnosis(text, f"what is wrong may be told by: {doctor}; else by log_*/scheduler.log")
+    return Diagnosis(cause, f"to find out why, run: {doctor}; or read log_*/scheduler.log")

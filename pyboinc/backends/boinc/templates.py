@@ -18,6 +18,7 @@ from pyboinc.config.limits import Limits
 _ARCHIVE_LIFETIME_SECONDS = 2 * 86400
 """How long a host caches the archive of the user's code after the last job that needed it."""
 
+# File 0 is the archive of the user's code, which hosts keep; file 1 is the job's input.
 _TEMPLATE = """\
 <input_template>
     <file_info>
@@ -69,15 +70,15 @@ def _format_number(number: float) -> str:
     return repr(number) if isinstance(number, int) else f"{number:.10g}"
 
 
-def template_name(app: str, text: str) -> str:
-    """Return the path in the project for the input template with this *text*."""
+def template_path(app: str, text: str) -> str:
+    """Return the path, relative to the project, of the input template with this *text*."""
     return f"templates/{app}_{sha256(text.encode()).hexdigest()[:16]}_in"
 
 
 def ensure_template(project: Project, limits: Limits) -> str:
-    """Write the template for jobs with these *limits*, if there is none yet; return its name."""
+    """Write the template for jobs with these *limits*, if there is none yet; return its path."""
     text = input_template(limits)
-    name = template_name(project.app, text)
+    name = template_path(project.app, text)
     path = project.root / name
     if not path.exists():
         disk.crash_point("template", name)

@@ -1,4 +1,8 @@
-"""Parses a project's XML files as BOINC does, recording the byte offsets of each element."""
+"""Parses a BOINC project's XML files, recording the byte offsets of each element for editing.
+
+Like BOINC's own programs, and unlike an ordinary XML parser, it ignores the declared encoding, so
+that passwords and paths keep their exact bytes.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +28,14 @@ class Element:
     content_end: int = 0
     #: offset just after the end tag's ``>``
     end: int = 0
-    characters: str = ""
+    #: the text as parsed, with one character for each byte
+    raw_text: str = ""
     children: list[Element] = field(default_factory=list)
 
     @property
     def text(self) -> str:
         """The element's stripped text, excluding the text of its children."""
-        return decode_letters(self.characters.strip())
+        return decode_letters(self.raw_text.strip())
 
     def find_all(self, name: str) -> list[Element]:
         """Return the children called *name*."""
@@ -56,7 +61,7 @@ def parse(data: bytes, name: str) -> Element:
         return _ElementReader(data).read()
     except expat.ExpatError as error:
         raise ConfigurationError(
-            f"{name} can not be read: {error}; mend that first, for BOINC's own programs, too"
+            f"{name} can not be read: {error}; fix it first, since BOINC reads it too"
         ) from None
 
 
@@ -97,7 +102,7 @@ class _ElementReader:
             element.end = _find_end_of_tag(self._data, element.content_end)
 
     def _add_characters(self, text: str) -> None:
-        self._open_elements[-1].characters += text
+        self._open_elements[-1].raw_text += text
 
 
 def _find_end_of_tag(data: bytes, start: int) -> int:

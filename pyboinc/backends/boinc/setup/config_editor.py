@@ -7,17 +7,19 @@ Any other value is the administrator's choice and is left alone.
 from __future__ import annotations
 
 import textwrap
+from html import escape
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.backends.boinc import daemon_config
-from pyboinc.backends.boinc.daemon_config import Daemon
+from pyboinc.backends.boinc.daemon_config import Daemon, DaemonKind
 from pyboinc.backends.boinc.project import (
     CONFIG_XML,
     ONE_RESULT_PER_HOST,
-    distinct_result_column,
+    requires_distinct_hosts,
 )
 from pyboinc.backends.boinc.setup.daemon_processes import host_name
+from pyboinc.backends.boinc.setup.texts import daemon_xml
 from pyboinc.backends.boinc.setup.xml_text import Edit, insert_element, replace_element
 from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.errors import ConfigurationError
@@ -28,13 +30,11 @@ class Option(NamedTuple):
 
     name: str
     #: the value that `make_project` writes, or None if it writes no such element
-    default: str | None
-    #: the value that PyBOINC needs
+    initial: str | None
     wanted: str
 
 
-OPTIONS = (
-    Option(ONE_RESULT_PER_HOST, None, "1"),
+_RECOMMENDED_OPTIONS = (
     # Results per core per day: enough to keep a host busy even with short jobs.
     Option("daily_result_quota", "500", "10000"),
     # In seconds.  Without it, a host that got no work may wait a day before asking again.
@@ -45,87 +45,110 @@ OPTIONS = (
 
 
 class ConfigEditor:
-    """Edits the text of config.xml in memory, and appends each change to *edits*."""
+    """Edits the text of config.xml in memory.
 
-    def __init__(self, data: bytes, edits: list[Edit]) -> None:
+    *history* lists PyBOINC's earlier edits, which tell its daemons from the administrator's.  New
+    edits are appended to it.
+    """
+
+    def __init__(self, data: bytes, history: list[Edit]) -> None:
         self.data = data
-        self._edits = edits
+        self._history = history
 
     @property
     def daemons(self) -> list[Daemon]:
         """The daemons in the edited text."""
         return daemon_config.parse_daemons(parse(self.data, CONFIG_XML))
 
+    @property
+    def options(self) -> Element:
+        """The element `<config>` in the edited text."""
+        return parse(self.data, CONFIG_XML).find_all("config")[-1]
+
+    def set_recommended_options(self) -> None:
+        """Set the options that quorums and short jobs need."""
+        if not requires_distinct_hosts(self.options):
+            self.set_option(Option(ONE_RESULT_PER_HOST, None, "1"))
+        for option in _RECOMMENDED_OPTIONS:
+            self.set_option(option)
+
     def set_option(self, option: Option) -> None:
         """Set *option* to its wanted value, unless the administrator chose a different one."""
-        config = parse(self.data, CONFIG_XML).find_all("config")[-1]
-        current = config.find_text(option.name)
-        if current == option.wanted or current not in (None, option.default):
-            return
-        if option.name == ONE_RESULT_PER_HOST and distinct_result_column(config):
-            return  # the stricter per-user option is enabled
-        text = f"<{option.name}>{option.wanted}</{option.name}>"
+        options = self.options
+        current = options.find_text(option.name)
         if current is None:
-            self._insert(config, text)
-        else:
-            self._replace(config.find_all(option.name)[-1], text)
+            self._insert(options, _element_xml(option.name, option.wanted))
+        elif current == option.initial and current != option.wanted:
+            self._set_text(options.find_all(option.name)[-1], option.wanted)
 
     def add_feeder_flags(self) -> None:
         """Add any missing required flags to the project's feeders."""
         for daemon in reversed(self.daemons):  # an edit shifts the offsets of later elements
-            if flags := daemon.missing_feeder_flags:
+            if flags := daemon_config.missing_feeder_flags(daemon):
                 self._set_command(daemon, " ".join([daemon.command, *flags]))
 
-    def ensure_daemon(self, kind: str, app: str, validator: str, any_validator: bool) -> None:
-        """Add or update the app's daemon of this *kind*.
-
-        Raises if the administrator has configured a daemon of this kind that behaves differently.
-        With *any_validator*, any validator of the administrator's is accepted.
-        """
-        command = daemon_config.daemon_command(kind, app, validator)
-        added_text = "".join(edit.after for edit in self._edits)
-        existing = daemon_config.find_daemons(self.daemons, app, kind)
-        ours = [daemon for daemon in existing if f"<cmd>{daemon.command}</cmd>" in added_text]
-        others = [daemon for daemon in existing if daemon not in ours]
-        if kind == daemon_config.ASSIMILATOR:
-            has_equivalent = any(daemon.delivers_to_pyboinc for daemon in others)
-        elif any_validator:
-            has_equivalent = bool(others)
-        else:
-            has_equivalent = any(daemon.validator_name == validator for daemon in others)
-        if has_equivalent or any(daemon.command == command for daemon in ours):
+    def ensure_validator(self, app: str, name: str | None) -> None:
+        """Give *app* the validator *name*.  With None, any validator that it has will do."""
+        ours, theirs = self._find_daemons(app, DaemonKind.VALIDATOR)
+        if any(name in (None, daemon_config.identify_validator(daemon)) for daemon in theirs):
             return
-        if ours:  # written by an older PyBOINC, or for a different validator
-            self._set_command(ours[0], command)
-        elif others:
+        current_name = daemon_config.identify_validator(ours[0]) if ours else None
+        command = daemon_config.validator_command(app, name or current_name or "trivial")
+        self._install_daemon(app, DaemonKind.VALIDATOR, command)
+
+    def ensure_assimilator(self, app: str) -> None:
+        """Give *app* an assimilator that delivers outputs to PyBOINC."""
+        _, theirs = self._find_daemons(app, DaemonKind.ASSIMILATOR)
+        if not any(map(daemon_config.delivers_to_pyboinc, theirs)):
+            command = daemon_config.assimilator_command(app)
+            self._install_daemon(app, DaemonKind.ASSIMILATOR, command)
+
+    def _find_daemons(self, app: str, kind: DaemonKind) -> tuple[list[Daemon], list[Daemon]]:
+        """Return the app's daemons of this *kind*: those that PyBOINC wrote, and the others."""
+        daemons = daemon_config.find_daemons(self.daemons, app, kind)
+        ours = [
+            daemon
+            for daemon in daemons
+            if any(_element_xml("cmd", daemon.command) in edit.after for edit in self._history)
+        ]
+        return ours, [daemon for daemon in daemons if daemon not in ours]
+
+    def _install_daemon(self, app: str, kind: DaemonKind, command: str) -> None:
+        """Update PyBOINC's daemon or add one; raise if the administrator's is in the way."""
+        ours, theirs = self._find_daemons(app, kind)
+        if ours:
+            if all(daemon.command != command for daemon in ours):
+                self._set_command(ours[0], command)
+            return
+        if theirs:
             raise ConfigurationError(
                 f"config.xml has another {kind} for the app {app}: "
-                f"{others[0].command!r}; take it out, or choose another --app"
+                f"{theirs[0].command!r}; remove it, or choose another --app"
             )
-        else:
-            self._add_daemon(daemon_config.daemon_xml(kind, app, validator))
-
-    def _add_daemon(self, text: str) -> None:
-        root = parse(self.data, CONFIG_XML)
+        xml, root = daemon_xml(f"{app}_{kind}", command), parse(self.data, CONFIG_XML)
         if parents := root.find_all("daemons"):
-            self._insert(parents[0], text)
+            self._insert(parents[0], xml)
         else:
-            self._insert(root, f"<daemons>\n{textwrap.indent(text, '    ')}\n</daemons>")
+            self._insert(root, f"<daemons>\n{textwrap.indent(xml, '    ')}\n</daemons>")
 
     def _set_command(self, daemon: Daemon, command: str) -> None:
-        self._replace(daemon.element.find_all("cmd")[-1], f"<cmd>{command}</cmd>")
+        self._set_text(daemon.element.find_all("cmd")[-1], command)
 
-    def _insert(self, parent: Element, text: str) -> None:
-        self.data, edit = insert_element(self.data, parent, text)
-        self._edits.append(edit)
+    def _set_text(self, element: Element, text: str) -> None:
+        self.data, edit = replace_element(self.data, element, _element_xml(element.name, text))
+        self._history.append(edit)
 
-    def _replace(self, element: Element, text: str) -> None:
-        self.data, edit = replace_element(self.data, element, text)
-        self._edits.append(edit)
+    def _insert(self, parent: Element, xml: str) -> None:
+        self.data, edit = insert_element(self.data, parent, xml)
+        self._history.append(edit)
+
+
+def _element_xml(name: str, text: str) -> str:
+    return f"<{name}>{escape(text, quote=False)}</{name}>"
 
 
 def with_host_name(data: bytes, root: Path) -> bytes:
-    """Return config.xml with `localhost` replaced by this computer's name.
+    """Put this computer's name into `host` and `log_dir`, if they are absent or say `localhost`.
 
     `make_project` writes `localhost` if the computer's address resolves to that name, and then
     `bin/start` starts nothing.  Every app needs this fix, so it is not recorded for `--remove`.

@@ -17,42 +17,43 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc.backends.boinc.daemon_config import Daemon
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup.steps import RunProgram, Step
 from pyboinc.errors import BackendError
 
-_END_TIMEOUT_SECONDS = 300.0
+_STOP_TIMEOUT_SECONDS = 300.0
 """How long a daemon may take to exit; it finishes its current work first."""
 
 _STOP_FILES = ("stop_daemons", "stop_sched")
 """If one of these files exists, the project is stopped."""
 
 
-def find_process(root: Path, daemon: Daemon) -> int | None:
+def find_pid(root: Path, daemon: Daemon) -> int | None:
     """Return the process ID of *daemon*, or None if it is not running on this computer."""
     try:
-        process_id = int((root / f"pid_{host_name()}" / daemon.pid_file).read_text().split()[0])
+        pid = int((root / f"pid_{host_name()}" / daemon.pid_file).read_text().split()[0])
     except (OSError, ValueError, IndexError):
         return None
-    return process_id if _is_running(process_id, daemon) else None
+    return pid if _is_running(pid, daemon) else None
 
 
-def _is_running(process_id: int, daemon: Daemon) -> bool:
+def _is_running(pid: int, daemon: Daemon) -> bool:
     """Return whether the process with this ID is alive and is running *daemon*.
 
     The ID in a stale pid file may have been reused.  A zombie has an empty command line, so it does
     not count as running.
     """
     try:
-        return daemon.program.encode() in Path(f"/proc/{process_id}/cmdline").read_bytes()
+        return daemon.program.encode() in Path(f"/proc/{pid}/cmdline").read_bytes()
     except OSError:
         return False
 
 
-def is_any_running(root: Path, daemons: Iterable[Daemon]) -> bool:
-    """Return whether the project is started and any of *daemons* is running on this computer."""
+def is_project_started(root: Path, daemons: Iterable[Daemon]) -> bool:
+    """Return whether the project has no stop file, and any of its *daemons* is running here."""
     if any((root / name).exists() for name in _STOP_FILES):
         return False
-    return any(find_process(root, daemon) for daemon in daemons)
+    return any(find_pid(root, daemon) for daemon in daemons)
 
 
 def host_name() -> str:
@@ -61,55 +62,49 @@ def host_name() -> str:
 
 
 @dataclass
-class EndDaemon:
+class StopDaemon:
     """A setup step that stops a daemon whose command has changed, and waits for it to exit."""
 
     daemon: Daemon
-    process: int
+    pid: int
 
     def describe(self) -> str:
-        return f"end    process {self.process}: {self.daemon.command}"
+        return f"stop   process {self.pid}: {self.daemon.command}"
 
     def do(self, root: Path) -> None:
-        deadline = time.monotonic() + _END_TIMEOUT_SECONDS
+        deadline = time.monotonic() + _STOP_TIMEOUT_SECONDS
         with suppress(ProcessLookupError):
-            os.kill(self.process, signal.SIGHUP)  # as `bin/stop` does
-        while _is_running(self.process, self.daemon):
+            os.kill(self.pid, signal.SIGHUP)  # as `bin/stop` does
+        while _is_running(self.pid, self.daemon):
             if time.monotonic() > deadline:
                 raise BackendError(
-                    f"{self.daemon.program} (process {self.process}) is at work still; when it has "
-                    "ended, type in the project: bin/start"
+                    f"{self.daemon.program} (process {self.pid}) is still running; once it has "
+                    "exited, run bin/start in the project"
                 )
             time.sleep(0.1)
 
 
-def restart_steps(
-    root: Path, app: str, before: Sequence[Daemon], after: Sequence[Daemon]
-) -> list[Step]:
+def plan_restart(project: Project, before: Sequence[Daemon], after: Sequence[Daemon]) -> list[Step]:
     """Return the steps that restart daemons after a change of config.xml.
 
     *before* and *after* are the daemons in the old and the new file.  Daemons whose command changed
-    are restarted, and those of *app* are started if they are not running.  A stopped project needs
-    no steps.
+    are restarted, and those of the project's app are started.  A stopped project needs no steps.
     """
-    if not is_any_running(root, before):
+    if not is_project_started(project.root, before):
         return []
+    running = [(daemon, pid) for daemon in before if (pid := find_pid(project.root, daemon))]
     new_commands = {daemon.command for daemon in after}
-    steps: list[Step] = []
-    running_pid_files, ended_pid_files = set(), set()
-    for daemon in before:
-        process = find_process(root, daemon)
-        if not process:
-            continue
-        if daemon.command in new_commands:
-            running_pid_files.add(daemon.pid_file)
-        else:
-            ended_pid_files.add(daemon.pid_file)
-            steps.append(EndDaemon(daemon, process))
-    for daemon in after:
-        was_ended = daemon.pid_file in ended_pid_files
-        is_missing = daemon.app == app and daemon.pid_file not in running_pid_files
-        if (was_ended or is_missing) and not daemon.disabled:
-            steps.append(RunProgram(["bin/start"], "starts the daemons that do not run"))
-            break
-    return steps
+    stops = [
+        StopDaemon(daemon, pid) for daemon, pid in running if daemon.command not in new_commands
+    ]
+    # The pid file identifies a daemon across a change of its command.
+    running_pid_files = {daemon.pid_file for daemon, _ in running}
+    stopped_pid_files = {step.daemon.pid_file for step in stops}
+    needs_start = any(
+        daemon.pid_file in stopped_pid_files
+        or (daemon.app == project.app and daemon.pid_file not in running_pid_files)
+        for daemon in after
+        if not daemon.disabled
+    )
+    start = RunProgram(["bin/start"], "starts the daemons that are not running")
+    return [*stops, start] if needs_start else [*stops]

@@ -1,23 +1,71 @@
-"""The steps of `pyboinc setup` that change app versions in the project's database."""
+"""The steps of `pyboinc setup` that change a project's database: its app and app versions."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc import disk
-from pyboinc.backends.boinc.app_versions import version_text
+from pyboinc.app.versions import Version
+from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project import DatabaseLogin
+from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.setup import registration
+from pyboinc.backends.boinc.setup.owned_project import OwnedProject
+from pyboinc.backends.boinc.setup.steps import RunProgram
 
 _TIMEOUT_SECONDS = 30.0
 
-_VERSION_CONDITION = (
-    "appid=(select id from app where name=%s) and version_num=%s "
-    "and platformid=(select id from platform where name=%s) and plan_class=%s"
-)
+
+class App(NamedTuple):
+    name: str
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class Platform(NamedTuple):
+    name: str
+
+    def __str__(self) -> str:
+        return f"platform {self.name}"
+
+
+Entry = App | Platform | Version
+"""Something that setup adds to the database.  The setup record stores its ``str()``."""
+
+
+def is_registered(entry: Entry, registered: registration.AppRegistration) -> bool:
+    """Return whether the database has *entry*."""
+    if isinstance(entry, App):
+        return registered.has_app
+    if isinstance(entry, Platform):
+        return entry.name in registered.platforms
+    return VersionId.of(entry) in registered.versions
+
+
+@dataclass
+class Register(RunProgram):
+    """Runs a program of BOINC's that adds *entries* to the database, and verifies that it did.
+
+    These programs may exit with status 0 after an error.
+    """
+
+    project: OwnedProject
+    entries: Collection[Entry]
+
+    def do(self, root: Path) -> None:
+        output = self.run(root)
+        project, record = self.project, self.project.record
+        registered = registration.read_registration_if_possible(project.login, project.app)
+        if registered and not all(is_registered(entry, registered) for entry in self.entries):
+            raise self.make_error(output)
+        # A later run falls back on the record if the database is unavailable.
+        record.registered = sorted({*record.registered, *map(str, self.entries)})
+        project.save_record_step().do(root)
 
 
 @dataclass
@@ -27,46 +75,45 @@ class RetireVersions:
     The rows stay in the database as a record of which file names have been used.
     """
 
-    login: DatabaseLogin
-    app: str
-    #: (number, platform) pairs
-    versions: Collection[tuple[int, str]]
+    project: Project
+    versions: Collection[VersionId]
     reason: str
 
     def describe(self) -> str:
-        return f"retire {_version_names(self.versions)}  ({self.reason})"
+        return f"retire {_list_versions(self.versions)}  ({self.reason})"
 
     def do(self, root: Path) -> None:
-        disk.crash_point("retire versions", self.app)
-        query = f"update app_version set deprecated=1 where {_VERSION_CONDITION}"
-        _change_versions(self, query)
-        (root / "reread_db").touch()  # tells a running feeder to read the versions again
+        disk.crash_point("retire versions", self.project.app)
+        _change_versions(self.project, "update app_version set deprecated=1 where", self.versions)
+        (root / "reread_db").touch()  # tells BOINC's daemons to read the versions again
 
 
 @dataclass
-class DeleteRetiredVersions:
-    """Deletes retired versions, so that they can be registered again with the same files."""
+class ForgetRetiredVersions:
+    """Deletes the rows of retired versions, so that they can be registered again."""
 
-    login: DatabaseLogin
-    app: str
-    versions: Collection[tuple[int, str]]
+    project: Project
+    versions: Collection[VersionId]
 
     def describe(self) -> str:
-        return f"forget {_version_names(self.versions)}  (it was retired, and comes back as it was)"
+        return f"forget {_list_versions(self.versions)}  (retired earlier, and now added again)"
 
     def do(self, root: Path) -> None:
-        disk.crash_point("revive versions", self.app)
-        query = f"delete from app_version where deprecated<>0 and {_VERSION_CONDITION}"
-        _change_versions(self, query)
+        disk.crash_point("forget versions", self.project.app)
+        _change_versions(
+            self.project, "delete from app_version where deprecated and", self.versions
+        )
 
 
-def _version_names(versions: Collection[tuple[int, str]]) -> str:
-    return ", ".join(f"{version_text(number)}/{platform}" for number, platform in sorted(versions))
+def _list_versions(versions: Iterable[VersionId]) -> str:
+    return ", ".join(map(str, sorted(versions)))
 
 
-def _change_versions(step: RetireVersions | DeleteRetiredVersions, query: str) -> None:
-    """Run *query*, which ends with ``_VERSION_CONDITION``, for each version of *step*."""
-    with closing(Database(step.login, _TIMEOUT_SECONDS)) as database:
-        for number, full_platform in sorted(step.versions):
-            platform, _, plan_class = full_platform.partition("__")
-            database.change(query, step.app, number, platform, plan_class)
+def _change_versions(project: Project, statement_start: str, versions: Iterable[VersionId]) -> None:
+    """For each version, complete the SQL statement with a condition for its row, and run it."""
+    query = f"""{statement_start} appid=(select id from app where name=%s) and version_num=%s
+        and platformid=(select id from platform where name=%s) and plan_class=%s"""
+    with closing(Database(project.login, _TIMEOUT_SECONDS)) as database:
+        for version in sorted(versions):
+            platform, _, plan_class = version.platform.partition("__")
+            database.execute(query, project.app, version.number, platform, plan_class)

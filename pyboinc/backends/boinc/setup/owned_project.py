@@ -7,9 +7,10 @@ import re
 from pathlib import Path
 
 from pyboinc.backends.boinc.permissions import user_name
-from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.boinc.setup import record
-from pyboinc.backends.boinc.setup.record import SetupRecord
+from pyboinc.backends.boinc.project import PYBOINC_FOLDER, Project
+from pyboinc.backends.boinc.project_checks import check_location
+from pyboinc.backends.boinc.setup.record import RECORD_FILE, SetupRecord, load_record
+from pyboinc.backends.boinc.setup.steps import WriteFile
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import shell_quote
 
@@ -24,12 +25,13 @@ class OwnedProject(Project):
     def __init__(self, root: Path, app: str) -> None:
         if not _APP_NAME_PATTERN.fullmatch(app):
             raise ConfigurationError(
-                f"an app can not be called {app!r}: letters, digits and _ only"
+                f"an app can not be called {app!r}: use up to 50 letters, digits and _, "
+                "starting with a letter"
             )
         super().__init__(root, app)
         self._check_owner()
-        self.check_location()
-        earlier = record.load_record(self.pyboinc_folder)
+        check_location(self)
+        earlier = load_record(self.pyboinc_folder)
         if earlier is not None and earlier.app != app:
             raise ConfigurationError(
                 f"{self.root} is set up for the app {earlier.app}; name it with "
@@ -47,8 +49,8 @@ class OwnedProject(Project):
         if name == str(owner):
             name = f"#{owner}"  # sudo's notation for a user without a name
         raise ConfigurationError(
-            f"{self.root} belongs to {name}, who runs the project's daemons: what is made there "
-            f"must be {name}'s; type: {shell_quote('sudo', '-u', name)} {self.setup_command}"
+            f"{self.root} belongs to {name}, who runs the project's daemons and must own the "
+            f"new files; run: {shell_quote('sudo', '-u', name)} {self.setup_command}"
         )
 
     def path(self, name: str) -> Path:
@@ -59,7 +61,7 @@ class OwnedProject(Project):
         """Return *path* relative to the project, or unchanged if it lies outside the project."""
         return str(path.relative_to(self.root) if path.is_relative_to(self.root) else path)
 
-    def has_mode(self, name: str, bits: int) -> bool:
+    def is_directory_with_mode(self, name: str, bits: int) -> bool:
         """Return whether the directory *name* exists and its mode has all these *bits*."""
         path = self.path(name)
         return path.is_dir() and path.stat().st_mode & bits == bits
@@ -70,6 +72,10 @@ class OwnedProject(Project):
             return self.path(name).read_bytes()
         except FileNotFoundError:
             return None
+
+    def save_record_step(self) -> WriteFile:
+        """Return the step that saves the record as it is now."""
+        return WriteFile(f"{PYBOINC_FOLDER}/{RECORD_FILE}", self.record.to_json())
 
     def check_programs(self, names: list[str]) -> None:
         """Raise if any of these BOINC programs is missing from the project's bin/."""

@@ -14,7 +14,9 @@ from pyboinc.backends.boinc.setup.xml_text import Edit
 from pyboinc.errors import ConfigurationError
 
 RECORD_FILE = "setup.json"
-FORMAT = 1
+_FORMAT_VERSION = 1
+_JSON_KEYS = {"installed_digests": "files", "edited_digests": "texts"}
+"""The fields that have another name in the file."""
 
 
 @dataclass
@@ -28,7 +30,7 @@ class SetupRecord:
     #: XML file -> the edits made to it
     edits: dict[str, list[Edit]] = field(default_factory=dict)
     #: file that PyBOINC installed -> SHA-256 of every version written
-    files: dict[str, list[str]] = field(default_factory=dict)
+    installed_digests: dict[str, list[str]] = field(default_factory=dict)
     #: the directories that were created
     directories: list[str] = field(default_factory=list)
     #: path whose mode was changed -> original mode
@@ -36,38 +38,38 @@ class SetupRecord:
     #: backup file -> the file that it is a copy of
     backups: dict[str, str] = field(default_factory=dict)
     #: project file that PyBOINC edited -> SHA-256 of every version written
-    texts: dict[str, list[str]] = field(default_factory=dict)
-    #: the app, the platforms and the versions that were added to the project's database
+    edited_digests: dict[str, list[str]] = field(default_factory=dict)
+    #: what was added to the database, as "APP", "platform NAME" and "VERSION/PLATFORM"
     registered: list[str] = field(default_factory=list)
 
     def has_written(self, name: str, data: bytes) -> bool:
         """Return whether `pyboinc setup` ever installed *data* as the file *name*."""
-        return sha256(data).hexdigest() in self.files.get(name, [])
+        return sha256(data).hexdigest() in self.installed_digests.get(name, [])
 
     def to_json(self) -> bytes:
         """Serialise the record for ``setup.json``."""
-        return (json.dumps({"format": FORMAT, **asdict(self)}, indent=1) + "\n").encode()
+        fields = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
+        return (json.dumps({"format": _FORMAT_VERSION, **fields}, indent=1) + "\n").encode()
 
 
-def load_record(folder: Path) -> SetupRecord | None:
-    """Load the record from *folder*, the project's ``pyboinc/``; return None if there is none."""
-    path = folder / RECORD_FILE
+def load_record(directory: Path) -> SetupRecord | None:
+    """Load the record from the project's *directory* ``pyboinc/``; None if there is none."""
+    path = directory / RECORD_FILE
     try:
         fields = json.loads(path.read_text("utf-8"))
-        if fields.pop("format") != FORMAT:
-            raise ConfigurationError(
-                f"{path} was written by a newer PyBOINC: use that one, or a newer one"
-            )
+        if fields.pop("format") != _FORMAT_VERSION:
+            raise ConfigurationError(f"{path} was written by a newer PyBOINC; upgrade this one")
         fields.pop("built", None)  # written by an earlier PyBOINC; the same files are in `files`
         for name, pairs in fields["edits"].items():
             fields["edits"][name] = [Edit(before, after) for before, after in pairs]
-        return SetupRecord(**fields)
+        field_names = {key: name for name, key in _JSON_KEYS.items()}
+        return SetupRecord(**{field_names.get(key, key): value for key, value in fields.items()})
     except FileNotFoundError:
         return None
     except ConfigurationError:
         raise  # it is also a ValueError, which the next clause would catch
     except (ValueError, KeyError, TypeError, AttributeError):
         raise ConfigurationError(
-            f"{path} is damaged; remove it, and `pyboinc setup` finds anew what is there (what it "
-            "has added to config.xml and project.xml must then be taken out by hand)"
+            f"{path} is damaged; remove it, and `pyboinc setup` starts a new record (its earlier "
+            "additions to config.xml and project.xml can then only be removed by hand)"
         ) from None

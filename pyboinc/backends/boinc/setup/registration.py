@@ -1,94 +1,44 @@
-"""Reads an app's registration (its platforms and versions) from a project's database."""
+"""Reads an app's registration (the app, its platforms and its versions) from a project's database.
+
+These functions do not wait for a database that is down, because `pyboinc setup` and
+`pyboinc doctor` are also run on projects that have never been started.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions import Version
-from pyboinc.backends.boinc.app_versions import VERSIONS_QUERY, platform_name
+from pyboinc.backends.boinc.app_versions import VersionId, VersionRow, query_versions
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import DatabaseLogin
 from pyboinc.backends.served.keys import has_signed
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.project.states import AssimilateState
 
-_NOT_ASSIMILATED = (int(AssimilateState.INIT), int(AssimilateState.READY))
-
 
 class AppRegistration(NamedTuple):
-    """An app's entries in the database.  Versions are (number, platform) pairs."""
+    """An app's entries in the database."""
 
     has_app: bool
     platforms: frozenset[str]
-    versions: frozenset[tuple[int, str]]
-    unfinished_jobs: int
-    #: deprecated versions, which are no longer sent to hosts
-    retired: frozenset[tuple[int, str]] = frozenset()
-    #: BOINC's description of each version, with its files
-    xml_documents: Mapping[tuple[int, str], str] = {}
+    versions: Mapping[VersionId, VersionRow]
 
     @property
-    def active(self) -> frozenset[tuple[int, str]]:
-        """The versions that are not retired."""
-        return self.versions - self.retired
-
-    def find_missing(self, versions: Iterable[Version]) -> list[Version]:
-        """Return the *versions* that are not in the database."""
-        return [
-            version
-            for version in versions
-            if (version.number, version.platform) not in self.versions
-        ]
-
-    def files_differ(self, version: Version, folder: Path, key: str) -> bool:
-        """Return whether the files registered for *version* differ from those in *folder*.
-
-        Hosts cache files by name, so they would never download the new ones.  The files are checked
-        against the signatures in the database, using *key*, the project's public code signing key.
-        """
-        text = self.xml_documents.get((version.number, version.platform), "")
-        for file_info in re.findall("<file_info>(.*?)</file_info>", text, re.DOTALL):
-            signature = re.search("<file_signature>(.*?)</file_signature>", file_info, re.DOTALL)
-            if signature is None:
-                continue
-            name = re.search("<name>(.*?)</name>", file_info)
-            if name is None:
-                return True
-            path = folder / name[1].strip()
-            if not path.is_file() or not has_signed(key, path.read_bytes(), signature[1]):
-                return True
-        return False
+    def active(self) -> set[VersionId]:
+        """The versions that are not deprecated, and so may be sent to hosts."""
+        return {version for version, row in self.versions.items() if not row.is_deprecated}
 
 
 def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:
-    """Read the registration of *app*.  Raise without retrying if the database is unavailable."""
+    """Read the registration of *app*; raise if the database can't be read."""
     with closing(Database(login, timeout=0)) as database:
-        apps = database.select("select id from app where name=%s", app)
-        platforms = database.select("select name from platform")
-        app_id = apps[0][0] if apps else 0
-        rows = database.select(VERSIONS_QUERY, app)
-        unfinished = database.count(
-            "workunit where appid=%s and assimilate_state in %s", app_id, _NOT_ASSIMILATED
-        )
-    xml_documents: dict[tuple[int, str], str] = {}
-    retired = set()
-    for number, platform, plan_class, is_deprecated, xml_document in rows:
-        version = int(number), platform_name(platform, plan_class)
-        xml_documents[version] = as_text(xml_document)
-        if is_deprecated:
-            retired.add(version)
-    return AppRegistration(
-        has_app=bool(apps),
-        platforms=frozenset(as_text(name) for (name,) in platforms),
-        versions=frozenset(xml_documents),
-        unfinished_jobs=unfinished,
-        retired=frozenset(retired),
-        xml_documents=xml_documents,
-    )
+        has_app = database.count("app where name=%s", app) > 0
+        platforms = [as_text(name) for (name,) in database.execute("select name from platform")]
+        return AppRegistration(has_app, frozenset(platforms), query_versions(database, app))
 
 
 def read_registration_if_possible(login: DatabaseLogin, app: str) -> AppRegistration | None:
@@ -97,3 +47,30 @@ def read_registration_if_possible(login: DatabaseLogin, app: str) -> AppRegistra
         return read_registration(login, app)
     except (BackendError, ConfigurationError):
         return None
+
+
+def count_unfinished_jobs(login: DatabaseLogin, app: str) -> int:
+    """Return how many workunits of *app* have not been delivered to their submitters yet."""
+    workunits = f"""workunit where appid=(select id from app where name=%s)
+        and assimilate_state in ({AssimilateState.INIT:d}, {AssimilateState.READY:d})"""
+    with closing(Database(login, timeout=0)) as database:
+        return database.count(workunits, app)
+
+
+def files_match(row: VersionRow, directory: Path, code_sign_key: str) -> bool:
+    """Return whether *directory* has the same files as the registered version *row*.
+
+    The database has no copies of the files, so their signatures are verified instead.  Its XML is
+    a series of fragments, which an XML parser would reject.
+    """
+    for file_info in re.findall("<file_info>(.*?)</file_info>", row.xml_document, re.DOTALL):
+        name = re.search("<name>(.*?)</name>", file_info)
+        signature = re.search("<file_signature>(.*?)</file_signature>", file_info, re.DOTALL)
+        if signature is None:
+            continue  # there is nothing to compare with
+        if name is None:
+            return False  # a signed file that can't be found
+        path = directory / name[1].strip()
+        if not path.is_file() or not has_signed(code_sign_key, path.read_bytes(), signature[1]):
+            return False
+    return True

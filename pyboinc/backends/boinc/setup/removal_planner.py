@@ -1,23 +1,29 @@
 """Plans `pyboinc setup --remove`, which undoes the setup but keeps other people's changes.
 
-The *record* lists what setup changed.  A *master* is a user's program that submits jobs.
+The project's *record* lists what setup changed.  Users' programs leave files behind as well, in the
+subdirectories of ``pyboinc/``: ``batches`` has one for each running batch, ``kept`` has undelivered
+outputs, and ``archives`` lists each batch's files in the download directory.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.boinc import daemon_config
+from pyboinc.backends.boinc.archives import ARCHIVE_NAME_PATTERN
+from pyboinc.backends.boinc.batch_registration import BatchRegistration
+from pyboinc.backends.boinc.daemon_config import DaemonKind, parse_daemons
 from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
-from pyboinc.backends.boinc.setup import daemon_processes, record, registration
+from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.config_editor import with_host_name
+from pyboinc.backends.boinc.setup.daemon_processes import plan_restart
 from pyboinc.backends.boinc.setup.database_steps import RetireVersions
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
-from pyboinc.backends.boinc.setup.steps import FILE_MODE, Delete, Plan, SetMode, WriteFile
+from pyboinc.backends.boinc.setup.record import RECORD_FILE
+from pyboinc.backends.boinc.setup.steps import Delete, Plan, SetMode, WriteFile
 from pyboinc.backends.boinc.setup.xml_text import remove_element, undo_edits
-from pyboinc.backends.boinc.workunit_names import ARCHIVE_NAME, registered_directory
 from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.printed import shell_quote, shorten_list
@@ -27,189 +33,173 @@ class RemovalPlanner:
     """Builds the plan that undoes `pyboinc setup`, without changing the project yet."""
 
     def __init__(self, project: OwnedProject, force: bool = False) -> None:
-        self.project = project
-        self.record = project.record
-        self.plan = Plan()
+        self._project = project
+        self._record = project.record
+        self._plan = Plan()
         self._force = force
-        self._restored_xml: dict[str, bytes] = {}
 
     def make_plan(self) -> Plan:
         """Return the plan for the project."""
-        if not self.project.is_set_up:
-            folder = self.project.pyboinc_folder
-            if folder.is_dir() and not any(folder.iterdir()):
-                self._delete(PYBOINC_FOLDER)
-            return self.plan
+        project = self._project
+        if not project.is_set_up:  # an interrupted run may have left an empty directory
+            if project.pyboinc_folder.is_dir() and not any(project.pyboinc_folder.iterdir()):
+                self._plan_delete(PYBOINC_FOLDER)
+            return self._plan
         if not self._force:
-            self._refuse_while_in_use()
-        old_daemons = self.project.read_daemons()
-        for name in (CONFIG_XML, PROJECT_XML):
-            self._undo_xml_edits(name)
-        new_daemons = daemon_config.parse_daemons(parse(self._restored_xml[CONFIG_XML], CONFIG_XML))
-        restart_steps = daemon_processes.restart_steps(
-            self.project.root, self.project.app, old_daemons, new_daemons
-        )
-        self.plan.steps = restart_steps + self.plan.steps
-        self._delete_backups()
-        self._retire_versions()
-        self._delete_downloads()
-        for name in sorted(self.record.files):
-            self._delete_file(name)
-        self._delete_templates_and_archives()
-        self._delete_directories()
-        return self.plan
+            _refuse_while_in_use(project)
+        restored = {
+            CONFIG_XML: self._restore_xml(CONFIG_XML, self._find_own_daemons),
+            PROJECT_XML: self._restore_xml(PROJECT_XML, self._find_own_app),
+        }
+        # Stop the daemons first: once config.xml omits them, a repeated run could not find them.
+        new_daemons = parse_daemons(parse(restored[CONFIG_XML], CONFIG_XML))
+        self._plan.steps += plan_restart(project, project.read_daemons(), new_daemons)
+        for name, data in restored.items():
+            if data != (before := project.read_file(name)):
+                self._plan.steps.append(WriteFile(name, data, before))
+        self._plan_backups(restored)
+        self._plan_app_versions()
+        self._plan_installed_files()
+        self._plan_files_of_batches()
+        self._plan_directories()
+        return self._plan
 
-    def _refuse_while_in_use(self) -> None:
-        """Raise if any batch, output or job is outstanding, or if that can't be determined."""
-        app = self.project.app
-        batches = self.project.pyboinc_folder / "batches"
-        kept = self.project.pyboinc_folder / "kept"
-        if numbers := _list_nonempty(batches):
-            waiting = [f"{number} in {_job_directory(batches / number)}" for number in numbers]
-            raise ConfigurationError(
-                f"there are batches that are not over: {shorten_list(waiting, 5)}; let their "
-                "masters finish, or type pyboinc clean there; --force removes all the same"
-            )
-        if _list_nonempty(kept):
-            raise ConfigurationError(
-                f"{kept} holds outputs that no master has taken yet; move them away, or leave them "
-                "there with --force"
-            )
-        try:
-            unfinished = registration.read_registration(self.project.login, app).unfinished_jobs
-        except (BackendError, ConfigurationError) as error:
-            raise ConfigurationError(
-                f"whether jobs of the app {app} are unfinished can not be told: {error}; "
-                "if there are none: --force"
-            ) from None
-        if unfinished:
-            raise ConfigurationError(
-                f"{unfinished} jobs of the app {app} are not finished, and nobody would take their "
-                "results; cancel them first (bin/cancel_jobs), or use --force"
-            )
+    def _plan_delete(self, name: str) -> None:
+        self._plan.steps.append(Delete(name))
 
-    def _undo_xml_edits(self, name: str) -> None:
-        """Remove the elements that were added to an XML file."""
-        before, _ = self.project.read_xml(name)
-        data, _ = undo_edits(before, self.record.edits.get(name, []))
-        for element in self._find_leftover_elements(name, data):
-            data = remove_element(data, element)
-            self.plan.notes.append(f"{name} was changed since, and what others wrote in it stays")
-        self._restored_xml[name] = data
-        if data != before:
-            self.plan.steps.append(WriteFile(name, data, FILE_MODE, before))
+    def _restore_xml(self, name: str, find_own: Callable[[Element], list[Element]]) -> bytes:
+        """Return an XML file without setup's edits.
 
-    def _find_leftover_elements(self, name: str, data: bytes) -> list[Element]:
-        """Return the elements that setup added and somebody then edited, in reverse order.
-
-        Removing them in that order keeps the offsets of the remaining ones valid.
+        An element that somebody has edited since no longer matches the record, so *find_own* looks
+        for it by its content.
         """
-        if not self.record.edits.get(name):
-            return []
-        root, app = parse(data, name), self.project.app
-        if name == PROJECT_XML:
-            added = "".join(edit.after for edit in self.record.edits[name])
-            if f"<name>{app}</name>" not in added:
-                return []
-            elements = [item for item in root.find_all("app") if item.value("name") == app]
-        else:
-            pid_files = {f"{app}_{kind}.pid" for kind in daemon_config.KINDS}
-            all_daemons = daemon_config.parse_daemons(root)
-            elements = [daemon.element for daemon in all_daemons if daemon.pid_file in pid_files]
-        return elements[::-1]
+        data, _ = self._project.read_xml(name)
+        edits = self._record.edits.get(name, [])
+        data, _ = undo_edits(data, edits)
+        if edits and (edited_elements := find_own(parse(data, name))):
+            self._plan.notes.append(
+                f"{name} was changed since; only PyBOINC's elements are removed"
+            )
+            for element in reversed(edited_elements):  # a removal shifts later offsets
+                data = remove_element(data, element)
+        return data
 
-    def _delete_backups(self) -> None:
-        """Delete each backup that is identical to the restored file, and keep the others.
+    def _find_own_daemons(self, xml_root: Element) -> list[Element]:
+        pid_files = {f"{self._project.app}_{kind}.pid" for kind in DaemonKind}
+        return [
+            daemon.element for daemon in parse_daemons(xml_root) if daemon.pid_file in pid_files
+        ]
 
-        The host name fix in config.xml is never undone, so the comparison ignores it.
-        """
-        for backup, name in self.record.backups.items():
-            data = self.project.read_file(backup)
+    def _find_own_app(self, xml_root: Element) -> list[Element]:
+        app = self._project.app
+        if not any(f"<name>{app}</name>" in edit.after for edit in self._record.edits[PROJECT_XML]):
+            return []  # the administrator added the app
+        return [element for element in xml_root.find_all("app") if element.value("name") == app]
+
+    def _plan_backups(self, restored: Mapping[str, bytes]) -> None:
+        """Plan to delete each backup that is identical to the *restored* file."""
+        for backup, name in self._record.backups.items():
+            data = self._project.read_file(backup)
             if data is None:
                 continue
-            if name == CONFIG_XML:
-                data = with_host_name(data, self.project.root)
-            if data == self._restored_xml.get(name):
-                self._delete(backup)
+            if name == CONFIG_XML:  # this one fix is never undone
+                data = with_host_name(data, self._project.root)
+            if data == restored.get(name):
+                self._plan_delete(backup)
             else:
-                self.plan.notes.append(f"{backup} stays: {name} has changed since")
+                self._plan.notes.append(f"{backup} stays: {name} has changed since")
 
-    def _retire_versions(self) -> None:
-        """Retire the app's versions, so that hosts no longer get them."""
-        project = self.project
+    def _plan_app_versions(self) -> None:
+        """Plan to retire the app's versions, and to delete their files from ``download/``."""
+        project = self._project
         registered = registration.read_registration_if_possible(project.login, project.app)
         if registered is not None and registered.active:
             reason = "no more jobs are sent to hosts with them"
-            step = RetireVersions(project.login, project.app, registered.active, reason)
-            self.plan.steps.append(step)
+            self._plan.steps.append(RetireVersions(project, registered.active, reason))
+        for name in sorted(self._record.installed_digests):
+            if name.startswith(f"apps/{project.app}/") and not name.endswith("/version.xml"):
+                download = project.download_folder / Path(name).name
+                for path in filter(Path.is_file, (download, Path(f"{download}.gz"))):
+                    self._plan_delete(project.relative_name(path))
 
-    def _delete_downloads(self) -> None:
-        """Delete the copies of the app versions' files in the download directory."""
-        for name in sorted(self.record.files):
-            if not name.startswith(f"apps/{self.project.app}/") or name.endswith("/version.xml"):
+    def _plan_installed_files(self) -> None:
+        """Plan to delete the files that setup wrote, unless somebody has changed them."""
+        for name in sorted(self._record.installed_digests):
+            data = self._project.read_file(name)
+            if data is None:
                 continue
-            download = self.project.download_folder / Path(name).name
-            for path in (download, download.with_name(f"{download.name}.gz")):
-                if path.is_file():
-                    self._delete(self.project.relative_name(path))
+            if self._record.has_written(name, data):
+                self._plan_delete(name)
+            else:
+                self._plan.notes.append(f"{name} stays: somebody has changed it")
 
-    def _delete_file(self, name: str) -> None:
-        """Delete a file that `pyboinc setup` wrote, unless somebody has changed it."""
-        data = self.project.read_file(name)
-        if data is None:
-            return
-        if self.record.has_written(name, data):
-            self._delete(name)
-        else:
-            self.plan.notes.append(f"{name} stays: somebody has changed it")
+    def _plan_files_of_batches(self) -> None:
+        """Plan to delete what users' programs left behind, except for undelivered outputs."""
+        project, own = self._project, self._project.pyboinc_folder
+        for name in _list_contents(project.root / "templates"):
+            if re.fullmatch(rf"{project.app}_[0-9a-f]{{16}}_in", name):
+                self._plan_delete(f"templates/{name}")
+        archives: set[str] = set()
+        for batch in _list_contents(own / "archives"):
+            archives.update((own / "archives" / batch).read_text().split())
+        for archive in sorted(filter(ARCHIVE_NAME_PATTERN.fullmatch, archives)):
+            name = project.relative_name(project.download_path(archive))
+            self._plan_delete(name)
+            self._plan_delete(f"{name}.md5")
+        for directory in ("batches", "failed", "archives"):
+            for name in _list_contents(own / directory):
+                self._plan_delete(f"{PYBOINC_FOLDER}/{directory}/{name}")
+        empty = set(disk.listing_if_any(own / "kept")).difference(_list_contents(own / "kept"))
+        for name in sorted(empty):
+            self._plan_delete(f"{PYBOINC_FOLDER}/kept/{name}")
 
-    def _delete(self, name: str) -> None:
-        self.plan.steps.append(Delete(name))
-
-    def _delete_templates_and_archives(self) -> None:
-        """Delete the input templates and code archives that masters left behind."""
-        project, usage_folder = self.project, self.project.pyboinc_folder / "archives"
-        template_pattern = re.compile(rf"{project.app}_[0-9a-f]{{16}}_in")
-        for name in filter(template_pattern.fullmatch, _list_nonempty(project.root / "templates")):
-            self._delete(f"templates/{name}")
-        archive_names: set[str] = set()
-        for batch in _list_nonempty(usage_folder):
-            archive_names.update((usage_folder / batch).read_text().split())
-        for name in sorted(filter(ARCHIVE_NAME.fullmatch, archive_names)):
-            path = project.download_path(name)
-            self._delete(project.relative_name(path))
-            self._delete(f"{project.relative_name(path)}.md5")
-
-    def _delete_directories(self) -> None:
-        """Delete run-time files, then the directories that setup created, then the record."""
-        for folder in ("batches", "failed", "archives"):
-            for name in _list_nonempty(self.project.pyboinc_folder / folder):
-                self._delete(f"{PYBOINC_FOLDER}/{folder}/{name}")
-        kept = self.project.pyboinc_folder / "kept"
-        empty_folders = set(disk.listing_if_any(kept)) - set(_list_nonempty(kept))
-        for name in sorted(empty_folders):
-            self._delete(f"{PYBOINC_FOLDER}/kept/{name}")
-        # Inner directories first.
-        for name in sorted(self.record.directories, reverse=True):
+    def _plan_directories(self) -> None:
+        """Plan to delete or restore the directories, and last of all to delete the record."""
+        for name in sorted(self._record.directories, reverse=True):  # inner ones first
             if name != PYBOINC_FOLDER:
-                self._delete(name)
-        for name, mode in self.record.modes.items():
-            if name not in self.record.directories and self.project.path(name).exists():
-                self.plan.steps.append(SetMode(name, mode))
-        self._delete(f"{PYBOINC_FOLDER}/{record.RECORD_FILE}")
-        self._delete(PYBOINC_FOLDER)
+                self._plan_delete(name)
+        for name, mode in self._record.modes.items():
+            if name not in self._record.directories and self._project.path(name).exists():
+                self._plan.steps.append(SetMode(name, mode))
+        self._plan_delete(f"{PYBOINC_FOLDER}/{RECORD_FILE}")
+        self._plan_delete(PYBOINC_FOLDER)
 
 
-def _job_directory(registration: Path) -> str:
-    """Return the shell-quoted job directory named in a batch's *registration* file."""
-    text = registration.read_text("utf-8", "surrogateescape")
-    return shell_quote(registered_directory(text))
+def _refuse_while_in_use(project: OwnedProject) -> None:
+    """Raise if any batch, output or job is outstanding, or if that can't be determined."""
+    batches, kept = project.pyboinc_folder / "batches", project.pyboinc_folder / "kept"
+    running = []
+    for batch in _list_contents(batches):
+        directory = BatchRegistration.from_bytes((batches / batch).read_bytes()).job_directory
+        running.append(f"{batch} in {shell_quote(directory)}")
+    if running:
+        raise ConfigurationError(
+            f"some batches have not finished: {shorten_list(running, 5)}; let their programs "
+            "finish, or run pyboinc clean there; use --force to remove PyBOINC anyway"
+        )
+    if _list_contents(kept):
+        raise ConfigurationError(
+            f"{kept} holds outputs that no master has taken yet; move them away, or leave them "
+            "there with --force"
+        )
+    try:
+        unfinished = registration.count_unfinished_jobs(project.login, project.app)
+    except (BackendError, ConfigurationError) as error:
+        raise ConfigurationError(
+            f"could not check for unfinished jobs of the app {project.app}: {error}; if there are "
+            "none, use --force"
+        ) from None
+    if unfinished:
+        raise ConfigurationError(
+            f"{unfinished} jobs of the app {project.app} are not finished, and their results would "
+            "be lost; cancel them first (bin/cancel_jobs), or use --force"
+        )
 
 
-def _list_nonempty(folder: Path) -> list[str]:
-    """Return the names of all files and non-empty directories in *folder*."""
-    if not folder.is_dir():
+def _list_contents(directory: Path) -> list[str]:
+    """Return the names in *directory*, if it exists, omitting empty subdirectories."""
+    if not directory.is_dir():
         return []
     return sorted(
-        path.name for path in folder.iterdir() if not path.is_dir() or any(path.iterdir())
+        path.name for path in directory.iterdir() if not path.is_dir() or any(path.iterdir())
     )

@@ -7,7 +7,6 @@ import os
 import re
 import stat
 import subprocess
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,7 +16,7 @@ from pyboinc import disk
 from pyboinc.errors import BackendError
 from pyboinc.printed import shell_quote
 
-DIRECTORY_MODE, FILE_MODE, PROGRAM_MODE = 0o2775, 0o664, 0o775
+DIRECTORY_MODE, _FILE_MODE, _PROGRAM_MODE = 0o2775, 0o664, 0o775
 """Group-writable modes for PyBOINC's files; the project's group includes the web server's user."""
 
 _SECRET_ELEMENT_PATTERN = re.compile(
@@ -37,11 +36,9 @@ class Step(Protocol):
 
     def describe(self) -> str:
         """Return a line, or a diff, that tells the user what the step does."""
-        ...
 
     def do(self, root: Path) -> None:
-        """Apply the change to the project in *root*.  This is atomic and idempotent."""
-        ...
+        """Apply the change to the project in *root*.  It is safe to repeat after a crash."""
 
 
 @dataclass
@@ -89,33 +86,34 @@ class SetMode:
 class WriteFile:
     """Writes a file.
 
-    An existing file keeps its mode and its group.  A new file, or a program, gets *mode* and the
-    project's group.
+    An existing file keeps its mode and its group, unless it must become a program.  Other files
+    get the project's group.
     """
 
     name: str
     data: bytes
-    mode: int = FILE_MODE
-    #: the old content
+    #: the old content, for the preview and the backup
     before: bytes | None = None
-    #: "write", or "copy" to describe the step without a diff
-    verb: str = "write"
-    #: the file in which to save the old content
+    is_program: bool = False
+    #: the name under which to save the old content
     backup: str | None = None
 
     def describe(self) -> str:
-        if self.verb == "copy" or self.before is None:
-            return f"{self.verb:6} {self.name} ({len(self.data):,} bytes)"
-        backup_line = f"keep   {self.backup}, as it is now\n" if self.backup else ""
+        if self.before is None:
+            return f"write  {self.name} ({len(self.data):,} bytes)"
+        backup_line = f"keep   {self.backup}  (a backup)\n" if self.backup else ""
         names = f"a/{self.name}", f"b/{self.name}"
         old, new = _lines_without_secrets(self.before), _lines_without_secrets(self.data)
         return backup_line + "\n".join(difflib.unified_diff(old, new, *names, lineterm=""))
 
     def do(self, root: Path) -> None:
         path = Path(os.path.realpath(root / self.name))
-        group_source, mode = root, self.mode
-        if path.exists() and mode != PROGRAM_MODE:
+        if self.is_program:
+            group_source, mode = root, _PROGRAM_MODE
+        elif path.exists():
             group_source, mode = path, stat.S_IMODE(path.stat().st_mode)
+        else:
+            group_source, mode = root, _FILE_MODE
         if self.backup and self.before is not None:
             _write(root / self.backup, self.before, group_source, mode)
         _write(path, self.data, group_source, mode)
@@ -144,13 +142,15 @@ class RunProgram:
 
     command: list[str]
     purpose: str
-    #: raises if the output shows that the program failed despite exiting with 0
-    check_output: Callable[[str], None] = field(default=lambda output: None)
 
     def describe(self) -> str:
         return f"run    {shell_quote(*self.command)}  ({self.purpose})"
 
     def do(self, root: Path) -> None:
+        self.run(root)
+
+    def run(self, root: Path) -> str:
+        """Run the program in *root*, and return its output."""
         disk.crash_point("run", self.command[0])
         try:
             process = subprocess.run(
@@ -167,15 +167,15 @@ class RunProgram:
             raise self.make_error(str(error)) from None
         if process.returncode:
             raise self.make_error(process.stdout or f"exit code {process.returncode}")
-        self.check_output(process.stdout)
+        return process.stdout
 
     def make_error(self, output: str) -> BackendError:
         """Return the error for a program that has failed with this *output*."""
         last_lines = output.strip().splitlines()[-_MAX_OUTPUT_LINES:]
         text = "\n".join(f"    {line}" for line in last_lines)
         return BackendError(
-            f"{self.command[0]} did not do what it is for ({self.purpose}); it said:\n{text}\n"
-            "Mend that, and run the same command again: it goes on from here"
+            f"{self.command[0]} failed ({self.purpose}); its output was:\n{text}\n"
+            "Fix that and run the same command again; it continues from here"
         )
 
 

@@ -18,10 +18,7 @@ PLATFORM_TITLES = {
 ``make_project`` writes most of them into project.xml.
 """
 
-OPTIONAL_ELEMENT = "\n            <optional/>"
-"""Marks the output as optional, so that BOINC's client does not treat its absence as an error."""
-
-OUTPUT_TEMPLATE = """\
+_OUTPUT_TEMPLATE = """\
 <output_template>
     <file_info>
         <name><OUTFILE_0/></name>
@@ -39,22 +36,42 @@ OUTPUT_TEMPLATE = """\
     </result>
 </output_template>
 """
-"""Without ``<report_immediately/>``, hosts would report only when they next ask for work."""
 
 README = """\
 PyBOINC's part of this project, made by `pyboinc setup`; `pyboinc setup --remove` undoes it.
+A user's Python program submits a batch of jobs, and receives their outputs in a directory.
 
-batches/     who waits for what: a file for each batch, written by its master.  The first line is
-             where outputs go, the second the directory of the master program, the third, if
-             there is one, names modules of packages that its slaves import.
-failed/      a line for each job that failed, written by bin/pyboinc_assimilate:
-             workunit, its number, error mask (0: it succeeded, but its output is not there).
-             BATCH.replaced names workunits whose slave was changed: their outputs go nowhere.
-kept/        outputs that could not be put where a batch wants them; its master takes them.
-archives/    which batch needs which slave archive of the download directory.
-public_key   the key that archives are signed with, as volunteers' programs know it.
-setup.json   what `pyboinc setup` did here.
+batches/     A file for each running batch.  Its lines are the directory for the outputs, the
+             program's directory and, optionally, the third-party modules that the jobs import.
+failed/      For each batch, a line for each failed job, written by bin/pyboinc_assimilate: the
+             workunit's name, ID and error mask (0: it succeeded, but its output is missing).
+             BATCH.replaced lists workunits with outdated code, whose outputs are discarded.
+kept/        Outputs that could not be delivered; the batch's program collects them from here.
+archives/    For each batch, the archives of job code that it needs in the download directory.
+public_key   The key with which volunteers' computers verify those archives.
+setup.json   The changes that `pyboinc setup` made to this project.
 """
+
+
+def output_template(max_bytes: int, is_optional: bool) -> str:
+    """Return the template that describes a job's output file to BOINC's client.
+
+    If the output *is_optional*, the client does not treat its absence as an error.  Without
+    ``<report_immediately/>``, hosts would report only when they next ask for work.
+    """
+    optional = "\n            <optional/>" if is_optional else ""
+    return _OUTPUT_TEMPLATE.format(limit=max_bytes, optional=optional)
+
+
+def daemon_xml(name: str, command: str) -> str:
+    """Return a ``<daemon>`` element for config.xml, whose log and pid files are called *name*."""
+    return (
+        "<daemon>\n"
+        f"    <cmd>{command}</cmd>\n"
+        f"    <output>{name}.log</output>\n"
+        f"    <pid_file>{name}.pid</pid_file>\n"
+        "</daemon>"
+    )
 
 
 def app_xml(app: str) -> str:

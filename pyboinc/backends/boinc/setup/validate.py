@@ -8,7 +8,8 @@
 the paths of the outputs.  An output's name contains its batch number, and the project's file
 ``pyboinc/batches/<batch>`` points to the job directory of the *master* (the user's program).  That
 directory holds the *rules*: the user's ``validate`` and ``compare`` functions in ``app_types.py``.
-They run as the user who runs the project's daemons.  Outputs are never unpickled.
+They run as the user who runs the project's daemons.  Outputs are never unpickled.  (The module is
+in this package because installed scripts call it by this name.)
 
 The exit status is 0 to accept and 20 to reject.  A host is not blamed if validation is impossible:
 
@@ -22,16 +23,18 @@ The exit status is 0 to accept and 20 to reject.  A host is not blamed if valida
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.app.output_rules import OutputValidator
-from pyboinc.backends.boinc.workunit_names import registered_directory
+from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.errors import BackendError, PyboincError, RejectedResult
 from pyboinc.jobdir.run_record import RunRecord, parse_record
 from pyboinc.log import say
@@ -45,24 +48,24 @@ TIMEOUT_SECONDS = 60.0
 """How long the user's functions may run before the output is rejected."""
 
 MAX_OUTPUT_BYTES = 64_000_000
-"""The default size limit.  A larger output is still read if the project accepted the upload."""
+"""The size limit for decoding; it is raised for a larger output that the project has accepted."""
 
-_LOADED_LINE = "loaded"
-"""The first line that the child process writes after it has loaded the rules."""
-
-_UNKNOWN_PREFIX = "unknown: "
-"""Marks the child's verdict as unreliable because a module is missing on this computer."""
+_USAGE = f"usage: python -m {__package__}.validate [--compare] PATH... | --check JOB_DIRECTORY"
 
 _OUTPUT_NAME_PATTERN = re.compile(r"pyb_([0-9]{1,18})_[0-9_]+_r[0-9]+_[0-9]+")
 """Matches ``<workunit>_<instance>_r<random>_<file>``, and captures the batch number."""
 
 
+Check = Callable[[OutputValidator], str | None]
+"""Applies the user's rules, and returns the reason for rejecting a result, or None to accept it."""
+
+
 class RulesUnavailable(Exception):
-    """The rules of a batch can not be loaded."""
+    """The rules of a batch can not be applied at the moment."""
 
 
-class MissingOutput(RejectedResult):
-    """The output was never uploaded, or BOINC's file deleter removed it."""
+class ResultNotNeeded(Exception):
+    """Nobody waits for this result any more, so it is accepted without a check."""
 
 
 class BrokenProject(Exception):
@@ -72,163 +75,143 @@ class BrokenProject(Exception):
 def main(arguments: Sequence[str]) -> int:
     """Validate or compare outputs and return the exit status, explaining any problem on stderr."""
     sys.dont_write_bytecode = True  # the job directory belongs to another user
-    if arguments and arguments[0] == "--check":
-        return _check_rules(Path(*arguments[1:]))
-    if arguments and arguments[0] == "--compare":
-        paths = [Path(argument) for argument in arguments[1:]]
-        half = len(paths) // 2
-        if paths and len(paths) % 2 == 0:
-            return _judge_result(paths[:half], paths[half:])
-    elif arguments:
-        return _judge_result([Path(argument) for argument in arguments], [])
-    say("usage: python -m pyboinc.backends.boinc.setup.validate [--compare] PATH...")
+    match arguments:
+        case ["--check", *directory]:
+            return _check_rules_load(Path(*directory))
+        case ["--compare", *names] if names and len(names) % 2 == 0:
+            return _exit_status(_compare, names, if_rules_unavailable=RETRY_LATER)
+        case [first, *_] if first != "--compare":
+            return _exit_status(_validate, arguments, if_rules_unavailable=ACCEPT)
+    say(_USAGE)
     return PROJECT_BROKEN
 
 
-def _judge_result(paths: Sequence[Path], compared_paths: Sequence[Path]) -> int:
-    """Return the exit status for a result's outputs, and say why unless they are accepted."""
-    name = paths[0].name
+def _exit_status(
+    action: Callable[[list[Path]], str | None], names: Sequence[str], if_rules_unavailable: int
+) -> int:
+    """Run *action*, which returns a reason for rejecting or None, on the files *names*."""
+    paths = [Path(name) for name in names]
     try:
-        refusal = _find_refusal(paths, compared_paths)
-    except RulesUnavailable as error:
-        if compared_paths:
-            say(f"pyboinc: {name} is compared later: {error}")
-            return RETRY_LATER
-        say(f"pyboinc: {name} is not looked at: {error}")
+        reason = action(paths)
+    except ResultNotNeeded:
         return ACCEPT
+    except RejectedResult as error:
+        reason = f"is not valid: {error}"
+    except RulesUnavailable as error:
+        outcome = "is accepted unchecked" if if_rules_unavailable == ACCEPT else "is compared later"
+        say(f"pyboinc: {paths[0].name} {outcome}: {error}")
+        return if_rules_unavailable
     except BrokenProject as error:
-        say(f"pyboinc: {name} can not be judged: {error}")
+        say(f"pyboinc: {paths[0].name} can not be checked: {error}")
         return PROJECT_BROKEN
-    if refusal:
-        say(f"pyboinc: {name} {refusal}")
-        return REJECT
-    return ACCEPT
+    if reason is None:
+        return ACCEPT
+    say(f"pyboinc: {paths[0].name} {reason}")
+    return REJECT
 
 
-def _check_rules(directory: Path) -> int:
+def _validate(paths: list[Path]) -> str | None:
+    """Return why the outputs of one result are invalid, or None."""
+    outputs = [_read_output(path) for path in paths]
+
+    def check(rules: OutputValidator) -> str | None:
+        reason = next(filter(None, map(rules.refusal, outputs)), None)
+        return f"is not valid: {reason}" if reason else None
+
+    return _apply_rules(paths[0].name, outputs, check)
+
+
+def _compare(paths: list[Path]) -> str | None:
+    """Return why two results disagree, or None.  Each half of *paths* belongs to one of them."""
+    outputs = [_read_output(path) for path in paths]
+    half = len(paths) // 2
+    first, second = outputs[:half], outputs[half:]
+
+    def check(rules: OutputValidator) -> str | None:
+        agree = all(map(rules.same, first, second))
+        return None if agree else f"does not agree with {paths[half].name}"
+
+    return None if first == second else _apply_rules(paths[0].name, outputs, check)
+
+
+def _check_rules_load(directory: Path) -> int:
     """Print an error message if the rules or the classes in a job directory can't be loaded."""
     try:
         modules = _read_record(directory).modules
     except (OSError, PyboincError):
         modules = ["app_types"]  # no master has run in this directory yet
     try:
-        _judge_in_child(
-            lambda: OutputValidator.load(directory, modules, MAX_OUTPUT_BYTES),
-            lambda rules: rules.missing(everything=True),
-        )
+        load = partial(OutputValidator.load, directory, modules, MAX_OUTPUT_BYTES)
+        _check_in_child(load, partial(_require_modules, import_all=True))
     except RulesUnavailable as error:
         print(error)
         return REJECT
     return ACCEPT
 
 
-def _find_refusal(paths: Sequence[Path], compared_paths: Sequence[Path]) -> str | None:
-    """Return why *paths* are invalid or disagree with *compared_paths*; None to accept them."""
-    outputs = []
-    for path in (*paths, *compared_paths):
-        try:
-            outputs.append(_read_output(path))
-        except RejectedResult as refusal:
-            if isinstance(refusal, MissingOutput) and _is_given_up(path.name):
-                return None
-            return f"is not valid: {path.name}: {refusal}"
-    first, second = outputs[: len(paths)], outputs[len(paths) :]
-    match = _OUTPUT_NAME_PATTERN.fullmatch(paths[0].name)
-    if match is None or first == second:  # not PyBOINC's output, or identical bytes
-        return None
-    batch = match[1]
-    directory = _job_directory(batch)
-    if directory is None:
-        return None  # the batch is over
-    modules = _read_modules(directory, batch)
-    if modules is None:
-        return None  # another batch has replaced it
-
-    def judge(rules: OutputValidator) -> str:
-        """Return the reason for rejecting, or "" to accept."""
-        if second:
-            agree = all(map(rules.same, first, second))
-            return "" if agree else f"does not agree with {compared_paths[0].name}"
-        for output in first:
-            if reason := rules.refusal(output):
-                return f"is not valid: {reason}"
-        return ""
-
-    max_bytes = max(MAX_OUTPUT_BYTES, *map(len, outputs))
-    return (
-        _judge_in_child(lambda: OutputValidator.load(directory, modules, max_bytes), judge) or None
-    )
+# The user's rules.
 
 
-def _is_given_up(name: str) -> bool:
-    """Return whether the job of the output *name* was given up, so that its outputs are deleted."""
-    # These modules are rarely needed here, and slow to import.
-    from pyboinc.backends.boinc.database import Database
-    from pyboinc.backends.boinc.project import Project
-
-    match = _OUTPUT_NAME_PATTERN.fullmatch(name)
+def _apply_rules(output_name: str, outputs: Sequence[bytes], check: Check) -> str | None:
+    """Run *check* with the rules of the batch that *output_name* belongs to."""
+    match = _OUTPUT_NAME_PATTERN.fullmatch(output_name)
     if match is None:
-        return False
-    if _job_directory(match[1]) is None:
-        return True
-    workunit, _instance, _random, _file = name.rsplit("_", 3)
-    try:
-        with closing(Database(Project(_project_folder(), "pyboinc").login, timeout=0)) as database:
-            rows = database.select("select error_mask from workunit where name=%s", workunit)
-    except BackendError as error:
-        raise RulesUnavailable(str(error)) from None
-    if not rows:
-        return True  # the project has purged the workunit
-    (error_mask,) = rows[0]
-    return bool(error_mask)
-
-
-def _project_folder() -> Path:
-    return Path(os.environ.get("BOINC_PROJECT_DIR") or Path.cwd().parent)
-
-
-def _job_directory(batch: str) -> Path | None:
-    """Return the job directory of a batch, or None if the batch is over."""
-    batches = _project_folder() / "pyboinc" / "batches"
-    try:
-        text = os.fsdecode((batches / batch).read_bytes())
-    except FileNotFoundError:
-        if batches.is_dir():
-            return None
-        setup = shell_quote("pyboinc", "setup", _project_folder())
-        raise BrokenProject(f"{batches} is not there; {setup} makes it") from None
-    except OSError as error:
-        raise BrokenProject(f"the registration of batch {batch} can not be read: {error}") from None
-    if not text:
-        raise RulesUnavailable(f"{batches / batch} is empty; the batch's master writes it again")
-    return registered_directory(text)
-
-
-def _read_output(path: Path) -> bytes:
-    """Read an uploaded file; raise :class:`RejectedResult` if it is missing or not a plain file."""
-    try:
-        return disk.read_bounded(path, max(MAX_OUTPUT_BYTES, os.lstat(path).st_size))
-    except FileNotFoundError:
-        if path.parent.parent.is_dir():  # BOINC creates path.parent only on demand
-            raise MissingOutput("there is no such file") from None
-        raise BrokenProject(f"{path.parent.parent} is not there") from None
-    except RejectedResult as refusal:
-        if isinstance(refusal.__cause__, PermissionError):
-            raise BrokenProject(str(refusal)) from None
-        raise
-    except OSError as error:
-        raise BrokenProject(str(error)) from None
-
-
-def _read_modules(directory: Path, batch: str) -> Sequence[str] | None:
-    """Return the user's modules for *batch*, or None if *directory* now holds another batch."""
+        return None  # the job was not submitted by PyBOINC, so it has no rules
+    batch = match[1]
+    directory = _find_job_directory(batch)
     try:
         record = _read_record(directory)
     except (OSError, PyboincError) as error:
         raise RulesUnavailable(
             f"the job directory of batch {batch} can not be read: {error}"
         ) from None
-    return record.modules if record.batch in (None, batch) else None
+    if record.batch not in (None, batch):
+        raise ResultNotNeeded  # the user has started another batch there
+
+    def check_unless_modules_are_missing(rules: OutputValidator) -> str | None:
+        if reason := check(rules):
+            _require_modules(rules)  # a module that is missing here is not the host's fault
+        return reason
+
+    max_bytes = max(MAX_OUTPUT_BYTES, *map(len, outputs))
+    load = partial(OutputValidator.load, directory, record.modules, max_bytes)
+    return _check_in_child(load, check_unless_modules_are_missing)
+
+
+def _require_modules(rules: OutputValidator, import_all: bool = False) -> None:
+    """Raise if a module with classes of outputs has failed to import on this computer."""
+    if missing := rules.missing(everything=import_all):
+        raise RulesUnavailable(f"{missing}; what it needs has to be installed for {sys.executable}")
+
+
+def _check_in_child(load: Callable[[], OutputValidator], check: Check) -> str | None:
+    """Return ``check(load())``, run in a child process because the user's code may crash or hang.
+
+    A crash in *check* rejects the output; a crash in *load* raises :class:`RulesUnavailable`.  To
+    tell them apart, the child writes a blank line after loading, and then its answer as JSON.
+    """
+
+    def run_child() -> Iterator[str]:
+        try:
+            rules = load()
+        except PyboincError as error:
+            yield json.dumps({"unavailable": str(error).replace("\n", " ")})
+            return
+        yield "\n"
+        try:
+            yield json.dumps({"reason": check(rules)})
+        except RulesUnavailable as error:
+            yield json.dumps({"unavailable": str(error)})
+
+    try:
+        answer: dict[str, str | None] = json.loads(call_in_fork(run_child, TIMEOUT_SECONDS))
+    except NoAnswer as crash:
+        if not crash.beginning:
+            raise RulesUnavailable("importing app_types.py exits or hangs") from None
+        return f"is not valid: app_types.py {crash}"
+    if "unavailable" in answer:
+        raise RulesUnavailable(answer["unavailable"])
+    return answer["reason"]
 
 
 def _read_record(directory: Path) -> RunRecord:
@@ -236,43 +219,68 @@ def _read_record(directory: Path) -> RunRecord:
     return parse_record(path, path.read_bytes())
 
 
-def _judge_in_child(
-    load: Callable[[], OutputValidator], judge: Callable[[OutputValidator], str]
-) -> str:
-    """Return ``judge(load())``, run in a child process because the user's code may crash or hang.
+# The project.
 
-    A crash or timeout in *judge* rejects the output; in *load* it raises :class:`RulesUnavailable`.
-    """
 
-    def load_and_judge() -> Iterator[str]:
-        try:
-            rules = load()
-        except PyboincError as error:
-            yield str(error).replace("\n", " ")
-            return
-        yield f"{_LOADED_LINE}\n"
-        verdict = judge(rules)
-        if verdict and (missing := rules.missing()):
-            verdict = (
-                f"{_UNKNOWN_PREFIX}{missing}; what it needs has to be installed for "
-                f"{sys.executable}"
-            )
-        yield verdict
+def _project_root() -> Path:
+    """Return the project's directory; BOINC runs its daemons in a subdirectory of it."""
+    return Path(os.environ.get("BOINC_PROJECT_DIR") or Path.cwd().parent)
 
+
+def _find_job_directory(batch: str) -> Path:
+    """Return the job directory of a batch; raise :class:`ResultNotNeeded` if it has ended."""
+    batches = _project_root() / "pyboinc" / "batches"
     try:
-        answer = call_in_fork(load_and_judge, TIMEOUT_SECONDS)
-    except NoAnswer as reason:
-        if not reason.beginning:
-            raise RulesUnavailable(
-                "app_types.py ends the process that imports it, or never ends"
-            ) from None
-        return f"is not valid: app_types.py {reason}"
-    first_line, _, verdict = answer.partition("\n")
-    if first_line != _LOADED_LINE:
-        raise RulesUnavailable(first_line)
-    if verdict.startswith(_UNKNOWN_PREFIX):
-        raise RulesUnavailable(verdict.removeprefix(_UNKNOWN_PREFIX))
-    return verdict
+        data = (batches / batch).read_bytes()
+    except FileNotFoundError:
+        if batches.is_dir():
+            raise ResultNotNeeded from None
+        setup = shell_quote("pyboinc", "setup", _project_root())
+        raise BrokenProject(f"{batches} is not there; {setup} makes it") from None
+    except OSError as error:
+        raise BrokenProject(f"the registration of batch {batch} can not be read: {error}") from None
+    if not data:
+        raise RulesUnavailable(f"{batches / batch} is empty; the batch's master writes it again")
+    return BatchRegistration.from_bytes(data).job_directory
+
+
+def _read_output(path: Path) -> bytes:
+    """Read an uploaded file; raise :class:`RejectedResult` if it is missing or not a plain file."""
+    try:
+        # BOINC has already enforced the project's size limit on the upload.
+        return disk.read_bounded(path, max(MAX_OUTPUT_BYTES, os.lstat(path).st_size))
+    except FileNotFoundError:
+        if not path.parent.parent.is_dir():  # BOINC creates path.parent only on demand
+            raise BrokenProject(f"{path.parent.parent} is not there") from None
+        _require_needed(path.name)
+        raise RejectedResult(f"{path.name}: there is no such file") from None
+    except RejectedResult as error:
+        if isinstance(error.__cause__, PermissionError):
+            raise BrokenProject(str(error)) from None
+        raise RejectedResult(f"{path.name}: {error}") from None
+    except OSError as error:
+        raise BrokenProject(str(error)) from None
+
+
+def _require_needed(output_name: str) -> None:
+    """Raise :class:`ResultNotNeeded` if BOINC may have deleted the output of a job that is over."""
+    # These modules are rarely needed here, and slow to import.
+    from pyboinc.backends.boinc.database import Database
+    from pyboinc.backends.boinc.project import Project
+
+    match = _OUTPUT_NAME_PATTERN.fullmatch(output_name)
+    if match is None:
+        return
+    _find_job_directory(match[1])  # raises if the whole batch has ended
+    workunit, _instance, _random, _file = output_name.rsplit("_", 3)
+    try:
+        login = Project(_project_root(), app="").login
+        with closing(Database(login, timeout=0)) as database:
+            is_needed = database.count("workunit where name=%s and error_mask=0", workunit) > 0
+    except BackendError as error:
+        raise RulesUnavailable(str(error)) from None
+    if not is_needed:
+        raise ResultNotNeeded
 
 
 if __name__ == "__main__":

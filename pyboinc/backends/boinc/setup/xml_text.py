@@ -7,9 +7,11 @@ it can be undone exactly.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from pyboinc.backends.boinc.xml_elements import Element
+from pyboinc.typed.project_xml import encode_text
 
 _INDENT = "    "
 
@@ -21,38 +23,41 @@ class Edit(NamedTuple):
     after: str
 
 
-def insert_element(data: bytes, parent: Element, item: str) -> tuple[bytes, Edit]:
-    """Append the element *item* to *parent*; return the new data and the edit.
-
-    *item* is indented by four spaces per level, and is re-indented to match the file.
-    """
+def insert_element(data: bytes, parent: Element, xml: str) -> tuple[bytes, Edit]:
+    """Append *xml*, indented by four spaces per level, to *parent*; return new data and edit."""
     newline = "\r\n" if b"\r\n" in data else "\n"
+    text = "".join(newline + line for line in _reindent(xml, data, parent))
+    line_for_end_tag = newline + _indentation(data, parent.start)
+    if parent.content_start == parent.end:  # an empty element: <name/>
+        start_tag = _decode(data[parent.start : parent.end]).removesuffix("/>").rstrip() + ">"
+        return replace_element(data, parent, f"{start_tag}{text}{line_for_end_tag}</{parent.name}>")
+    position = len(data[: parent.content_end].rstrip())
+    if b"\n" not in data[position : parent.content_end]:
+        text += line_for_end_tag
+    return data[:position] + encode_text(text) + data[position:], Edit("", text)
+
+
+def replace_element(data: bytes, element: Element, xml: str) -> tuple[bytes, Edit]:
+    """Replace *element* with *xml*; return the new data, and the edit."""
+    edit = Edit(_decode(data[element.start : element.end]), xml)
+    return data[: element.start] + encode_text(xml) + data[element.end :], edit
+
+
+def _reindent(xml: str, data: bytes, parent: Element) -> Iterator[str]:
+    """Yield the lines of *xml*, indented in the same way as the children of *parent*."""
     parent_indent = _indentation(data, parent.start)
     child_indent = _indentation(data, parent.children[0].start) if parent.children else ""
     if len(child_indent) <= len(parent_indent):
         child_indent = parent_indent + _INDENT
-    level_indent = child_indent.removeprefix(parent_indent) or _INDENT
-    lines = [line.replace(_INDENT, level_indent) for line in item.splitlines()]
-    text = newline + newline.join(child_indent + line for line in lines)
-    if parent.content_start == parent.content_end == parent.end:  # an empty element: <name/>
-        tag = data[parent.start : parent.end].decode("utf-8", "surrogateescape")
-        start_tag = tag[:-2].rstrip()
-        edit = Edit(tag, f"{start_tag}>{text}{newline}{parent_indent}</{parent.name}>")
-        start, end = parent.start, parent.end
-    else:
-        content = data[parent.content_start : parent.content_end]
-        start = end = parent.content_start + len(content.rstrip())
-        if b"\n" not in data[start : parent.content_end]:
-            text += newline + parent_indent
-        edit = Edit("", text)
-    return data[:start] + edit.after.encode("utf-8", "surrogateescape") + data[end:], edit
+    one_level = child_indent.removeprefix(parent_indent)
+    for line in xml.splitlines():
+        depth = (len(line) - len(line.lstrip())) // len(_INDENT)
+        yield child_indent + depth * one_level + line.lstrip()
 
 
-def replace_element(data: bytes, element: Element, replacement: str) -> tuple[bytes, Edit]:
-    """Replace *element*; return the new data, and the edit."""
-    before = data[element.start : element.end].decode("utf-8", "surrogateescape")
-    data = data[: element.start] + replacement.encode() + data[element.end :]
-    return data, Edit(before, replacement)
+def _decode(data: bytes) -> str:
+    """The inverse of ``encode_text``, even for bytes that are not valid UTF-8."""
+    return data.decode("utf-8", "surrogateescape")
 
 
 def _indentation(data: bytes, position: int) -> str:
@@ -63,10 +68,10 @@ def _indentation(data: bytes, position: int) -> str:
 
 def undo_edit(data: bytes, edit: Edit) -> bytes | None:
     """Return *data* with *edit* reverted, or None unless the edited text occurs exactly once."""
-    after = edit.after.encode("utf-8", "surrogateescape")
+    after = encode_text(edit.after)
     if data.count(after) != 1:
         return None
-    return data.replace(after, edit.before.encode("utf-8", "surrogateescape"))
+    return data.replace(after, encode_text(edit.before))
 
 
 def remove_element(data: bytes, element: Element) -> bytes:

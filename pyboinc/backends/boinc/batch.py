@@ -1,0 +1,291 @@
+"""Reads and changes one batch, and its workunits, in a BOINC project's database.
+
+A job is identified by its *sequence*, its number within the batch.  It normally has one workunit.
+*Reissuing* the job creates another, which supersedes the first; only the latest one counts.
+A batch may have a million workunits, so they are read and changed in pages.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum
+from typing import NamedTuple, TypeVar
+
+from pyboinc.backends.boinc.database import Database, Row, as_text
+from pyboinc.backends.boinc.workunit_names import WorkunitName, parse_workunit_name
+from pyboinc.project.states import (
+    EXIT_ABORTED_BY_PROJECT,
+    AssimilateState,
+    ErrorMask,
+    Outcome,
+    ServerState,
+)
+
+PAGE_SIZE = 2000
+"""The maximum number of workunits that one query reads or changes."""
+
+# Conditions on a row of the table `workunit`.
+UNFINISHED_SQL = "canonical_resultid=0 and error_mask=0"
+_SUCCEEDED_SQL = "canonical_resultid<>0"
+_FAILED_SQL = "canonical_resultid=0 and error_mask<>0"
+_ASSIMILATED_SQL = f"assimilate_state={AssimilateState.DONE:d}"
+
+# A workunit's XML lists two files: first the archive with the user's code, then the input.
+_SELECT_WORKUNITS = """
+    select id, name, canonical_resultid, error_mask,
+        substring_index(substring_index(xml_doc, '</name>', 1), '<name>', -1),
+        substring_index(substring_index(xml_doc, '<md5_cksum>', -1), '</md5_cksum>', 1)
+    from workunit"""
+
+_MAX_TRANSITIONS_PER_SECOND = 100
+"""A third of what BOINC's transitioner can handle, so that other batches are not delayed."""
+
+_Value = TypeVar("_Value")
+
+
+class BatchState(IntEnum):
+    """The values of the column ``batch.state`` (BOINC's ``html/inc/common_defs.inc``)."""
+
+    INIT = 0
+    IN_PROGRESS = 1
+    COMPLETE = 2
+    ABORTED = 3
+    RETIRED = 4
+
+
+class Workunit(NamedTuple):
+    """A workunit that PyBOINC has created for a job."""
+
+    id: int
+    name: WorkunitName
+    succeeded: bool
+    error_mask: int
+    #: the file name of the archive with the user's code
+    archive: str | None = None
+    input_md5: str | None = None
+    #: whether the project has deleted the row, so that the two fields above are unknown
+    is_purged: bool = False
+
+    @property
+    def sequence(self) -> int:
+        return self.name.sequence
+
+    @property
+    def finished(self) -> bool:
+        """Whether the workunit has succeeded or failed."""
+        return self.succeeded or self.error_mask != 0
+
+
+class OutcomeCounts(NamedTuple):
+    """The number of jobs in a batch, in total and by outcome."""
+
+    total: int = 0
+    done: int = 0
+    failed: int = 0
+    #: jobs that have succeeded, but are not counted as done until their outputs are delivered
+    arriving: int = 0
+
+
+def split_into_pages(values: Sequence[_Value]) -> Iterator[Sequence[_Value]]:
+    """Split *values* into parts that are short enough for one query."""
+    for start in range(0, len(values), PAGE_SIZE):
+        yield values[start : start + PAGE_SIZE]
+
+
+class Batch:
+    """The row of the table ``batch`` that has this *id*, and the workunits that belong to it."""
+
+    def __init__(self, database: Database, batch_id: int) -> None:
+        self.database = database
+        self.id = batch_id
+        self._reissue_counts = self._read_reissue_counts()
+
+    def state(self) -> int:
+        """Return the batch's :class:`BatchState`, or ``INIT`` if somebody has deleted its row."""
+        rows = self.database.execute("select state from batch where id=%s", self.id)
+        return int(rows[0][0]) if rows else BatchState.INIT
+
+    def state_if_available(self) -> int | None:
+        """Like :meth:`state`, but return None instead of waiting if the database is down."""
+        rows = self.database.try_execute("select state from batch where id=%s", self.id)
+        if rows is None:
+            return None
+        return int(rows[0][0]) if rows else BatchState.INIT
+
+    def update(self, **columns: float) -> None:
+        """Change columns in the batch's row."""
+        assignments = ", ".join(f"{name}=%s" for name in columns)
+        query = f"update batch set {assignments} where id=%s"
+        self.database.execute(query, *columns.values(), self.id)
+
+    # Reissued jobs.
+
+    def _read_reissue_counts(self) -> Counter[int]:
+        """Return how often each job, given by its sequence, was reissued."""
+        rows = self.database.execute(
+            "select name from workunit where batch=%s and name regexp '^pyb_[0-9]+_[0-9]+_[0-9]+$' "
+            "order by id",
+            self.id,
+        )
+        names = [parse_workunit_name(str(name)) for (name,) in rows]
+        return Counter({name.sequence: name.reissue_count for name in names if name})
+
+    def supersede(self, sequences: Iterable[int]) -> None:
+        """Advance :meth:`latest_name` for these jobs; the caller then creates the new workunits."""
+        self._reissue_counts.update(sequences)
+
+    def latest_name(self, sequence: int) -> WorkunitName:
+        """Return the name of a job's latest workunit."""
+        return WorkunitName(self.id, sequence, self._reissue_counts[sequence])
+
+    def is_latest(self, name: WorkunitName) -> bool:
+        """Return whether *name* is the name of its job's latest workunit."""
+        return name.reissue_count == self._reissue_counts[name.sequence]
+
+    def superseded_names(self) -> list[str]:
+        """Return the names of all workunits that are not the latest of their jobs."""
+        return [
+            str(name)
+            for sequence in self._reissue_counts
+            for name in self.latest_name(sequence).predecessors()
+        ]
+
+    # Reading workunits.
+
+    def read_pages(self, only_failed: bool = False) -> Iterator[list[Workunit]]:
+        """Yield the batch's workunits page by page, in the order of their creation."""
+        condition = f"and {_FAILED_SQL}" if only_failed else ""
+        query = f"{_SELECT_WORKUNITS} where batch=%s and id>%s {condition} order by id limit %s"
+        last_id = 0
+        while rows := self.database.execute(query, self.id, last_id, PAGE_SIZE):
+            last_id = int(rows[-1][0])
+            yield list(self._parse_workunits(rows))
+
+    def find_latest(self, sequences: Iterable[int]) -> dict[int, Workunit]:
+        """Return the latest workunits of these jobs by sequence, omitting jobs that have none."""
+        workunits = self.find_by_name(map(self.latest_name, sequences))
+        return {workunit.sequence: workunit for workunit in workunits}
+
+    def find_by_name(self, names: Iterable[WorkunitName]) -> list[Workunit]:
+        """Return the workunits that have one of these names."""
+        return self._find_by("name", [str(name) for name in names])
+
+    def find_by_id(self, workunit_ids: Sequence[int]) -> list[Workunit]:
+        """Return the workunits that have one of these IDs."""
+        return self._find_by("id", workunit_ids)
+
+    def _find_by(self, column: str, values: Sequence[object]) -> list[Workunit]:
+        query = f"{_SELECT_WORKUNITS} where {column} in %s"
+        workunits: list[Workunit] = []
+        for page in split_into_pages(values):
+            workunits += self._parse_workunits(self.database.execute(query, page))
+        return workunits
+
+    def _parse_workunits(self, rows: Iterable[Row]) -> Iterator[Workunit]:
+        for workunit_id, text, canonical_result, error_mask, archive, input_md5 in rows:
+            name = parse_workunit_name(str(text))
+            if name is not None and name.batch == self.id:
+                succeeded = bool(canonical_result)
+                yield Workunit(
+                    workunit_id, name, succeeded, error_mask, as_text(archive), as_text(input_md5)
+                )
+
+    def unfinished_ids(self) -> list[int]:
+        """Return the IDs of all unfinished workunits, in ascending order."""
+        query = f"select id from workunit where batch=%s and {UNFINISHED_SQL} order by id"
+        return [workunit_id for (workunit_id,) in self.database.execute(query, self.id)]
+
+    def has_quorum(self) -> bool:
+        """Return whether any workunit has a quorum above 1."""
+        query = "select 1 from workunit where batch=%s and min_quorum>1 limit 1"
+        return bool(self.database.execute(query, self.id))
+
+    # Counting.
+
+    def count_workunits(self) -> int:
+        """Return how many workunits the batch has, including superseded ones."""
+        return self.database.count("workunit where batch=%s", self.id)
+
+    def count_outcomes(self, is_aborted: bool, only_delivered: bool) -> OutcomeCounts:
+        """Count the jobs by outcome.
+
+        With *only_delivered*, an outcome counts only once the assimilator has delivered it.
+        Failures in an aborted batch always count, because workunits that were never sent can take
+        days to reach the assimilator.
+        """
+        is_delivered = _ASSIMILATED_SQL if only_delivered else "true"
+        select_counts = f"""
+            select count(*),
+                count(if({_SUCCEEDED_SQL} and {is_delivered}, 1, null)),
+                count(if({_FAILED_SQL} and ({is_aborted} or {is_delivered}), 1, null)),
+                count(if({_SUCCEEDED_SQL} and not ({is_delivered}), 1, null))
+            from workunit"""
+        (counts,) = self.database.execute(f"{select_counts} where batch=%s", self.id)
+        for page in split_into_pages(self.superseded_names()):
+            (superseded,) = self.database.execute(f"{select_counts} where name in %s", page)
+            counts = tuple(count - extra for count, extra in zip(counts, superseded, strict=True))
+        return OutcomeCounts(*counts)
+
+    def count_running_and_retries(self) -> tuple[int, int]:
+        """Return the number of jobs that a host is working on, and the number of retries.
+
+        A retry is a result beyond the quorum.  Results that the project took back don't count: a
+        cancelled job that is run after all may still succeed on its first try.
+        """
+        query = f"""
+            select coalesce(sum(is_running), 0), coalesce(sum(greatest(tries - min_quorum, 0)), 0)
+            from (
+                select w.min_quorum,
+                    max(r.server_state={ServerState.IN_PROGRESS:d}) as is_running,
+                    sum(r.outcome<>{Outcome.DIDNT_NEED:d}
+                        and r.exit_status<>{EXIT_ABORTED_BY_PROJECT}) as tries
+                from workunit w join result r on r.workunitid=w.id
+                where w.batch=%s group by w.id, w.min_quorum
+            ) as jobs"""
+        running, retries = self.database.execute(query, self.id)[0]
+        return int(running), int(retries)
+
+    # Cancelling.
+
+    def cancel(self, workunit_ids: Sequence[int], reason: ErrorMask = ErrorMask.CANCELLED) -> None:
+        """Cancel those of the workunits that are unfinished, adding *reason* to their error masks.
+
+        BOINC's ``bin/cancel_jobs`` makes the assimilator start a script for each workunit, which
+        delays all other batches.  This method marks the workunits as assimilated instead, since
+        the program that submitted them finds them by itself.
+
+        A validator that read a row earlier may write the old error mask back minutes later.  It
+        never writes the limits, so lowering ``max_total_results`` still prevents further results.
+        """
+        cancel_unsent_results = f"""
+            update result set server_state={ServerState.OVER:d}, outcome={Outcome.DIDNT_NEED:d}
+            where server_state<={ServerState.UNSENT:d} and workunitid in %s"""
+        for page in split_into_pages(workunit_ids):
+            self.database.execute(cancel_unsent_results, page)
+            cancel_workunits = f"""
+                update workunit set error_mask=error_mask|{reason:d},
+                    transition_time={_staggered_time_sql(len(workunit_ids))},
+                    assimilate_state={AssimilateState.DONE:d},
+                    max_total_results=(select count(*) from result where workunitid=workunit.id)
+                where id in %s and {UNFINISHED_SQL}"""
+            self.database.execute(cancel_workunits, page)
+
+    def finish_cancellations(self) -> None:
+        """Hand workunits that were cancelled on the project's web pages to the transitioner.
+
+        The pages only set the error mask.  As in :meth:`cancel`, failures skip the assimilator.
+        """
+        condition = f"batch=%s and error_mask<>0 and assimilate_state={AssimilateState.INIT:d}"
+        count = self.database.count(f"workunit where {condition}", self.id)
+        query = f"""
+            update workunit set transition_time={_staggered_time_sql(count)},
+                assimilate_state=if({_FAILED_SQL}, {AssimilateState.DONE:d}, assimilate_state)
+            where {condition}"""
+        self.database.execute(query, self.id)
+
+
+def _staggered_time_sql(count: int) -> str:
+    """Return an SQL expression that spreads *count* workunits over the coming seconds."""
+    return f"{int(time.time())} + workunit.id mod {1 + count // _MAX_TRANSITIONS_PER_SECOND}"

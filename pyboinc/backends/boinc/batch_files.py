@@ -1,0 +1,74 @@
+"""The files through which a user's program and a project's daemons communicate about a batch.
+
+They are in ``<project>/pyboinc/``.  The *assimilator* is the daemon that delivers finished jobs.
+
+    batches/7           written by the program: where the outputs of batch 7 should go
+    failed/7            written by the assimilator: a line for each workunit that has no output
+    failed/7.replaced   written by the program: workunits whose outputs must be discarded
+    kept/7/             outputs that the assimilator could not deliver to the program
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.backends.boinc.batch_registration import BatchRegistration
+from pyboinc.backends.boinc.staging import write_shared_file
+
+_MAX_READ_BYTES = 1 << 20
+
+
+class BatchFiles:
+    """The files of one batch; *root* is ``<project>/pyboinc``."""
+
+    def __init__(self, root: Path, batch_id: int) -> None:
+        self._registration = root / "batches" / str(batch_id)
+        self._failure_log = root / "failed" / str(batch_id)
+        self._discard_list = root / "failed" / f"{batch_id}.replaced"
+        self.kept_directory = root / "kept" / str(batch_id)
+        self._log_position = 0
+
+    def register(self, registration: BatchRegistration) -> None:
+        """Write the batch's *registration*, unless it is up to date."""
+        path, data = self._registration, registration.to_bytes()
+        with disk.wrap_os_errors("write", path):
+            if not path.is_file() or path.read_bytes() != data:
+                disk.crash_point("register", path.name)
+                write_shared_file(path, data)
+                disk.sync_directory(path.parent)
+
+    def read_new_failure_lines(self) -> list[bytes]:
+        """Return complete lines of the failure log that were not read before, up to one MiB."""
+        try:
+            size = os.stat(self._failure_log).st_size
+            if size < self._log_position:  # the log was removed with its batch, and started again
+                self._log_position = 0
+            if size == self._log_position:
+                return []
+            with open(self._failure_log, "rb") as file:
+                file.seek(self._log_position)
+                complete, newline, _ = file.read(_MAX_READ_BYTES).rpartition(b"\n")
+        except FileNotFoundError:
+            return []
+        self._log_position += len(complete) + len(newline)
+        return complete.split(b"\n") if newline else []
+
+    def read_discard_list(self) -> set[str]:
+        """Return the names of the workunits whose outputs the assimilator discards."""
+        path = self._discard_list
+        with disk.wrap_os_errors("read", path):
+            return set(path.read_text().split()) if path.exists() else set()
+
+    def write_discard_list(self, names: Iterable[str]) -> None:
+        """Tell the assimilator to discard the outputs of exactly these workunits."""
+        with disk.wrap_os_errors("write", self._discard_list):
+            write_shared_file(self._discard_list, "".join(f"{name}\n" for name in names).encode())
+
+    def remove(self) -> None:
+        """Remove all files of the batch, which has ended."""
+        for path in (self._registration, self._failure_log, self._discard_list):
+            disk.remove(path)
+        disk.remove_tree(self.kept_directory)

@@ -1,0 +1,207 @@
+"""Delivers the outcomes that a BOINC project's assimilator can not deliver by itself.
+
+The *master* (the user's program) expects each job's *outcome*, an output or a failure report, as a
+file in the directory new/.  The project's assimilator daemon puts outputs there.  For a failure it
+only appends a line to a log (and not even that on servers older than 2024), so the report is built
+here, from the database.  A job's *sequence* is its number within the batch.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+
+from pyboinc import disk
+from pyboinc.backends import GIVEN_UP, Attempt, Failure, failure_to_bytes
+from pyboinc.backends.boinc import results
+from pyboinc.backends.boinc.batch import Batch, Workunit
+from pyboinc.backends.boinc.batch_files import BatchFiles
+from pyboinc.backends.boinc.failures import make_attempts, make_failure, read_job_limits
+from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.workunit_names import WorkunitName, parse_workunit_name
+from pyboinc.backends.causes import FirstErrors, cause_of_end
+from pyboinc.backends.jobs import OUTPUTS_DIFFER, outputs_differ
+from pyboinc.errors import RejectedResult
+from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory
+from pyboinc.jobdir.ownership import OUTCOME_NAME
+
+_FAILURES_PER_QUERY = 50
+"""Kept small, because each failed job may have a dozen results with 64 KB of stderr each."""
+
+_BYTES_PER_WRITE = 1 << 24
+"""Failure reports are buffered up to this size, because each write syncs the disk."""
+
+_MAX_ERRORS_CHECKED = 20
+_MAX_OUTPUT_BYTES = 1 << 32
+
+
+class Delivery:
+    """Delivers one batch's outcomes to *directory*, and adds errors to the display's *errors*."""
+
+    def __init__(
+        self, directory: JobDirectory, project: Project, batch: Batch, errors: FirstErrors
+    ) -> None:
+        self._directory = directory
+        self._project = project
+        self._batch = batch
+        self._errors = errors
+        self._files = BatchFiles(project.pyboinc_folder, batch.id)
+        self._jobs_without_output: set[int] = set()
+
+    # Outputs.
+
+    def deliver_kept_outputs(self) -> None:
+        """Deliver the outputs that the assimilator set aside when it could not write to new/."""
+        kept, new, old = self._files.kept_directory, self._directory.new, self._directory.old
+        names = sorted(filter(OUTCOME_NAME.fullmatch, disk.listing_if_any(kept)))
+        for name in names:
+            if any(
+                os.path.lexists(path) and not path.is_dir() for path in (new / name, old / name)
+            ):
+                disk.remove(kept / name)  # a duplicate
+            else:
+                with suppress(FileNotFoundError):  # another process has moved it
+                    disk.move("take kept", kept / name, new / name)
+        if names:
+            disk.sync_directory(new)
+
+    def take_jobs_without_output(self) -> list[int]:
+        """Return, and forget, the sequences of the jobs that succeeded but whose output is gone."""
+        sequences, self._jobs_without_output = self._jobs_without_output, set()
+        return sorted(sequences)
+
+    def recover(self, sequences: Sequence[int]) -> list[int]:
+        """Deliver the lost outcomes of these jobs again; return the jobs that must be rerun."""
+        lost = [sequence for sequence in sequences if not has_outcome(self._directory, sequence)]
+        workunits = self._batch.find_latest(lost)
+        to_rerun = [sequence for sequence in lost if sequence not in workunits]  # rows are purged
+        failed = []
+        for workunit in workunits.values():
+            if workunit.succeeded and self._deliver_uploaded_output(workunit):
+                continue
+            if workunit.error_mask:
+                failed.append(workunit)
+            elif workunit.succeeded:
+                to_rerun.append(workunit.sequence)
+        self._deliver_failures(failed)
+        return to_rerun
+
+    def _deliver_uploaded_output(self, workunit: Workunit) -> bool:
+        """Copy an output to new/; return False if it is gone, or the master rejected it before."""
+        upload_name = results.read_output_file_name(self._batch.database, workunit.id)
+        if upload_name is None or "/" in upload_name:
+            return False
+        try:
+            data = disk.read_bounded(self._project.upload_path(upload_name), _MAX_OUTPUT_BYTES)
+        except (FileNotFoundError, RejectedResult):
+            return False
+        name = self._directory.outcome(workunit.sequence, OUTPUT).file
+        rejected = (self._directory.state / "quarantine").glob(f"{name}*")
+        if any(path.suffix != ".reason" and path.read_bytes() == data for path in rejected):
+            return False
+        disk.publish(self._directory.new / name, data)
+        return True
+
+    # Failures.
+
+    def deliver_logged_failures(self) -> None:
+        """Process the new lines of the assimilator's log: ``NAME WORKUNIT_ID ERROR_MASK``.
+
+        A mask of 0 means that the workunit succeeded, but its output is gone.
+        """
+        while lines := self._files.read_new_failure_lines():
+            logged = [workunit for workunit in map(self._parse_log_line, lines) if workunit]
+            # A row in the database is newer than a line, but may have been purged.
+            current = {entry.id: entry for entry in logged}
+            current |= {row.id: row for row in self._batch.find_by_id(list(current))}
+            failed = {}
+            for entry in logged:
+                workunit = current[entry.id]
+                succeeded_after_all = entry.error_mask and workunit.succeeded
+                if succeeded_after_all or not self._needs_outcome(workunit):
+                    continue
+                if workunit.error_mask:
+                    failed[workunit.id] = workunit
+                elif workunit.succeeded:
+                    self._jobs_without_output.add(workunit.sequence)
+            self._deliver_failures(list(failed.values()))
+
+    def _parse_log_line(self, line: bytes) -> Workunit | None:
+        """Return what a line says about its workunit, or None if the line is damaged."""
+        words = line.decode("ascii", "replace").split()
+        if len(words) != 3 or not words[1].isdecimal() or not words[2].isdecimal():
+            return None
+        name, workunit_id, error_mask = parse_workunit_name(words[0]), int(words[1]), int(words[2])
+        if name is None or name.batch != self._batch.id:
+            return None
+        return Workunit(workunit_id, name, error_mask == 0, error_mask, is_purged=True)
+
+    def deliver_all_failures(self) -> None:
+        """Search the whole batch for failures that the master has not received."""
+        for page in self._batch.read_pages(only_failed=True):
+            self._deliver_failures([workunit for workunit in page if self._needs_outcome(workunit)])
+
+    def _deliver_failures(self, workunits: Sequence[Workunit]) -> None:
+        reports: dict[int, bytes] = {}
+        for start in range(0, len(workunits), _FAILURES_PER_QUERY):
+            page = workunits[start : start + _FAILURES_PER_QUERY]
+            ids = [workunit.id for workunit in page]
+            rows = results.read_sent_results(self._batch.database, ids)
+            for workunit in page:
+                own_rows = [row for row in rows if row.workunit_id == workunit.id]
+                limits = read_job_limits(self._directory, workunit.sequence)
+                failure = make_failure(workunit, make_attempts(own_rows, limits), limits)
+                self._show_failure(failure)
+                reports[workunit.sequence] = failure_to_bytes(failure)
+            if sum(map(len, reports.values())) > _BYTES_PER_WRITE:
+                self._directory.deliver_all(reports)
+                reports.clear()
+        self._directory.deliver_all(reports)
+
+    def _needs_outcome(self, workunit: Workunit) -> bool:
+        """Return whether the master waits for this very workunit."""
+        # `pyboinc rerun` has marked these jobs, and the master is about to reissue them.
+        for ranges in self._directory.run_record.reruns.values():
+            if any(start <= workunit.sequence < start + count for start, count in ranges):
+                return False
+        return self._is_pending(workunit.name)
+
+    def _is_pending(self, name: WorkunitName) -> bool:
+        """Return whether *name* is the latest workunit of a known job that has no outcome yet."""
+        return (
+            self._batch.is_latest(name)
+            and name.sequence < len(self._directory.spool)
+            and not has_outcome(self._directory, name.sequence)
+        )
+
+    # The progress display.
+
+    def show_recent_errors(self) -> None:
+        """Show why the newest results failed, so that users need not wait for all retries."""
+        if self._errors.is_full:
+            return
+        for row in results.read_latest_errors(self._batch, _MAX_ERRORS_CHECKED):
+            name = parse_workunit_name(row.name.rpartition("_")[0])
+            if name is not None and self._is_pending(name):
+                (attempt,) = make_attempts([row], read_job_limits(self._directory, name.sequence))
+                self._show_error(row.name.removeprefix("pyb_"), attempt)
+
+    def _show_failure(self, failure: Failure) -> None:
+        for attempt in failure.attempts:
+            self._show_error(f"{failure.name}_{attempt.instance}{GIVEN_UP}", attempt)
+        if outputs_differ(failure.attempts):
+            self._errors.note(f"{failure.name}{GIVEN_UP}", OUTPUTS_DIFFER)
+
+    def _show_error(self, label: str, attempt: Attempt) -> None:
+        if cause := cause_of_end(attempt.stderr, attempt.exit_status, attempt.signal):
+            self._errors.note(label, cause)
+
+
+def has_outcome(directory: JobDirectory, sequence: int) -> bool:
+    """Return whether a job has an outcome, either waiting in new/ or already handled in old/."""
+    return any(
+        os.path.lexists(parent / directory.outcome(sequence, kind).file)
+        for parent in (directory.new, directory.old)
+        for kind in (OUTPUT, ERROR)
+    )
