@@ -755,7 +755,7 @@ def test_says_what_can_not_be_called_and_goes_on(tmp_path: Path) -> None:
     """Any function that this computer can call is called; what can't be copied fails alone."""
     script = Script(tmp_path, ODD)
     first, again = script.go(), script.go()
-    given = "; a call gets a copy: give it plain values, and make the rest in the function"
+    given = "; arguments are copied: pass plain values, and create the rest in the call"
     returned = "; a result is copied: return plain values, such as a list"
     said = [
         "1 1 1 1",
@@ -768,10 +768,7 @@ def test_says_what_can_not_be_called_and_goes_on(tmp_path: Path) -> None:
         "Rude 1",
         "PyboincError SystemExit",
         f"TypeError cannot pickle 'generator' object{returned}",
-        (
-            "PyboincError a job of a pool can't have a pool of PyBOINC: "
-            "write ProcessPoolExecutor there"
-        ),
+        ("PyboincError Executors cannot be nested: use ProcessPoolExecutor inside a job"),
         "PyboincError SystemExit: 1",
         (
             "MemoryError there is not enough memory for this call: "
@@ -1191,7 +1188,7 @@ def test_a_file_that_an_argument_names(tmp_path: Path) -> None:
     assert script.go().stdout == "FileNotFoundError\n"
     (script / "value").write_text("1")
     assert script.go().stdout == "1.0\n"
-    assert "1 call is that of an earlier run, and not made again unless" in script.go().stderr
+    assert "1 call is that of an earlier run; only failed calls are" in script.go().stderr
     (script / "value").write_text("2")
     assert script.go().stdout == "2.0\n"
 

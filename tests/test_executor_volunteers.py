@@ -14,7 +14,7 @@ from boinc_project.world import World
 from cli_apps import verb
 
 from pyboinc import config
-from pyboinc.executor.job_sizes import CallTime, JobSizes
+from pyboinc.executor.job_sizes import CallTime, JobSizes, choose_job_sizes
 
 MANY = """
 import pyboinc
@@ -49,7 +49,7 @@ def test_thousands_of_quick_calls_are_a_few_jobs(project: StandIn, tmp_path: Pat
         ran = place.run(command=[sys.executable, "fit.py"])
     world.close()
     assert ran.stdout == f"{sum(n**3 % 10 for n in range(2_500))}\n0 1\n", ran.stderr
-    assert "tries last_digit() here, to see how many calls make a job" in ran.stderr
+    assert "timing last_digit() locally, to choose how many calls make a job" in ran.stderr
     jobs = project.select("select rsc_fpops_est from workunit order by id")
     assert len(jobs) <= 4
     assert jobs[0] == (60 * 4e9,)
@@ -61,7 +61,7 @@ def call_time(job_seconds: dict[int, float]) -> CallTime:
     """What is known after jobs with these numbers of calls have taken so long."""
     known = CallTime()
     for calls, seconds in job_seconds.items():
-        known.note(calls, seconds)
+        known.record(calls, seconds)
     return known
 
 
@@ -69,10 +69,10 @@ def test_a_job_has_minutes_of_work_that_fit_its_limits(tmp_path: Path) -> None:
     """A few calls are a job each; many share one, within what the user allows."""
 
     def sizes(**settings: object) -> JobSizes:
-        return JobSizes(config.load(tmp_path, arguments={"backend": "boinc", **settings}))
+        return choose_job_sizes(config.load(tmp_path, arguments={"backend": "boinc", **settings}))
 
     usual = sizes()
-    assert usual.needs_trial(100) and not usual.needs_trial(99)
+    assert usual.needs_timing(100) and not usual.needs_timing(99)
     speeds = [CallTime(), *(call_time({2: 2 * seconds}) for seconds in (1e-4, 1, 60, 1000))]
     assert [usual.calls_in_job(speed, 10**5, 0) for speed in speeds] == [1, 2_000, 300, 5, 1]
     two = call_time({3: 6.0})
@@ -87,7 +87,7 @@ def test_what_a_job_does_once_is_no_part_of_a_call(tmp_path: Path) -> None:
     assert call_time({1: 2.0, 5: 2.4}).seconds == pytest.approx(0.1)
     assert call_time({1: 2.0, 5: 1.9}).seconds == pytest.approx(1e-5)
     assert call_time({1: 0.0, 2: 2.0}).seconds == 1.0
-    here = JobSizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
+    here = choose_job_sizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
     assert [
         here.calls_in_job(call_time(times), 1000, 0) for times in ({2: 4.0}, {1: 2.0}, {1: 60.0})
     ] == [*(1, 4, 1)]
@@ -95,7 +95,7 @@ def test_what_a_job_does_once_is_no_part_of_a_call(tmp_path: Path) -> None:
 
 def test_short_calls_share_a_job_here_and_long_ones_are_shared_out(tmp_path: Path) -> None:
     """A job costs some milliseconds by itself; but no worker is to be without one."""
-    here = JobSizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
+    here = choose_job_sizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
     assert [
         here.calls_in_job(call_time({40: 0.001}), *of) for of in ((40, 0), (20, 1), (2, 0))
     ] == [*(20, 20, 1)]

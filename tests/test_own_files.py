@@ -1,8 +1,8 @@
 """What the calls of jobs write appears in the program's folders as if they had run one by one.
 
 Jobs are real here: forks of a job server, each with its own view of the folder, and a master's part
-that puts in place what they wrote.  ``isolate_folders`` itself tells whether the system lets these
-tests run.
+that puts in place what they wrote.  ``create_private_view`` itself tells whether the system lets
+these tests run.
 """
 
 from __future__ import annotations
@@ -33,8 +33,9 @@ import pytest
 from pyboinc import disk
 from pyboinc.errors import JobDirectoryError
 from pyboinc.worker import overlays
-from pyboinc.worker.files_in_place import FilesInPlace
-from pyboinc.worker.own_files import MAX_INLINE_BYTES, Change, isolate_folders
+from pyboinc.worker.files_in_place import ChangeApplier
+from pyboinc.worker.own_files import MAX_INLINE_BYTES, Change
+from pyboinc.worker.private_view import create_private_view
 
 Call = Callable[[], object]
 Job = tuple[Any, list[Change]]
@@ -73,9 +74,9 @@ class Program:
         self.scratch = self.directory / "scratch"
         self.servers = 0
 
-    def files(self) -> FilesInPlace:
+    def files(self) -> ChangeApplier:
         """What a master has of them when it begins."""
-        return FilesInPlace(self.folders, self.directory / "files")
+        return ChangeApplier(self.folders, self.directory / "files")
 
     def jobs(self, *calls: Call) -> list[Job]:
         """Do the *calls* at once, each on a server of its own; return results and changes."""
@@ -98,13 +99,13 @@ class Program:
     def _serve(self, calls: Sequence[Call], results: Path) -> None:
         results.mkdir()
         os.chdir(self.here)
-        own = isolate_folders(self.folders, [".pyboinc"], str(self.scratch))
+        own = create_private_view(self.folders, [".pyboinc"], str(self.scratch))
         assert own is not None
 
         def work(number: int) -> None:
-            own.begin()
+            own.begin_job()
             value = result_of(calls[number])
-            result = value, own.changes()
+            result = value, own.take_changes()
             (results / f"{number:03}").write_bytes(pickle.dumps(result))
 
         for number in range(len(calls)):
@@ -115,7 +116,7 @@ class Program:
         """Do the *calls* at once, and put in place what they wrote, as a master does."""
         files, values = self.files(), []
         for number, (value, changes) in enumerate(self.jobs(*calls)):
-            while not files.put(f"job {number}", changes):
+            while not files.try_apply(f"job {number}", changes):
                 [(value, changes)] = self.jobs(calls[number])
             values.append(value)
         return values
@@ -171,7 +172,7 @@ def has_namespaces() -> bool:
 
         def look() -> None:
             os.chdir(folder)
-            assert isolate_folders([folder], [], f"{folder}/own") is not None
+            assert create_private_view([folder], [], f"{folder}/own") is not None
 
         return ended_well(fork(look))
 
@@ -518,11 +519,11 @@ def test_what_is_edited_between_two_jobs_is_seen(program: Program) -> None:
 
     def serve() -> None:
         os.chdir(program.folder)
-        own = isolate_folders(program.folders, [".pyboinc"], str(program.scratch))
+        own = create_private_view(program.folders, [".pyboinc"], str(program.scratch))
         assert own is not None
 
         def work(found: tuple[str, bool]) -> None:
-            own.begin()
+            own.begin_job()
             assert (read("config"), os.path.exists("made/x")) == found
 
         assert ended_well(fork(partial(work, ("one\n", False))))
@@ -606,7 +607,10 @@ def test_a_master_killed_at_any_step_doubles_nothing(program: Program) -> None:
         with pytest.MonkeyPatch.context() as patch, suppress(Killed):
             patch.setattr(disk, "before_step", count_step)
             files = program.files()
-            assert [files.put(str(job), each) for job, each in enumerate(changes)] == [True, True]
+            assert [files.try_apply(str(job), each) for job, each in enumerate(changes)] == [
+                True,
+                True,
+            ]
             return True
         return False
 
@@ -629,10 +633,10 @@ def test_a_part_that_was_written_in_part_is_finished(program: Program, cut: int)
     text = "".join(f"{number}\n" for number in range(5000))
     (program.folder / "rows.csv").write_text("x\n")
     [(_, changes)] = program.jobs(lambda: write("rows.csv", text, "a"))
-    assert program.files().put("job", changes)
+    assert program.files().try_apply("job", changes)
     whole = csv_of(program)
     os.truncate(program.folder / "rows.csv", 2 + cut)
-    assert program.files().put("job", changes)
+    assert program.files().try_apply("job", changes)
     assert csv_of(program) == whole == f"x\n{text}\n"
 
 
@@ -647,8 +651,8 @@ def test_a_program_appends_to_the_file_of_its_calls(program: Program) -> None:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(disk, "before_step", append)
-        assert program.files().put("job", changes)
-    assert program.files().put("job", changes)
+        assert program.files().try_apply("job", changes)
+    assert program.files().try_apply("job", changes)
     assert csv_of(program) == "x\nat home\n1\n"
 
 
@@ -667,16 +671,16 @@ def test_a_later_run_finds_the_rows_of_earlier_results(
     (program.folder / "rows.csv").write_text("x\n")
     jobs = program.jobs(*(partial(rows_alike, number, lambda: None) for number in range(3)))
     for number in (2, 0):
-        assert program.files().put(str(number), jobs[number][1])
+        assert program.files().try_apply(str(number), jobs[number][1])
     if is_begun_anew:
         (program.folder / "rows.csv").write_text("x\n")
     files = program.files()
-    assert files.put("1", jobs[1][1])
-    assert files.put("0", jobs[0][1], is_earlier=True)
-    assert files.put("2", jobs[2][1], is_earlier=True)
+    assert files.try_apply("1", jobs[1][1])
+    assert files.try_apply("0", jobs[0][1], is_reused=True)
+    assert files.try_apply("2", jobs[2][1], is_reused=True)
     assert csv_of(program) == "x\nheads\nheads\nheads\n"
     for number in range(3):
-        assert program.files().put(str(number), jobs[number][1], is_earlier=True)
+        assert program.files().try_apply(str(number), jobs[number][1], is_reused=True)
     assert csv_of(program) == "x\nheads\nheads\nheads\n"
 
 
@@ -691,14 +695,14 @@ def test_a_file_that_is_written_as_it_was(program: Program, size: int) -> None:
     again = partial(write, "same.txt", "x" * size)
     program.run(again)
     [(_, first)], [(_, changes)] = program.jobs(again), program.jobs(again)
-    assert [(each.name, each.start) for each in changes] == [("same.txt", -1)]
+    assert [(each.name, each.offset) for each in changes] == [("same.txt", -1)]
     if size < MAX_INLINE_BYTES:
         assert changes[0].content == b"x" * size + b"\n"
     path.unlink()
-    assert program.files().put("job 1", changes)
+    assert program.files().try_apply("job 1", changes)
     assert path.read_text() == "x" * size + "\n"
     write(str(path), "more", "a")
-    assert program.files().put("job 2", first)
+    assert program.files().try_apply("job 2", first)
     assert path.read_text().endswith("x\nmore\n")
 
 
@@ -708,13 +712,13 @@ def test_a_large_file_is_moved_and_not_kept_twice(program: Program) -> None:
     jobs = program.jobs(*(partial(write, "fields", str(n) * MAX_INLINE_BYTES) for n in range(2)))
     assert sum(len(pickle.dumps(changes)) for _, changes in jobs) < 1000
     for number in range(2):
-        assert program.files().put(str(number), jobs[number][1])
+        assert program.files().try_apply(str(number), jobs[number][1])
     assert large_files(program) == []
     assert large.read_text() == "1" * MAX_INLINE_BYTES + "\n"
     files = program.files()
-    assert [files.put(str(n), jobs[n][1], is_earlier=True) for n in range(2)] == [True, True]
+    assert [files.try_apply(str(n), jobs[n][1], is_reused=True) for n in range(2)] == [True, True]
     large.write_text("another")
-    assert [files.put(str(n), jobs[n][1], is_earlier=True) for n in range(2)] == [False, False]
+    assert [files.try_apply(str(n), jobs[n][1], is_reused=True) for n in range(2)] == [False, False]
     assert large.read_text() == "another"
 
 
@@ -722,10 +726,10 @@ def test_an_earlier_result_needs_its_database(program: Program) -> None:
     """Files: rows that a call wrote in place are in no result: without them it is computed anew."""
     furnish(program.folder)
     [(_, changes)] = program.jobs(partial(memory_map, 1, lambda: None))
-    assert program.files().put("job", changes)
-    assert program.files().put("job", changes, is_earlier=True)
+    assert program.files().try_apply("job", changes)
+    assert program.files().try_apply("job", changes, is_reused=True)
     (program.folder / "table.bin").write_bytes(bytes(12))
-    assert not program.files().put("job", changes, is_earlier=True)
+    assert not program.files().try_apply("job", changes, is_reused=True)
 
 
 def test_a_program_can_be_copied_and_removed_as_jobs_leave_it(program: Program) -> None:
@@ -751,8 +755,8 @@ def test_a_full_disk_says_which_file_and_what_to_do(program: Program) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(disk, "before_step", fail)
         with pytest.raises(JobDirectoryError, match=r"rows\.csv: No space .* free some space"):
-            program.files().put("job", changes)
-    assert program.files().put("job", changes)
+            program.files().try_apply("job", changes)
+    assert program.files().try_apply("job", changes)
     assert csv_of(program) == "x\n1\n"
 
 
@@ -795,20 +799,20 @@ def test_what_is_mounted_in_a_folder_stays_real(program: Program) -> None:
         overlays._mount("", f"{program.folder}/data", 0, "tmpfs")
         os.chdir(program.folder)
         write("data/x", "real")
-        own = isolate_folders(program.folders, [".pyboinc"], str(program.scratch))
+        own = create_private_view(program.folders, [".pyboinc"], str(program.scratch))
         if own is None:  # a user's namespace may not hide what is mounted there
             assert os.geteuid()
             return
 
         def work() -> None:
-            own.begin()
+            own.begin_job()
             write("data/x", "by a job", "a")
             assert read("data/x") == "real\nby a job\n"
             sqlite3.connect("file::memory:", uri=True).close()
             assert not own.has_written()
             write("x", "by a job")
             assert own.has_written()
-            assert [change.name for change in own.changes()] == ["x"]
+            assert [change.name for change in own.take_changes()] == ["x"]
 
         assert ended_well(fork(work))
         assert read(f"{program.folder}/data/x") == "real\nby a job\n"
@@ -831,7 +835,7 @@ def test_where_a_step_is_refused_nothing_changes(program: Program) -> None:
         os.chdir(program.folder)
         before = [os.readlink(f"/proc/self/ns/{name}") for name in ("mnt", "user")]
         overlays._call_c_function = refused
-        assert isolate_folders(program.folders, [], str(program.scratch)) is None
+        assert create_private_view(program.folders, [], str(program.scratch)) is None
         assert [os.readlink(f"/proc/self/ns/{name}") for name in ("mnt", "user")] == before
         write("x", step)
 
@@ -848,7 +852,7 @@ def test_folders_that_can_not_be_covered(tmp_path: Path, folder: str) -> None:
 
     def run() -> None:
         os.chdir(tmp_path)
-        assert isolate_folders([folder], [], f"{tmp_path}/own") is None
+        assert create_private_view([folder], [], f"{tmp_path}/own") is None
         assert os.getcwd() == str(tmp_path)
 
     assert ended_well(fork(run))

@@ -17,8 +17,8 @@ from masters import Place, Run
 
 import pyboinc
 from pyboinc.slave.files_left import files_in
-from pyboinc.worker import program_copy
-from pyboinc.worker.program_copy import ProgramCopy, copy_address
+from pyboinc.worker.copy_socket import copy_address, is_same_user
+from pyboinc.worker.program_copy import ProgramCopy
 
 
 def run(place: Place, *words: str) -> Run:
@@ -351,19 +351,19 @@ def test_another_users_process_gets_nothing(monkeypatch: pytest.MonkeyPatch) -> 
     try:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(copy_address(os.getpid(), "archive"))
-            assert program_copy.is_ours(connection)
+            assert is_same_user(connection)
             assert connection.recv(100) == b""
     finally:
-        copy.end()
+        copy.kill()
 
 
 def test_the_copy_ends_with_its_pool() -> None:
     """It takes no ^C, which is for the program, and leaves nothing to wait for."""
     copy = ProgramCopy("archive", Silent(), [], lambda _: 0)  # type: ignore[arg-type]
-    process = copy._process
+    process = copy._pid
     os.kill(process, signal.SIGINT)
     os.kill(process, 0)
-    copy.end()
+    copy.kill()
     with pytest.raises(ProcessLookupError):
         os.kill(process, 0)
 

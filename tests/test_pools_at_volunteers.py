@@ -387,7 +387,7 @@ def test_what_is_not_as_at_home_is_said_before_it_is_sent(tmp_path: Path) -> Non
     fitted, precise, read = re.split(r"^(?:precise|read) ", run(place, "fit.py").stdout, flags=re.M)
     assert "nothing was sent" in fitted and "Model has its own __setstate__" in fitted
     assert "gives '0.33333' here, and '0.3333333333333333333333333333' there" in precise
-    assert "decimal.getcontext() has another value: set it above `if __name__`" in precise
+    assert "decimal.getcontext() has another value: set it outside the `if __name__`" in precise
     assert "read() fails there" in read and f"{tmp_path}/table.txt" in read
 
 
@@ -429,6 +429,35 @@ def test_a_first_call_that_takes_long(tmp_path: Path) -> None:
     assert "table.txt (1 bytes)" in ran.stderr
 
 
+FAILS_ELSEWHERE = """
+import ctypes, os, time
+from pyboinc import Executor
+
+def double(x):
+    return 2 * x
+
+def stamp(x):
+    if not ctypes.CDLL(None).getenv(b"ONLY_HERE"):  # which Python does not see
+        raise LookupError("not set")
+    return time.time()
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        futures = [pool.submit(double, 1), pool.submit(double, 2), pool.submit(stamp, 0)]
+        print(*(type(future.exception()).__name__ for future in futures))
+"""
+
+
+def test_what_fails_only_for_volunteers_is_not_sent(tmp_path: Path) -> None:
+    """Volunteers: not if results vary anyway, nor if calls wait for an earlier one's repetition."""
+    place = Place(tmp_path, {"fit.py": FAILS_ELSEWHERE})
+    assert run(place, "fit.py", ONLY_HERE="1").stdout == "NoneType NoneType ConfigurationError\n"
+    ending = 'if not ctypes.CDLL(None).getenv(b"ONLY_HERE"):\n    os._exit(3)\n'
+    edited = FAILS_ELSEWHERE.replace("def double", f"{ending}def double")
+    (place / "fit.py").write_text(edited)
+    assert run(place, "fit.py", ONLY_HERE="1").stdout.split() == ["ConfigurationError"] * 3
+
+
 DATABASE = """
 import sqlite3
 from pyboinc import Executor
@@ -456,9 +485,9 @@ def test_a_database_that_calls_open(tmp_path: Path) -> None:
 
 ELSEWHERE = """
 from pyboinc import Executor
-from pyboinc.executor import function_for_volunteers, volunteer_call_queue
+from pyboinc.executor import archive_builder, session
 
-function_for_volunteers.LINUX = volunteer_call_queue.LINUX = False
+session.LINUX = archive_builder.LINUX = False
 
 def total(name):
     with open(name) as file, open("bias.txt") as bias:

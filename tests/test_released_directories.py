@@ -220,7 +220,7 @@ def test_results_of_a_pool_are_kept(commit: str, tmp_path: Path) -> None:
         for text in (first.stdout, released.printed())
     ]
     assert numbers[0] == numbers[1]
-    assert "kept, and computed anew: 10 results of an earlier version's pool\n" in first.stderr
+    assert "computed anew: 10 results stored by an older PyBOINC\n" in first.stderr
     script = released.path / "measure.py"
     script.write_text(script.read_text().replace("range(10)", "range(12)"))
     second = released.run(script="measure.py")

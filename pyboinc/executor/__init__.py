@@ -3,20 +3,19 @@
 A call passes through these modules, in order:
 
 * ``executor.py`` implements the interface of ``concurrent.futures``;
-* ``program_function.py`` encodes the call (``program_calls.py``, ``pickles.py``).  On a function's
-  first call it also forks a copy of the program; if forking is unsafe, ``fresh_import.py`` and
-  ``program_state.py`` build the copy in a new process;
-* ``session.py`` runs the master, which manages the jobs, in a thread fed by ``inbox.py``;
-* ``pool_master.py`` reuses the result of an earlier run if it is still valid
-  (``earlier_results.py``), or else groups calls into jobs (``call_queue.py``, ``job_sizes.py``);
+* ``function_snapshot.py`` forks a copy of the program at a function's first call (if forking is
+  unsafe, ``fresh_import.py`` builds one), and ``call_pickler.py`` encodes the call;
+* ``session.py`` runs the master, ``pool_master.py``, in a thread fed by ``inbox.py``;
+* ``result_matcher.py`` looks for a valid result of an earlier run (``earlier_results.py``);
+* otherwise ``call_queue.py`` groups calls into jobs (``job_sizes.py``);
 * ``local_runner.py`` executes the call in the job's process, a fork of the copy;
-* ``pool_master.py`` sets the future's result or exception (``exceptions.py``).
+* ``pending_jobs.py`` sets the future's result or exception (``job_output.py``).
 
 Volunteers' computers have no copy of the program, so they need more steps:
 
-* ``function_for_volunteers.py`` encodes the calls (``call_encoder.py``);
-* ``volunteer_call_queue.py`` packs the script and everything the function needs
-  (``archive_for_volunteers.py``, ``program_files.py``), lists it for the user
-  (``what_travels.py``), and tests some calls locally before anything is sent (``trials.py``);
+* ``function_for_volunteers.py`` encodes the variables and calls (``variable_pickler.py``,
+  ``call_encoder.py``);
+* ``volunteer_call_queue.py`` gets an archive from ``archive_builder.py``, which packs it
+  (``archive_for_volunteers.py``) and tests it before anything is sent (``trials.py``);
 * :mod:`pyboinc.slave.calls` executes the calls on the volunteer's computer.
 """

@@ -1,16 +1,16 @@
-"""Builds the zip archive that lets volunteers' computers call a function of the user's program.
+"""Packs the zip archive that lets volunteers' computers call a function of the user's program.
 
 The archive contains the script, the user's imported modules, the variables that the function uses,
-the files that its first call read, and the part of PyBOINC that executes calls (the *slave half*).
-Nothing else leaves the user's computer.  The *manifest* tells the volunteer's side how to set up
-the program.  *Shared values* are large arguments used by many calls, stored here only once.
+the files that its first call read, and the part of PyBOINC that executes calls.  Nothing else
+leaves the user's computer.  The *manifest* tells the volunteer's side how to set up the program.
+*Shared values* are large arguments used by many calls, stored in the archive only once.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import asdict, dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
@@ -19,23 +19,31 @@ from zipfile import ZipFile
 
 from pyboinc import codec
 from pyboinc.app.archive_size import check_size
-from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
+from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
 from pyboinc.app.zip_writer import uncompressed_zip
-from pyboinc.executor import what_travels
-from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.archive_summary import describe_files, describe_variables, format_summary
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.executor.program_files import ProgramFiles
 from pyboinc.master.caller import program_arguments
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.call_recorder import Reads
+from pyboinc.reuse.call_recorder import Reads, state_of
 from pyboinc.slave import calls as layout
+from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 
 _MAX_FILES_SHOWN = 5
 
+_NOT_REQUESTED_BY_NAME = RequestedBy.SOURCE | RequestedBy.PATTERN
+"""The strictest rules for what may be sent, which keep back keys and other private files."""
 
-@dataclass
+_ENTRY_SCRIPT = Path(layout.__file__).with_name("begin.py")
+"""The program that a volunteer's computer starts; it is archived under the function's name."""
+
+
+@dataclass(frozen=True)
 class Needs:
     """What calls of a function need besides the program's code and variables."""
 
@@ -44,85 +52,144 @@ class Needs:
     included_files: list[str] = field(default_factory=list)
     """Files that the user asked to send, with the ``include`` setting."""
     output_folders: list[str] = field(default_factory=list)
-    """Folders that must exist because calls write to them."""
+    """Directories that must exist because calls write to them."""
     sends_named_files: bool = False
     """Whether each call is sent with the files that its arguments name."""
     sends_arguments: bool = False
     """Whether the program's command-line arguments are sent, because results depend on them."""
 
 
+class VolunteerArchive:
+    """The archive *data* of *function*, which has the *shared_values* of these names.
+
+    ``bundle`` describes it to the backends.
+    """
+
+    def __init__(
+        self,
+        function: FunctionForVolunteers,
+        needs: Needs,
+        data: bytes,
+        shared_values: Iterable[str],
+        notes: tuple[str, ...] = (),
+    ) -> None:
+        self._function = function
+        self._revision = function.definitions_revision
+        self.needs = needs
+        self.bundle = replace(
+            function.local_archive,
+            digest=sha256(data).hexdigest(),
+            data=data,
+            slave=_entry_script_name(function),
+            modules=tuple(sorted(function.program.modules)),
+            external=tuple(function.packages()),
+            preload=function.program.modules_to_preload(),
+            notes=notes,
+            parts=frozenset(shared_values),
+        )
+
+    def can_serve(self, shared_values: Set[str]) -> bool:
+        """Whether the archive has these values, and all functions and classes that calls use."""
+        is_current = self._revision == self._function.definitions_revision
+        return is_current and shared_values <= self.bundle.parts
+
+    def encode_input(self, calls: Sequence[VolunteerCall]) -> bytes:
+        """Return the input of a job: the *calls*, and whatever they need that the archive lacks."""
+        attachments = {
+            name: value.data
+            for call in calls
+            for name, value in call.large_values.items()
+            if name not in self.bundle.parts
+        }
+        return encode_job_input(self._function.name, calls, attachments | self._files_for(calls))
+
+    def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, bytes]:
+        """Return the files that *calls* name, plus any that changed since the archive was built."""
+        program, archived = self._function.program, self.needs.reads
+        directory = program.job_directory
+        names = {name for name, state in archived.items() if state_of(name, directory) != state}
+        if self.needs.sends_named_files:
+            named_files = {program.recorded_name(path) for call in calls for path in call.files}
+            names |= named_files - archived.keys()
+        files = {}
+        for name in names:
+            path = Path(directory, name)
+            if path.is_file() and not reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME):
+                files[FILE_PREFIX + relative_name(str(path), directory)] = path.read_bytes()
+        return files
+
+
 def pack_archive(
-    function: FunctionForVolunteers, needs: Needs, shared_values: Mapping[str, bytes]
-) -> Bundle:
-    """Build the archive for *function*; *shared_values* maps names to encoded values."""
+    function: FunctionForVolunteers,
+    needs: Needs,
+    shared_values: Mapping[str, bytes],
+    destination: str,
+) -> VolunteerArchive:
+    """Pack the archive for *function*; *destination* names the computers in its summary."""
     program = function.program
-    data_files, notes = _data_files(program, needs)
-    manifest = program.manifest() | _manifest(function, needs, data_files)
-    contents = program.sources | data_files
-    summary = _summary(function, manifest, contents)
-    members = {
-        f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": content
-        for name, content in contents.items()
+    data_files, notes = _read_data_files(program, needs)
+    files = program.sources | data_files
+    manifest = _manifest(function, needs, data_files)
+    sections = {
+        "files": describe_files({program.display_name(name): files[name] for name in files}),
+        "variables": describe_variables(function.sent_variables()),
+        "arguments": [" ".join(manifest["arguments"])],
+        "environment": [f"{name}={value}" for name, value in manifest["environment"].items()],
+        "each call": ["the files that it names"] if needs.sends_named_files else [],
+        "they need": function.packages(),
     }
-    members |= {
+    summary = format_summary(f"{function.name}() takes this to {destination}", sections)
+    members = {
+        **{f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": files[name] for name in files},
         layout.MANIFEST_FILE: codec.encode(manifest, "the manifest", codec.Registry({})),
         layout.VARIABLES_FILE: function.pickled_variables,
         layout.DEFINITIONS_FILE: function.pickled_definitions,
         layout.EDITION_FILE: function.edition.encode(),
         layout.SUMMARY_FILE: summary.encode("utf-8", "replace"),
     }
+    # What follows is not counted: the library is ours, and shared values have their own limit.
     check_size(f"{function.name}()", {name: len(content) for name, content in members.items()})
-    library, shared = layout.LIBRARY_DIRECTORY, layout.SHARED_VALUES_DIRECTORY
-    members |= {f"{library}/{name}": content for name, content in slave_half.files().items()}
-    members |= {f"{shared}/{name}": content for name, content in shared_values.items()}
-    members[_slave_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
-    return _bundle(function, uncompressed_zip(members), shared_values, (summary, *notes))
+    members |= _in_directory(layout.LIBRARY_DIRECTORY, slave_half.files())
+    members |= _in_directory(layout.SHARED_VALUES_DIRECTORY, shared_values)
+    members[_entry_script_name(function)] = _ENTRY_SCRIPT.read_bytes()
+    data = uncompressed_zip(members)
+    return VolunteerArchive(function, needs, data, shared_values, (summary, *notes))
 
 
-def reuse_archive(path: Path, function: FunctionForVolunteers) -> Bundle | None:
+def load_archive(
+    function: FunctionForVolunteers, needs: Needs, path: Path
+) -> VolunteerArchive | None:
     """Load the archive of an earlier run from *path*; None if its definitions are out of date."""
-    folder = f"{layout.SHARED_VALUES_DIRECTORY}/"
+    prefix = f"{layout.SHARED_VALUES_DIRECTORY}/"
     with ZipFile(path) as archive:
         if archive.read(layout.DEFINITIONS_FILE) != function.pickled_definitions:
             return None
-        shared_values = [name.removeprefix(folder) for name in archive.namelist() if folder in name]
-    return _bundle(function, path.read_bytes(), shared_values, ())
+        shared = [
+            name.removeprefix(prefix) for name in archive.namelist() if name.startswith(prefix)
+        ]
+    return VolunteerArchive(function, needs, path.read_bytes(), shared)
 
 
-def _slave_name(function: FunctionForVolunteers) -> str:
+def _in_directory(directory: str, files: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {f"{directory}/{name}": content for name, content in files.items()}
+
+
+def _entry_script_name(function: FunctionForVolunteers) -> str:
     return f"{Path(function.program.script or 'notebook').stem}.{function.name}{FUNCTION_SUFFIX}"
-
-
-def _bundle(
-    function: FunctionForVolunteers,
-    archive: bytes,
-    shared_values: Iterable[str],
-    notes: tuple[str, ...],
-) -> Bundle:
-    return replace(
-        function.archive,
-        digest=sha256(archive).hexdigest(),
-        data=archive,
-        slave=_slave_name(function),
-        modules=tuple(sorted(function.program.modules)),
-        external=tuple(function.packages()),
-        preload=function.program.modules_to_preload(),
-        notes=notes,
-        parts=frozenset(shared_values),
-    )
 
 
 def _manifest(
     function: FunctionForVolunteers, needs: Needs, data_files: Iterable[str]
 ) -> dict[str, Any]:
-    """Return the manifest entries that describe *function* and its *data_files*."""
     program = function.program
-    return {
+    variable_names = [name[1:] for name in needs.reads if name.startswith("$")]
+    environment = {name: os.environ[name] for name in variable_names if name in os.environ}
+    return program.manifest() | {
         "name": function.name,
         "arguments": program_arguments() if needs.sends_arguments else [],
-        "environment": _environment(needs.reads),
-        "generator_states": dict(function.runner.streams.digests),
-        "needs": asdict(needs),
+        "environment": environment | {"TZ": os.environ.get("TZ") or _time_zone()},
+        "generator_states": dict(function.live.runner.random_streams.digests),
+        "needs": asdict(needs),  # only for later runs, which may reuse the archive
         "package_settings": list(function.package_settings),
         "output_folders": needs.output_folders,
         "executable": [
@@ -133,29 +200,7 @@ def _manifest(
     }
 
 
-def _summary(
-    function: FunctionForVolunteers, manifest: Mapping[str, Any], contents: Mapping[str, bytes]
-) -> str:
-    """Return a listing of the archive's contents for the user."""
-    program = function.program
-    environment = manifest["environment"]
-    sends_named_files = manifest["needs"]["sends_named_files"]
-    return what_travels.summary(
-        f"{function.name}() takes this to {function.computers}",
-        {
-            "files": what_travels.files(
-                {program.display_name(name): content for name, content in contents.items()}
-            ),
-            "variables": what_travels.variables(function.sent_variables()),
-            "arguments": [" ".join(manifest["arguments"])],
-            "environment": [f"{name}={value}" for name, value in environment.items()],
-            "each call": ["the files that it names"] if sends_named_files else [],
-            "they need": function.packages(),
-        },
-    )
-
-
-def _data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], list[str]]:
+def _read_data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], list[str]]:
     """Return the data files to send, and notes for the user about files that are withheld."""
     files: dict[str, bytes] = {}
     refused = []
@@ -164,7 +209,7 @@ def _data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], 
         name = relative_name(str(path), program.job_directory)
         if read.startswith("$") or name in program.sources or not path.is_file():
             continue
-        reason = reason_not_to_send(name, path, RequestedBy.SOURCE | RequestedBy.PATTERN)
+        reason = reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME)
         if reason and read not in needs.included_files:
             refused.append(f"{name} ({reason})")
         else:
@@ -173,15 +218,10 @@ def _data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], 
     return files, notes
 
 
-def _environment(reads: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment variables that the first call read, plus the time zone."""
-    names = [name[1:] for name in reads if name.startswith("$")]
-    variables = {name: os.environ[name] for name in names if name in os.environ}
-    return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
-
-
 def _time_zone() -> str:
-    """Return the name of this computer's time zone."""
+    """Return a ``TZ`` value for this computer: the zone's name, or else its standard offset."""
     _, _, name = os.path.realpath("/etc/localtime").partition("zoneinfo/")
-    hours_west = time.timezone // 3600
-    return name or f"<{time.tzname[0]}>{hours_west:+d}"
+    sign = "-" if time.timezone < 0 else "+"
+    hours, minutes = divmod(abs(time.timezone) // 60, 60)
+    offset = f"{sign}{hours}:{minutes:02}" if minutes else f"{sign}{hours}"
+    return name or f"<{time.tzname[0]}>{offset}"

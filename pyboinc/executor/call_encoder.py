@@ -1,9 +1,13 @@
 """Encodes function calls that are sent to volunteers' computers.
 
-Thousands of calls often share one data set: as an argument, in a ``functools.partial``, or in a
-library's wrapper around the function.  Large values are therefore encoded once, and calls refer to
-them by name; the codec calls such a reference a *part*.  Functions and classes (*definitions*) are
-also referred to by name, because code is sent only in the function's signed archive.
+Three kinds of items are replaced by a name instead of being encoded with the call:
+
+* paths of the user's files, which differ on each computer;
+* *definitions* (functions and classes), because code is sent only in the function's signed archive;
+* large values, because thousands of calls often share one data set.
+
+As in ``pickle``, the codec passes every object to ``persistent_id``, which returns a name or None;
+``persistent_load`` maps the name back to the object.
 """
 
 from __future__ import annotations
@@ -12,12 +16,12 @@ import logging
 import os
 import re
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
 from types import MethodType, SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from pyboinc import codec
@@ -26,9 +30,9 @@ from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
 from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder
 from pyboinc.codec.registry import Registry, rebuilder_for
 from pyboinc.errors import EncodeError
-from pyboinc.executor.pickles import is_unnamed_function
+from pyboinc.executor.pickles import is_local_function
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
-from pyboinc.executor.program_state import is_users_path
+from pyboinc.executor.program_files import is_users_path
 from pyboinc.reuse.call_recorder import looks_like_path
 from pyboinc.slave.calls import PLAIN_TYPES, portable_paths
 from pyboinc.slave.calls.call_runner import (
@@ -38,45 +42,31 @@ from pyboinc.slave.calls.call_runner import (
     replace_items,
 )
 
-LARGE_VALUE_BYTES = 1 << 12
-"""Values of at least this size are encoded separately from their calls."""
+_LARGE_VALUE_BYTES = 1 << 12
+
+_NAME_SUFFIX_LENGTH = 32
+"""Names of large values and of anonymous definitions end in this many hexadecimal digits."""
 
 
 @dataclass(eq=False)
 class LargeValue:
-    """A large value that is encoded once; calls refer to it by ``name``."""
+    """An encoded value that calls refer to by ``name``; it contains the paths of ``files``."""
 
     name: str
     data: bytes
-    item: Any
-    """The original object."""
+    original: Any
     files: set[str]
-    """The files whose paths the value contains."""
 
 
-class _PathEncoder(Registry):
-    """A codec registry that encodes paths of the user's files relative to *job_directory*.
+class EncodedCall(NamedTuple):
+    """A call's bytes, with the large values and the files that it refers to."""
 
-    ``files`` collects every file that the encoded values refer to, by absolute or relative path.
-    """
-
-    def __init__(self, job_directory: str) -> None:
-        super().__init__({})
-        self._job_directory = job_directory
-        self.files: set[str] = set()
-
-    def persistent_id(self, item: Any) -> str | None:
-        """Return the portable name of *item* if it is a path, else None; record it in ``files``."""
-        if isinstance(item, str | Path) and looks_like_path(str(item)) and os.path.isfile(item):
-            self.files.add(os.path.abspath(item))
-        return portable_paths.encode_path(item, self._job_directory, is_users_path)
-
-    def persistent_load(self, name: str) -> Any:
-        """Return the path that a portable *name* stands for."""
-        return portable_paths.decode_path(name, self._job_directory)
+    data: bytes
+    large_values: dict[str, LargeValue]
+    files: set[str]
 
 
-class AllClasses(Registry):
+class LoadedClassRegistry(Registry):
     """A codec registry that accepts every class the program has loaded."""
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
@@ -86,86 +76,70 @@ class AllClasses(Registry):
         return rebuilder_for(cls, trusted=True) if isinstance(cls, type) else None
 
 
-class CallEncoder(_PathEncoder, AllClasses):
-    """Encodes calls, and collects the values and definitions that they refer to.
-
-    ``uses`` counts the calls that refer to each large value and each file.  ``definitions`` holds
-    the functions, classes and other objects that must be sent in the archive.
-    """
+class _PathRegistry(Registry):
+    """A codec registry for plain data, which names paths and collects the existing ``files``."""
 
     def __init__(self, job_directory: str) -> None:
-        super().__init__(job_directory)
-        self.uses: Counter[str] = Counter()
-        self.definitions: dict[str, Any] = {}
-        #: the packages that define the types of the arguments
-        self.packages: set[str] = set()
-        self.functions = _FunctionsByName(self)  # type: ignore[assignment]  # only `get` is used
-        self._by_digest: WeakValueDictionary[bytes, LargeValue] = WeakValueDictionary()
-        self._call_values: dict[str, LargeValue] = {}
-        #: cache by ``id``; None marks a value that contains objects and is encoded with its call
-        self._values_by_id: dict[int, LargeValue | None] = {}
+        super().__init__({})
+        self._job_directory = job_directory
+        self.files: set[str] = set()
 
-    def begin_calls(self) -> None:
-        """Start a group of calls submitted together; a shared object is encoded once per group."""
-        self._values_by_id.clear()
+    def persistent_id(self, item: Any) -> str | None:
+        if isinstance(item, str | Path) and looks_like_path(str(item)) and os.path.isfile(item):
+            self.files.add(os.path.abspath(item))
+        return portable_paths.encode_path(item, self._job_directory, is_users_path)
+
+    def persistent_load(self, name: str) -> Any:
+        return portable_paths.decode_path(name, self._job_directory)
+
+
+class CallEncoder(LoadedClassRegistry):
+    """Encodes calls, and collects what the archive must contain for them."""
+
+    def __init__(self, job_directory: str) -> None:
+        super().__init__({})
+        self.definitions: dict[str, Any] = {}
+        self.packages: set[str] = set()
+        """The packages that define the types of the arguments."""
+        self.use_counts: Counter[str] = Counter()
+        """How many calls refer to each large value and each file."""
+        self.functions = _OnDemandFunctions(self)
+        self._large_values = _LargeValueCache(job_directory)
+        # What the call that is being encoded refers to.
+        self._paths = _PathRegistry(job_directory)
+        self._values_of_call: dict[str, LargeValue] = {}
 
     def encode(
-        self, own_function: Any, arguments: Arguments, generator_states: list[str], name: str
-    ) -> tuple[bytes, dict[str, LargeValue]]:
-        """Return the encoded call and the large values that it refers to.
+        self,
+        arguments: Arguments,
+        name: str,
+        function: Any = None,
+        generator_states: Sequence[str] = (),
+    ) -> EncodedCall:
+        """Encode a call of *function* (by default the archive's), which messages call *name*.
 
-        *own_function* is the function to call, or None for the archive's function.  *name* is used
-        in error messages.  *generator_states* belong to the random generators in *arguments*.
+        *generator_states* belong to the random generators in *arguments*.
         """
+
+        def encode_call(arguments: Arguments, has_stand_ins: bool) -> EncodedCall:
+            call = function, has_stand_ins, list(generator_states), *arguments
+            return self._encode_value(call, name)
+
         try:
-            return self._encode_value((own_function, False, generator_states, *arguments), name)
+            return encode_call(arguments, has_stand_ins=False)
         except EncodeError:
             replaced = replace_items(arguments, self._stand_in_for)
             if replaced is arguments:
                 self._raise_for_bad_argument(arguments, name)
                 raise
-            return self._encode_value((own_function, True, generator_states, *replaced), name)
+            return encode_call(replaced, has_stand_ins=True)
 
-    def _raise_for_bad_argument(self, arguments: Arguments, function: str) -> None:
-        """Raise an ``EncodeError`` naming the first argument that can't be encoded, if any."""
-        positional, keywords = arguments
-        numbered = {f"argument {number}": value for number, value in enumerate(positional, 1)}
-        for name, value in {**numbered, **keywords}.items():
-            self._encode_value(value, f"{name} of {function}()")
+    def forget_objects(self) -> None:
+        """Encode large objects afresh from now on, as the program may have mutated them."""
+        self._large_values.forget_objects()
 
-    def _encode_value(self, value: Any, description: str) -> tuple[bytes, dict[str, LargeValue]]:
-        self._call_values, self.files = {}, set()
-        data = codec.encode(value, description, self, CALLS_BUDGET)
-        self.files |= {path for large in self._call_values.values() for path in large.files}
-        self.uses.update([*self._call_values, *self.files])
-        return data, self._call_values
-
-    def _stand_in_for(self, value: Any) -> Any:
-        """Return an encodable stand-in for a class or ``SimpleNamespace``; else *value* itself."""
-        if type(value) is SimpleNamespace:
-            return EncodedNamespace(replace_items(vars(value), self._stand_in_for))
-        return NamedClass(self.add_definition(value)) if isinstance(value, type) else value
-
-    def add_definition(self, definition: Any) -> str:
-        """Register an object to be sent in the archive; return the name that calls use for it."""
-        module = getattr(definition, "__module__", "")
-        qualname = getattr(definition, "__qualname__", "")
-        if qualname and imported_attribute(module, qualname) is definition:
-            name = f"{module}:{qualname}"
-        else:
-            name = self._invent_name(definition)
-        self.definitions[name] = definition
-        return name
-
-    def _invent_name(self, definition: Any) -> str:
-        """Return a name for an object that can't be imported; the same name each time."""
-        for name, known in self.definitions.items():
-            if known is definition:
-                return name
-        return f"{type(definition).__name__}-{len(self.definitions):032}"
-
-    def name_count(self) -> int:
-        """Count the classes and definitions seen so far; an increase requires a new archive."""
+    def definition_count(self) -> int:
+        """Count the functions and classes that calls have referred to so far."""
         return len(self.by_class) + len(self.definitions)
 
     def classes(self) -> list[type]:
@@ -176,84 +150,136 @@ class CallEncoder(_PathEncoder, AllClasses):
             if type(rebuilder) is not FunctionRebuilder
         ]
 
-    def persistent_load(self, name: str) -> Any:
-        """Return the original object that *name* refers to."""
-        if name in self._call_values:
-            return self._call_values[name].item
-        return self.definitions[name] if name in self.definitions else super().persistent_load(name)
+    def _encode_value(self, value: Any, description: str) -> EncodedCall:
+        self._values_of_call, self._paths.files = {}, set()
+        data = codec.encode(value, description, self, CALLS_BUDGET)
+        files = self._paths.files.union(*(large.files for large in self._values_of_call.values()))
+        self.use_counts.update([*self._values_of_call, *files])
+        return EncodedCall(data, self._values_of_call, files)
 
-    def persistent_id(self, item: Any) -> str | None:
-        """Return the name by which calls refer to *item*, or None to encode it inline."""
-        if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
-            return None
-        if isinstance(item, re.Pattern | logging.Logger) or is_unnamed_function(item):
-            return self.add_definition(item)
-        self.packages.add(type(item).__module__.partition(".")[0])
-        if path := super().persistent_id(item):
-            return path
-        if _plain_data_size(item) < LARGE_VALUE_BYTES:
-            return None
-        if id(item) not in self._values_by_id:
-            self._values_by_id[id(item)] = self._encode_large_value(item)
-        large = self._values_by_id[id(item)]
+    def _raise_for_bad_argument(self, arguments: Arguments, function_name: str) -> None:
+        """Raise an ``EncodeError`` naming the first argument that can't be encoded, if any."""
+        positional, keywords = arguments
+        numbered = {f"argument {number}": value for number, value in enumerate(positional, 1)}
+        for name, value in {**numbered, **keywords}.items():
+            self._encode_value(value, f"{name} of {function_name}()")
+
+    def _stand_in_for(self, value: Any) -> Any:
+        """Return an encodable stand-in for a class or ``SimpleNamespace``; else *value* itself."""
+        if type(value) is SimpleNamespace:
+            return EncodedNamespace(replace_items(vars(value), self._stand_in_for))
+        return NamedClass(self._add_definition(value)) if isinstance(value, type) else value
+
+    def _add_definition(self, definition: Any) -> str:
+        """Register an object to be sent in the archive; return the name that calls use for it."""
+        module = getattr(definition, "__module__", "")
+        qualname = getattr(definition, "__qualname__", "")
+        if qualname and imported_attribute(module, qualname) is definition:
+            name = f"{module}:{qualname}"
+        else:
+            known = (name for name, other in self.definitions.items() if other is definition)
+            new = f"{type(definition).__name__}-{len(self.definitions):0{_NAME_SUFFIX_LENGTH}}"
+            name = next(known, new)
+        self.definitions[name] = definition
+        return name
+
+    def _add_large_value(self, item: Any) -> str | None:
+        """Attach *item* to the current call; return its name, or None if it must be inline."""
+        large = self._large_values.encode(item)
         if large is None:
             return None
         name = large.name
-        if name in self._call_values:  # equal but distinct objects: the call may mutate one
-            name = f"{len(self._call_values)}-{name}"
-        self._call_values[name] = large
+        if name in self._values_of_call:  # equal but distinct objects: the call may mutate one
+            name = f"{len(self._values_of_call)}-{name}"
+        self._values_of_call[name] = large
         return name
 
-    def _encode_large_value(self, item: Any) -> LargeValue | None:
-        encoder = _PathEncoder(self._job_directory)
-        try:
-            data = codec.encode(item, "a part of the call", encoder, CALLS_BUDGET)
-        except EncodeError:  # it contains instances of classes
+    # The codec's hooks.
+
+    def persistent_id(self, item: Any) -> str | None:
+        """Register *item* and return its name, or return None to encode it inline."""
+        if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
             return None
-        digest = blake2b(data, digest_size=16).digest()
-        large = self._by_digest.get(digest)
-        if large is None:
-            large = LargeValue(f"{type(item).__name__}-{digest.hex()}", data, item, encoder.files)
-            self._by_digest[digest] = large
-        return large
+        if isinstance(item, re.Pattern | logging.Logger) or is_local_function(item):
+            return self._add_definition(item)
+        self.packages.add(type(item).__module__.partition(".")[0])
+        if path := self._paths.persistent_id(item):
+            return path
+        return self._add_large_value(item) if _is_large_plain_data(item) else None
+
+    def persistent_load(self, name: str) -> Any:
+        """Return the original object that *name* refers to."""
+        if name in self._values_of_call:
+            return self._values_of_call[name].original
+        if name in self.definitions:
+            return self.definitions[name]
+        return self._paths.persistent_load(name)
 
 
-class _FunctionsByName:
-    """Finds functions by name, and adds them to the encoder's definitions."""
+class _LargeValueCache:
+    """Encodes each large object once, and keeps only one copy of equal encodings."""
+
+    def __init__(self, job_directory: str) -> None:
+        self._job_directory = job_directory
+        self._by_name: WeakValueDictionary[str, LargeValue] = WeakValueDictionary()
+        self._by_id: dict[int, tuple[Any, LargeValue | None]] = {}  # the object keeps its id taken
+
+    def forget_objects(self) -> None:
+        self._by_id.clear()
+
+    def encode(self, item: Any) -> LargeValue | None:
+        """Return the encoded *item*; None if it contains instances of classes."""
+        if id(item) not in self._by_id:
+            self._by_id[id(item)] = item, self._encode(item)
+        return self._by_id[id(item)][1]
+
+    def _encode(self, item: Any) -> LargeValue | None:
+        paths = _PathRegistry(self._job_directory)
+        try:
+            data = codec.encode(item, "a part of the call", paths, CALLS_BUDGET)
+        except EncodeError:
+            return None
+        digest = blake2b(data, digest_size=_NAME_SUFFIX_LENGTH // 2).hexdigest()
+        name = f"{type(item).__name__}-{digest}"
+        return self._by_name.setdefault(name, LargeValue(name, data, item, paths.files))
+
+
+class _OnDemandFunctions(dict[tuple[str, str], Any]):
+    """A registry's table of functions, which accepts and registers any that the codec asks for."""
 
     def __init__(self, encoder: CallEncoder) -> None:
         self._encoder = encoder
-        #: keeps ids stable for the codec: each access to a class method creates a new object
         self._class_methods: dict[Any, Any] = {}
 
-    def get(self, key: tuple[str, str]) -> Callable[..., Any] | None:
-        """Return the function for a ``(module, name)`` *key*, or None if there is none."""
-        function = imported_attribute(*key)
-        if function is None or isinstance(function, type) or not callable(function):
-            return None
-        if isinstance(function, MethodType):
+    def __bool__(self) -> bool:
+        return True  # the codec words its errors by whether any function is allowed
+
+    def get(self, module_and_name: tuple[str, str], default: Any = None, /) -> Any:
+        function = imported_attribute(*module_and_name)
+        if isinstance(function, type) or not callable(function):
+            return default
+        if isinstance(function, MethodType):  # each access creates a new object; keep one id
             function = self._class_methods.setdefault(function, function)
         cls = type(function)
         rebuilder = self._encoder.by_class.setdefault(cls, FunctionRebuilder(cls))
         if type(rebuilder) is not FunctionRebuilder:
-            return None
-        rebuilder.names[id(function)] = key
-        self._encoder.definitions[":".join(key)] = function
-        return function  # type: ignore[no-any-return]  # checked by callable()
+            return default
+        rebuilder.names[id(function)] = module_and_name
+        self._encoder.definitions[":".join(module_and_name)] = function
+        return function
 
 
-def _plain_data_size(item: Any) -> int:
-    """Estimate the size of *item* in bytes; 0 for small collections and for non-plain data."""
+def _is_large_plain_data(item: Any) -> bool:
+    """Whether *item* is a large text, array, table or collection of plain values."""
     cls = type(item)
     if cls in (str, bytes, bytearray):
-        return len(item)
+        return len(item) >= _LARGE_VALUE_BYTES
     if cls in COLLECTIONS or cls in MAPPINGS:
         items = [*item, *item.values()] if cls in MAPPINGS else item
-        size = PLAIN_VALUE_BYTES * len(items)
-        is_large = size >= LARGE_VALUE_BYTES
-        return size if is_large and PLAIN_TYPES.issuperset(map(type, items)) else 0
+        is_large = PLAIN_VALUE_BYTES * len(items) >= _LARGE_VALUE_BYTES
+        return is_large and PLAIN_TYPES.issuperset(map(type, items))
     if cls.__module__.partition(".")[0] not in ("numpy", "pandas"):
-        return 0
+        return False
     if hasattr(cls, "nbytes"):
-        return int(item.nbytes)
-    return int(item.memory_usage().sum()) if hasattr(cls, "memory_usage") else 0
+        return int(item.nbytes) >= _LARGE_VALUE_BYTES
+    return hasattr(cls, "memory_usage") and int(item.memory_usage().sum()) >= _LARGE_VALUE_BYTES

@@ -15,14 +15,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from pyboinc import slave
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.earlier_results import EarlierResults
-from pyboinc.executor.inbox import FunctionCall
-from pyboinc.executor.program_calls import JobOutput, unseal_output
-from pyboinc.executor.program_function import ProgramFunction
+from pyboinc.executor.editions import function_number
+from pyboinc.executor.function_snapshot import FunctionSnapshot
+from pyboinc.executor.inbox import Submission
+from pyboinc.executor.job_output import JobOutput, unseal_output
+from pyboinc.executor.local_runner import LocalRunner
 from pyboinc.jobdir import JobDirectory
-from pyboinc.worker import program_copy
+from pyboinc.worker.job_server import begin_job, exit_after
 
 SLOT_VARIABLE = "PYBOINC_REPLAY"
 """The environment variable that holds the path of the slot."""
@@ -34,68 +35,61 @@ DEBUG_FILE = "debug"
 """If this file exists in the slot, a failing call opens the debugger."""
 
 
-def function_id(state_folder: str, archive_name: str, edition: str) -> str:
-    """Return an identifier that is unique among the functions submitted in one run.
+def function_id(state_directory: str, script_name: str, edition: str) -> str:
+    """Identify a function within one run, in a way that survives the user's attempts to fix it."""
+    return f"{state_directory} {script_name} {function_number(edition)}"
 
-    It does not change when the function is edited, so that the user can test a fix.
-    """
-    _, number, _ = edition.split(" ", 2)
-    return f"{state_folder} {archive_name} {number}"
+
+class ReplayRunner(LocalRunner):
+    """Runs a call with its output on the terminal, and optionally debugs it."""
+
+    def _on_error(self, error: BaseException) -> None:
+        super()._on_error(error)
+        if Path(os.environ[SLOT_VARIABLE], DEBUG_FILE).exists():
+            pdb.post_mortem(error.__traceback__)
+
+    def _take_printed(self) -> tuple[str, str]:
+        return "", ""
 
 
 class Replay:
-    """Stands in for the pool's master during a replay; *path* is the job directory."""
+    """Answers an ``Executor``'s calls during a replay; *path* is the job directory."""
 
     def __init__(self, path: Path) -> None:
-        self._slot = Path(os.environ[SLOT_VARIABLE])
+        self._slot = os.environ[SLOT_VARIABLE]
         self._directory = JobDirectory(path, read_only=True)
         self._directory.load()
-        self._earlier = EarlierResults(self._directory, self._unpack, None)
+        self._earlier = EarlierResults(self._directory, self._unpack)
 
-    def _unpack(self, output: Any) -> JobOutput:
-        results, _ = output
+    def _unpack(self, raw_output: Any) -> JobOutput:
+        results, _ = raw_output  # a local job's exceptions are among its sealed results
         if type(results) is bytes:
             return unseal_output(str(self._directory.state), results)
-        return JobOutput(results, {}, [])
+        return JobOutput(results)
 
-    def give_earlier_results(self, calls: Sequence[FunctionCall]) -> None:
-        """Complete the futures of *calls* with the results of earlier runs."""
-        for function, call in calls:
-            earlier = self._earlier.find(call.key, function, {})
-            output = self._earlier.read_output(earlier.job) if earlier else None
-            if earlier is None or output is None or earlier.number >= len(output.results):
+    def complete_from_storage(self, submissions: Sequence[Submission]) -> None:
+        """Complete the futures of the *submissions* with the results of earlier runs."""
+        for function, call in submissions:
+            earlier = self._earlier.find(call.key, function.seeds, is_trusted={})
+            output = self._earlier.read_output(earlier.sequence) if earlier else None
+            if earlier is None or output is None:
+                problem = f"the replay needs the result of an earlier call of {function.name}()"
                 call.future.set_exception(
-                    ConfigurationError(
-                        f"before the call that is to be replayed comes one of {function.name}() "
-                        "that has no result: run the program as usual first"
-                    )
+                    ConfigurationError(f"{problem}: run the program as usual first")
                 )
                 continue
-            self._earlier.take(call.key, earlier)
-            if earlier.number in output.exceptions:
-                call.future.set_exception(output.exceptions[earlier.number])
+            self._earlier.claim(call.key, earlier)
+            if earlier.position in output.exceptions:
+                call.future.set_exception(output.exceptions[earlier.position])
             else:
-                call.future.set_result(output.results[earlier.number])
+                call.future.set_result(output.results[earlier.position])
 
-    def replay_if_asked(self, function: ProgramFunction) -> None:
+    def run_if_requested(self, function: FunctionSnapshot, runner: LocalRunner) -> None:
         """If *function* is the one to replay, execute the stored call and exit the process."""
-        id_file = self._slot / FUNCTION_FILE
-        this_function = function_id(function.state_folder, function.archive.slave, function.edition)
-        if id_file.read_text("utf-8") != this_function:
-            return
-        id_file.unlink()
-        program_copy.is_job = True
-        slave.set_current(slave.Instance(str(self._slot), slave.ModuleRegistry(()), sys.maxsize))
-        status = 1
-        try:
-            function.runner.compute(on_error=self._open_debugger)
-            status = 0
-        finally:
-            for stream in filter(None, (sys.stdout, sys.stderr)):
-                stream.flush()
-            os._exit(status)
-
-    def _open_debugger(self, error: BaseException) -> None:
-        """Open a post-mortem debugger on *error*, if the user asked for it."""
-        if (self._slot / DEBUG_FILE).exists():
-            pdb.post_mortem(error.__traceback__)
+        id_file = Path(self._slot, FUNCTION_FILE)
+        script_name = function.local_archive.slave
+        own_id = function_id(function.state_directory, script_name, function.edition)
+        if id_file.read_text("utf-8") == own_id:
+            id_file.unlink()
+            job = begin_job(self._slot, max_output=sys.maxsize)
+            exit_after(lambda: runner.run_job(job, view=None))

@@ -1,16 +1,34 @@
-"""Rebuilds exceptions that the user's functions raised on volunteers' computers.
+"""Passes exceptions that the user's functions raised in jobs on to the user's program.
 
-An encoded exception is the tuple ``(module, class name, args, attributes, traceback text)``.  It is
-untrusted data, so none of the user's code is run on it.
+An exception from a volunteer's computer arrives as a plain tuple (:class:`EncodedException`).  It
+is untrusted data, so it is rebuilt without running any of the user's code.
 """
 
 from __future__ import annotations
 
+import pickle
 from collections.abc import Callable
-from typing import Any, TypeGuard
+from typing import Any, NamedTuple
 
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import PyboincError, RejectedResult
+
+_SILENT_EXCEPTIONS = SystemExit, KeyboardInterrupt, GeneratorExit
+"""Raising one of these from a future would end the program without an explanation."""
+
+
+class EncodedException(NamedTuple):
+    """The fields of an exception, in the order in which jobs send them."""
+
+    module: str
+    class_name: str
+    arguments: Any
+    """A tuple.  If there are objects to encode: the bytes of ``(arguments, attributes)``.
+
+    For an ``ExceptionGroup``, the message is followed by the encoded inner exceptions.
+    """
+    attributes: dict[str, Any]
+    traceback_text: str
 
 
 class SlaveTraceback(PyboincError):
@@ -20,84 +38,72 @@ class SlaveTraceback(PyboincError):
         return f'\n"""\n{self.args[0]}"""'
 
 
-def rebuild_exception(encoded: tuple[Any, ...]) -> BaseException:
-    """Rebuild an exception that :mod:`pyboinc.slave.calls.call_runner` encoded.
-
-    Falls back to ``PyboincError`` if the class is not loaded, or if raising it would end the
-    program silently, as ``SystemExit`` does.
-    """
-    module, name, arguments, attributes, traceback_text = encoded
-    cls = imported_attribute(module, name)
-    if _is_exception_class(cls):
-        error = _make_exception(cls, arguments)
-        error.__dict__.update(attributes)
-    else:
-        error = PyboincError(traceback_text.rstrip().rpartition("\n")[2])
-    error.__cause__ = SlaveTraceback(traceback_text)
-    return error
+def is_encoded_exception(value: Any) -> bool:
+    """Whether *value* is a tuple with the field types of :class:`EncodedException`."""
+    allowed_types = (str, str, tuple, dict, str), (str, str, bytes, dict, str)
+    return type(value) is tuple and tuple(map(type, value)) in allowed_types
 
 
-def decode_exception(encoded: tuple[Any, ...], decode: Callable[[bytes], Any]) -> tuple[Any, ...]:
-    """Return the *encoded* exception with its arguments and attributes decoded.
+def decode_exception(fields: tuple[Any, ...], decode: Callable[[bytes], Any]) -> BaseException:
+    """Rebuild the exception with these *fields*, after decoding any objects in them."""
+    return rebuild_exception(_decode_objects(EncodedException(*fields), decode))
 
-    If they contain objects, they arrive together as one bytes value, which *decode* parses.
-    """
-    module, name, arguments, attributes, traceback_text = encoded
+
+def _decode_objects(encoded: EncodedException, decode: Callable[[bytes], Any]) -> tuple[Any, ...]:
+    arguments, attributes = encoded.arguments, encoded.attributes
     if type(arguments) is bytes:
         decoded = decode(arguments)
         if type(decoded) is not tuple or tuple(map(type, decoded)) != (tuple, dict):
             raise RejectedResult("it contains a malformed exception")
         arguments, attributes = decoded
     arguments = tuple(
-        decode_exception(item, decode) if _is_encoded_exception(item) else item
-        for item in arguments  # an ExceptionGroup has nested exceptions here
+        _decode_objects(EncodedException(*item), decode) if is_encoded_exception(item) else item
+        for item in arguments
     )
-    return module, name, arguments, attributes, traceback_text
+    return tuple(encoded._replace(arguments=arguments, attributes=attributes))
 
 
-def _is_exception_class(cls: Any) -> TypeGuard[type[BaseException]]:
-    """Whether *cls* is an exception class that Python reports when it goes uncaught."""
-    not_printed = SystemExit, KeyboardInterrupt, GeneratorExit
-    is_exception = isinstance(cls, type) and issubclass(cls, BaseException)
-    return is_exception and not issubclass(cls, not_printed)
+def rebuild_exception(fields: tuple[Any, ...]) -> BaseException:
+    """Rebuild an exception from decoded *fields*; as a ``PyboincError`` if its class won't do."""
+    encoded = EncodedException(*fields)
+    cls = imported_attribute(encoded.module, encoded.class_name)
+    is_exception_class = isinstance(cls, type) and issubclass(cls, BaseException)
+    if is_exception_class and not issubclass(cls, _SILENT_EXCEPTIONS):
+        error = _instantiate(cls, encoded.arguments)
+        error.__dict__.update(encoded.attributes)
+    else:
+        error = error_from_traceback(encoded.traceback_text)
+    error.__cause__ = SlaveTraceback(encoded.traceback_text)
+    return error
 
 
-def _make_exception(cls: type[BaseException], arguments: tuple[Any, ...]) -> BaseException:
-    """Create an instance of *cls*, or a ``PyboincError`` if that is impossible.
-
-    Only the built-in base class's ``__new__`` and ``__init__`` run, never the user's.  For an
-    ``ExceptionGroup``, *arguments* are the message followed by the encoded inner exceptions.
-    """
+def _instantiate(cls: type[BaseException], arguments: tuple[Any, ...]) -> BaseException:
+    """Create an instance of *cls*, using only the constructor of its built-in base class."""
     if issubclass(cls, BaseExceptionGroup):
-        inner = [rebuild_exception(item) for item in arguments if _is_encoded_exception(item)]
-        arguments = "".join(map(str, arguments[:1])), inner
+        message = str(arguments[0]) if arguments else ""
+        inner = [rebuild_exception(item) for item in arguments if is_encoded_exception(item)]
+        arguments = message, inner
     base = next(base for base in cls.__mro__ if base.__module__ == "builtins")
     try:
         error = base.__new__(cls, *arguments)
         base.__init__(error, *arguments)  # type: ignore[misc]  # the built-in __init__
+        return error
     except (TypeError, ValueError, OverflowError):
-        try:  # UnicodeDecodeError, for example, requires specific arguments
-            return Exception.__new__(cls, str(arguments))
-        except TypeError:
-            return PyboincError(f"{cls.__name__}: {arguments}")
-    return error
+        pass  # UnicodeDecodeError, for example, requires specific arguments
+    try:
+        return Exception.__new__(cls, str(arguments))
+    except TypeError:
+        return PyboincError(f"{cls.__name__}: {arguments}")
 
 
-_OUTPUT_TYPES = ((list, dict), (bytes, dict))
-"""The allowed types of a job's output, a ``(results, exceptions)`` pair."""
-
-_EXCEPTION_TYPES = ((str, str, tuple, dict, str), (str, str, bytes, dict, str))
-"""The types of the fields of an encoded exception."""
+def error_from_traceback(traceback_text: str) -> PyboincError:
+    """Return a substitute for an exception that can't be rebuilt: its traceback's last line."""
+    return PyboincError(traceback_text.rstrip().rpartition("\n")[2])
 
 
-def _is_encoded_exception(value: Any) -> bool:
-    return type(value) is tuple and tuple(map(type, value)) in _EXCEPTION_TYPES
-
-
-def check_output(output: Any) -> None:
-    """Raise :class:`RejectedResult` unless *output* is a well-formed output of a pool's job."""
-    if type(output) is not tuple or tuple(map(type, output)) not in _OUTPUT_TYPES:
-        raise RejectedResult("it is not what a function's slave returns")
-    for number, item in output[1].items():
-        if type(number) is not int or not _is_encoded_exception(item):
-            raise RejectedResult("it contains a malformed exception")
+def append_advice(error: BaseException, advice: str) -> None:
+    """Append *advice* to the message of *error*, or as a note if its ``args`` may matter."""
+    if type(error) in (TypeError, AttributeError, pickle.PicklingError, MemoryError):
+        error.args = ("; ".join(filter(None, [str(error), advice])),)
+    else:
+        error.add_note(advice)

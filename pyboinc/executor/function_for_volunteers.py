@@ -2,181 +2,153 @@
 
 Volunteers import the script and then load two pickles from the function's archive: the *variables*
 that the function uses, and the *definitions* (functions and classes) that its calls refer to.  Each
-call is also encoded for a local fork of the program, so that a *trial* can compare the two.
+call is encoded twice, for volunteers and for a local fork, so that a test can compare the two.
 """
 
 from __future__ import annotations
 
-import re
+import os
 import sys
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from threading import Lock
 from typing import Any
 
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
-from pyboinc.executor.local_runner import TrialRunner
+from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.program_calls import Arguments, Call
 from pyboinc.executor.program_files import ProgramFiles
-from pyboinc.executor.program_function import ProgramFunction
-from pyboinc.executor.program_state import pickle_with_variables
-from pyboinc.executor.unwrapping import unwrap
+from pyboinc.executor.unwrapping import split_callable
+from pyboinc.executor.variable_pickler import VariableName, names_in_pickle, pickle_with_variables
 from pyboinc.reuse.object_keys import Reached, is_users
 from pyboinc.slave.calls.random_streams import generators_in, state_digest
-from pyboinc.worker.processes import LINUX
 
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
-_PICKLED_NAME_PATTERN = re.compile(rb"\x8c[\0-\xff](\w+)[\w.]*\x94")
-"""Matches short strings in a pickle (SHORT_BINUNICODE, then MEMOIZE), module names among them."""
 
-
-@dataclass(eq=False)
-class SentCall(Call):
+@dataclass(eq=False, kw_only=True)
+class VolunteerCall(Call):
     """A call encoded for volunteers."""
 
+    local_call: Call
+    """The same call, encoded for a local fork of the program."""
     large_values: Mapping[str, LargeValue] = field(default_factory=dict)
     """The separately encoded values that the call refers to."""
     files: Collection[str] = ()
     """The files whose paths appear in its arguments."""
-    local_call: Call | None = None
-    """The same call, encoded for a local fork of the program."""
+
+    def file_bytes(self) -> int:
+        """Return the total size of :attr:`files`."""
+        return sum(os.path.getsize(path) for path in self.files if os.path.isfile(path))
 
 
-class FunctionForVolunteers(ProgramFunction):
+class FunctionForVolunteers(FunctionSnapshot):
     """A function together with everything that volunteers need to call it."""
 
-    runner_class = TrialRunner
-
-    computers = "volunteers' computers"
-    """How messages to the user refer to the destination."""
-
-    def __init__(
-        self,
-        function: Callable[..., Any],
-        directory: Path,
-        initializer: Callable[[], object] | None,
-        number: int,
-        call_counts: Counter[bytes],
-    ) -> None:
-        super().__init__(function, directory, initializer, number, call_counts)
-        self.encoder = CallEncoder(str(directory))
-        self.program = ProgramFiles(str(directory))
-        self._unwrapped_function, _, _ = unwrap(function)
-        self.pickled_variables, self.unsent_variables = pickle_with_variables(
-            (self._unwrapped_function, initializer), self.reached, str(directory)
-        )
-        #: variables of installed packages, by module and name
-        self.package_settings: dict[tuple[str, str], Any] = {}
+    def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
+        super().__init__(live, number, call_counts)
+        self.live = live  # kept, because later calls may need a new archive
+        self.program = ProgramFiles(str(live.directory))
+        self.encoder = CallEncoder(str(live.directory))
+        self.package_settings: dict[VariableName, Any] = {}
+        """Variables of installed packages that the program has changed."""
+        self._plain_function = split_callable(live.function).function
         self._result_classes: list[type] = []
-        self._pickle_lock = Lock()
-        self.pickled_definitions = b""
-        self.pickle_definitions()
+        self.pickled_variables, self.unsent_variables = pickle_with_variables(
+            (self._plain_function, live.initializer), live.dependencies, str(live.directory)
+        )
+        self._pickle_lock = Lock()  # the program's thread and the master's both add definitions
+        self._update_definitions()
 
-    def release_objects(self) -> None:
-        """Release nothing: later calls may need these objects for a new archive."""
-
-    def copy_program(self) -> None:
-        """Fork the copy of the program for trials; only Linux supports this."""
-        if LINUX:
-            super().copy_program()
-
-    def pickle_definitions(self) -> None:
-        """Pickle the functions and classes that calls refer to, and the package settings."""
-        with self._pickle_lock:
-            definitions, reached = dict(self.encoder.definitions), Reached()
-            reached.add(definitions, "")
-            for sent_with_function in self.reached.variables:
-                reached.variables.pop(sent_with_function, None)
-            reached.variables.update(self.package_settings)
-            self.pickled_definitions, _ = pickle_with_variables(
-                (definitions, self._installed_classes()), reached, self.program.job_directory
-            )
+    @property
+    def definitions_revision(self) -> int:
+        """A number that grows whenever a call refers to a new function or class."""
+        return self.encoder.definition_count()
 
     def classes(self) -> list[type]:
         """Return the classes whose instances appear in arguments or results."""
         return [*self.encoder.classes(), *self._result_classes]
 
-    def _installed_classes(self) -> list[type]:
-        """Return the subset of :meth:`classes` that installed packages define.
-
-        Plain result records, such as SciPy's, are omitted: volunteers' computers know them already,
-        and their module may differ between versions of a package.
-        """
-        classes = dict.fromkeys(self.classes())
-        return [cls for cls in classes if not (is_users(cls.__module__) or is_result_class(cls))]
-
     def packages(self) -> list[str]:
         """Return the installed packages that the function, its variables and its calls need."""
-        pickles = self.pickled_variables + self.pickled_definitions
-        names = {name.decode() for name in _PICKLED_NAME_PATTERN.findall(pickles)}
-        names |= self.reached.packages | self.encoder.packages
+        names = names_in_pickle(self.pickled_variables + self.pickled_definitions)
+        names |= self.live.dependencies.packages | self.encoder.packages
         names -= {"pyboinc", *sys.stdlib_module_names}
         return sorted(name for name in names if not is_users(name) and name in sys.modules)
 
-    def sent_variables(self) -> dict[tuple[str, str], Any]:
-        """Return the variables that are sent, keyed by ``(module, name)``."""
-        variables = dict(self.reached.variables)
-        for name in self.unsent_variables:
-            variables.pop(name, None)
-        return variables | self.package_settings
+    def sent_variables(self) -> dict[VariableName, Any]:
+        """Return the variables that are in the archive."""
+        variables = self.live.dependencies.variables
+        sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
+        return sent | self.package_settings
 
-    def add_package_settings(self, names: Iterable[tuple[str, str]]) -> bool:
-        """Also send these ``(module, variable)`` pairs; return whether any of them is new."""
-        settings = {(module, name): getattr(sys.modules[module], name) for module, name in names}
-        are_new = not settings.keys() <= self.package_settings.keys()
-        self.package_settings |= settings
-        self.pickle_definitions()
-        return are_new
-
-    def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
-        """Encode calls now, as the program may change the arguments later."""
-        arguments = list(arguments)
-        self.encoder.begin_calls()
-        unwrapped, bound_arguments, bound_keywords = unwrap(function)
-        # A different function object with the same code, such as a closure, is sent with the call.
-        own_function = None if unwrapped is self._unwrapped_function else unwrapped
-        names_before = self.encoder.name_count()
-        local_calls = super().encode_calls(function, arguments)
-        sent_calls: list[Call] = []
-        for call, (positional, keywords) in zip(local_calls, arguments, strict=True):
-            all_arguments = (*bound_arguments, *positional), {**bound_keywords, **keywords}
-            sent_calls.append(self._encode_for_volunteers(call, own_function, all_arguments))
-        if self.encoder.name_count() > names_before:
-            self.pickle_definitions()
-        return sent_calls
-
-    def _encode_for_volunteers(
-        self, local_call: Call, own_function: Any, arguments: Arguments
-    ) -> SentCall:
-        """Re-encode *local_call* for volunteers; on failure, set the error on its future."""
-        sent = SentCall(
-            local_call.content, local_call.key, local_call.future, local_call=local_call
-        )
-        positional, _ = arguments
-        if _NUMBER_TYPES.issuperset(map(type, positional)) and positional == local_call.content:
-            return sent  # fast path: most calls have only numbers as arguments
-        try:
-            generators = generators_in(arguments) if local_call.has_own_streams else []
-            states = list(map(state_digest, generators))
-            sent.content, sent.large_values = self.encoder.encode(
-                own_function, arguments, states, self.name
-            )
-            sent.files = self.encoder.files
-        except EncodeError as error:
-            if not sent.future.done():
-                sent.future.set_exception(error)
-        return sent
+    def add_package_settings(self, names: Iterable[VariableName]) -> bool:
+        """Also send these variables of installed packages; return whether any of them is new."""
+        count_before = len(self.package_settings)
+        for module, name in names:
+            self.package_settings[module, name] = getattr(sys.modules[module], name)
+        self._update_definitions()
+        return len(self.package_settings) > count_before
 
     def allow_classes_in(self, result: Any) -> None:
         """Allow volunteers to return the classes that appear in *result*, a local call's result."""
         encoder = CallEncoder(self.program.job_directory)
-        with suppress(EncodeError):  # the trial reports this error to the user
-            encoder.encode(None, ((result,), {}), [], self.name)
+        with suppress(EncodeError):  # the comparison with a volunteer's result reports this
+            encoder.encode(((result,), {}), self.name)
             self._result_classes = encoder.classes()
-            self.pickle_definitions()
+            self._update_definitions()
+
+    def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
+        """Encode one call per item of *arguments* now, before the program can mutate them."""
+        arguments = list(arguments)
+        revision_before = self.definitions_revision
+        plain_function, bound_arguments, bound_keywords = split_callable(function)
+        # A different function object with the same code, such as a closure, is sent with the call.
+        variant = None if plain_function is self._plain_function else plain_function
+        self.encoder.forget_objects()
+        local_calls = super().encode_calls(function, arguments)
+        calls: list[Call] = []
+        for local_call, (positional, keywords) in zip(local_calls, arguments, strict=True):
+            all_arguments = (*bound_arguments, *positional), {**bound_keywords, **keywords}
+            calls.append(self._encode_call(local_call, variant, all_arguments))
+        if self.definitions_revision > revision_before:
+            self._update_definitions()
+        return calls
+
+    def _encode_call(self, local: Call, variant: Any, arguments: Arguments) -> VolunteerCall:
+        """Encode a call for volunteers; on failure, set the error on its future."""
+        call = VolunteerCall(local.content, local.key, local.future, local_call=local)
+        positional, _ = arguments
+        if _NUMBER_TYPES.issuperset(map(type, positional)) and positional == local.content:
+            return call  # a tuple of numbers needs no encoding, neither locally nor for volunteers
+        try:
+            generators = generators_in(arguments) if local.needs_reseeding else []
+            states = list(map(state_digest, generators))
+            encoded = self.encoder.encode(arguments, self.name, variant, states)
+            call.content, call.large_values, call.files = encoded
+        except EncodeError as error:
+            if not call.future.done():
+                call.future.set_exception(error)
+        return call
+
+    def _update_definitions(self) -> None:
+        """Pickle the definitions now, not when they are needed: the program may change them."""
+        with self._pickle_lock:
+            definitions, dependencies = dict(self.encoder.definitions), Reached()
+            dependencies.add(definitions, "")
+            for name in self.live.dependencies.variables:  # these are in the other pickle
+                dependencies.variables.pop(name, None)
+            dependencies.variables.update(self.package_settings)
+            # Volunteers already know result records such as SciPy's, in their own version.
+            installed_classes = [
+                cls
+                for cls in dict.fromkeys(self.classes())
+                if not (is_users(cls.__module__) or is_result_class(cls))
+            ]
+            self.pickled_definitions, _ = pickle_with_variables(
+                (definitions, installed_classes), dependencies, self.program.job_directory
+            )

@@ -1,7 +1,7 @@
-"""Decides how many calls go into one job, based on the measured duration of calls.
+"""Decides how many calls go into one job, and its limits, from the measured duration of calls.
 
-A volunteer's computer gets minutes of work at a time.  A *local* job, run by the emulated project
-on this computer, gets just enough work to make its startup cost negligible.
+A remote computer gets minutes of work at a time.  A *local* job, run by the emulated project on
+this computer, gets just enough work to make its startup cost negligible.
 """
 
 from __future__ import annotations
@@ -13,153 +13,156 @@ from pyboinc.backends import Job
 from pyboinc.config import Settings
 from pyboinc.worker.processes import LINUX
 
-_LOCAL_JOB_SECONDS, _VOLUNTEER_JOB_SECONDS = 1.0, 300.0
-"""The target duration of a local job, and of a volunteer's job."""
-
-_LAB_JOB_SECONDS = 20.0
-"""The target duration on a lab's computers, which are few and nearby."""
-
-_MIN_CALLS_FOR_TRIAL = 100
-"""With at least this many calls for volunteers, some are timed locally first."""
-
-_VOLUNTEER_FLOPS = 4e9
-"""The speed of a volunteer's processor, as BOINC measures it."""
-
-_MIN_LIMIT_SECONDS = 60.0
-"""Job limits assume at least this much work, because a job's process takes a while to start."""
-
 _MAX_CALLS = 2_000
 """The most calls per job; a larger input would exceed the decoder's budget."""
 
-_MIN_LOCAL_JOB_SECONDS = 0.1
-"""The least work for which starting a local job is worthwhile."""
+_CLOCK_RESOLUTION = 1e-6
 
-_JOBS_PER_WORKER = 3
-"""Jobs queued per worker.  Few, because later jobs can be sized from better measurements."""
-
-_SHORT_CALL_SECONDS = 20.0
-_MIN_SHORT_CALLS = 4
-"""The minimum job size for short calls, so that call time can be told from startup time."""
-
-_FIRST_JOBS_MEASURED = 10
-_MEASURED_EVERY = 20
-"""After the first jobs, only every 20th is measured, because that needs a backend query."""
-
-_MAX_LOCAL_ERRORS = 2
-"""How often a local job may fail before its calls are reported as failed."""
+_MAX_STARTUP_SECONDS = 20.0
+"""A job that took less than this may have spent most of its time starting up."""
 
 
 class CallTime:
     """A running estimate of how long one call of a function takes."""
 
+    _JOBS_ALWAYS_MEASURED = 10
+    _MEASURING_INTERVAL = 20  # later jobs are only sampled, because each needs a backend query
+    _MIN_SECONDS = 1e-5  # noise can make the difference of two measurements negative
+
     def __init__(self) -> None:
-        #: measured job durations, keyed by the number of calls in the job
-        self._job_seconds: dict[int, float] = {}
+        self._seconds_by_job_size: dict[int, float] = {}
         self._jobs_done = 0
 
     @property
     def seconds(self) -> float | None:
-        """The estimated duration of one call; None if no job has been measured.
-
-        Once jobs of two sizes are measured, this excludes startup costs such as imports.
-        """
-        if not self._job_seconds:
+        """The estimate, or None.  Once jobs of two sizes are measured, it excludes startup time."""
+        times = self._seconds_by_job_size
+        if not times:
             return None
-        fewest, most = min(self._job_seconds), max(self._job_seconds)
-        average = self._job_seconds[most] / most
-        if fewest == most:
+        smallest, largest = min(times), max(times)
+        average = times[largest] / largest
+        if smallest == largest:
             return average
-        without_startup = (self._job_seconds[most] - self._job_seconds[fewest]) / (most - fewest)
-        return min(max(without_startup, 1e-5), average)
+        without_startup = (times[largest] - times[smallest]) / (largest - smallest)
+        return min(max(without_startup, self._MIN_SECONDS), average)
 
     @property
-    def is_unsure(self) -> bool:
-        """Whether ``seconds`` may be mostly startup time: all measured jobs had a single call."""
-        return list(self._job_seconds) == [1]
+    def is_reliable(self) -> bool:
+        """Whether a job with several calls has been measured."""
+        return max(self._seconds_by_job_size, default=0) > 1
 
-    def measure(self, job: Job, calls: int) -> None:
-        """Update the estimate from a finished *job* that contained *calls* calls."""
+    def record(self, call_count: int, seconds: float) -> None:
+        """Record that a job with *call_count* calls took *seconds*."""
+        self._seconds_by_job_size[call_count] = seconds
+
+    def record_job(self, job: Job, call_count: int) -> None:
+        """Record the duration of a finished *job*, if it is worth a query."""
         self._jobs_done += 1
-        is_first = self._jobs_done < _FIRST_JOBS_MEASURED
-        is_due = is_first or self._jobs_done % _MEASURED_EVERY == 0
-        if is_due or calls > max(self._job_seconds, default=0):
+        is_early = self._jobs_done < self._JOBS_ALWAYS_MEASURED
+        is_largest = call_count > max(self._seconds_by_job_size, default=0)
+        if is_early or is_largest or self._jobs_done % self._MEASURING_INTERVAL == 0:
             times = [attempt.elapsed for attempt in job.attempts if attempt.outcome == "success"]
             if times:
-                self._job_seconds[calls] = sum(times) / len(times)
+                self.record(call_count, sum(times) / len(times))
 
-    def note(self, calls: int, seconds: float) -> None:
-        """Record that a local trial of *calls* calls took *seconds*."""
-        self._job_seconds[calls] = seconds
+    def calls_within(self, job_seconds: float) -> int:
+        """Return how many calls fit into *job_seconds*; 1 if nothing has been measured."""
+        if (seconds := self.seconds) is None:
+            return 1
+        # A job of four calls shows how much of the time per call is really startup time.
+        may_be_startup = not self.is_reliable and seconds < _MAX_STARTUP_SECONDS
+        fitting = job_seconds / max(seconds, _CLOCK_RESOLUTION)
+        return int(min(max(fitting, 4 if may_be_startup else 1), _MAX_CALLS))
 
 
 class JobSizes:
-    """Chooses the size and the resource limits of jobs under the given *settings*."""
+    """The sizes and limits of jobs for remote computers."""
+
+    _VOLUNTEER_JOB_SECONDS = 300.0
+    _LAB_JOB_SECONDS = 20.0  # a lab's computers are few and nearby
+    _JOBS_PER_DEADLINE = 10  # leaves time for slow computers
+    _MIN_CALLS_FOR_TIMING = 100
+    _VOLUNTEER_FLOPS = 4e9
+    _MIN_ESTIMATE_SECONDS = 60.0  # a job's process takes a while to start
 
     def __init__(self, settings: Settings) -> None:
-        self.is_local = settings.backend == "local" and not settings.is_served
-        self._is_simulated = settings.backend == "simulated"
-        self.workers = settings.workers or os.cpu_count() or 1
-        self._fpops = settings.fpops if settings.origin("fpops") != "default" else None
-        self._local_limits = _limits_of_forks(settings) if self.is_local and LINUX else {}
-        seconds = _LAB_JOB_SECONDS if settings.backend == "lab" else _VOLUNTEER_JOB_SECONDS
-        self._job_seconds = min(seconds, settings.delay_bound / 10)
-        if self.is_local:
-            self._job_seconds = _LOCAL_JOB_SECONDS
+        self._settings = settings
+        self._estimates_work = settings.backend != "simulated"
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
-        """Whether another job may be created while *pending_jobs* jobs are unfinished.
+        """Whether another job may be created while *pending_jobs* jobs are unfinished."""
+        return True
 
-        Until *call_time* is reliable, each local worker gets one job, as later jobs will be larger.
-        """
-        is_unknown = call_time.seconds is None or call_time.is_unsure
-        jobs_per_worker = 1 if is_unknown else _JOBS_PER_WORKER
-        return not self.is_local or pending_jobs < jobs_per_worker * self.workers
-
-    def needs_trial(self, waiting: int) -> bool:
-        """Whether to measure some of the *waiting* calls on this computer before jobs are made."""
-        return waiting >= _MIN_CALLS_FOR_TRIAL and not self.is_local and not self._is_simulated
+    def needs_timing(self, waiting: int) -> bool:
+        """Whether to time some of the *waiting* calls locally before creating jobs."""
+        return self._estimates_work and waiting >= self._MIN_CALLS_FOR_TIMING
 
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
-        """Return how many of the *waiting* calls go into the next job.
+        """Return how many of the *waiting* calls go into the next job."""
+        is_lab = self._settings.backend == "lab"
+        target = self._LAB_JOB_SECONDS if is_lab else self._VOLUNTEER_JOB_SECONDS
+        longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
+        return call_time.calls_within(min(target, longest))
 
-        Local jobs are kept small enough to occupy every worker, which depends on *pending_jobs*.
-        """
-        if (seconds := call_time.seconds) is None:
-            return 1
-        seconds = max(seconds, 1e-6)
-        calls = self._job_seconds / seconds
-        if call_time.is_unsure and seconds < _SHORT_CALL_SECONDS:
-            calls = max(calls, _MIN_SHORT_CALLS)
-        if self.is_local:
-            idle_workers = max(1, self.workers - pending_jobs)
-            share_of_idle_worker = math.ceil(waiting / idle_workers)
-            worthwhile = min(_MIN_LOCAL_JOB_SECONDS / seconds, share_of_idle_worker)
-            even_share = math.ceil(waiting / (_JOBS_PER_WORKER * self.workers))
-            calls = min(calls, max(even_share, worthwhile))
-        return int(max(1, min(calls, _MAX_CALLS)))
-
-    def limits(self, call_time: CallTime, calls: int) -> dict[str, float]:
-        """Return the limits that override the settings for a job of *calls* calls.
+    def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
+        """Return the limits that override the settings for a job of *call_count* calls.
 
         The user's ``fpops`` setting (estimated floating-point operations) applies to one call.
         """
-        if self._local_limits:
-            return self._local_limits
-        if self._fpops is not None:
-            return {"fpops": calls * self._fpops} if calls > 1 else {}
-        if (seconds := call_time.seconds) is None or self.is_local or self._is_simulated:
+        if self._settings.origin("fpops") != "default":
+            return {"fpops": call_count * self._settings.fpops} if call_count > 1 else {}
+        if call_time.seconds is None or not self._estimates_work:
             return {}
-        return {"fpops": max(_MIN_LIMIT_SECONDS, calls * seconds) * _VOLUNTEER_FLOPS}
+        seconds = max(self._MIN_ESTIMATE_SECONDS, call_count * call_time.seconds)
+        return {"fpops": seconds * self._VOLUNTEER_FLOPS}
 
 
-def _limits_of_forks(settings: Settings) -> dict[str, float]:
-    """Return default limits for jobs that are forks of the program, omitting any the user set.
+class LocalJobSizes(JobSizes):
+    """The sizes and limits of jobs for *workers* processes on this computer."""
 
-    Such jobs may use all memory, as in any process pool.  They get few retries, because a local
-    failure will recur, unless faults are being injected.
-    """
-    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    limits = {"memory": float(memory)}
-    if not settings.failure_rate and not settings.fault:
-        limits["max_errors"] = _MAX_LOCAL_ERRORS
-    return {name: limit for name, limit in limits.items() if settings.origin(name) == "default"}
+    _JOB_SECONDS = 1.0
+    _MIN_JOB_SECONDS = 0.1  # less work is not worth starting a job for
+    _JOBS_PER_WORKER = 3  # few, because later jobs can be sized from better measurements
+    _MAX_ERRORS = 2  # a local failure will recur
+
+    def __init__(self, settings: Settings, workers: int) -> None:
+        super().__init__(settings)
+        self._workers = workers
+        self._estimates_work = False
+        self._fork_limits = self._default_fork_limits() if LINUX else {}
+
+    def _default_fork_limits(self) -> dict[str, float]:
+        """Return the limits that the user has not set; as in any pool, jobs may use all memory."""
+        settings = self._settings
+        limits = {"memory": float(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"))}
+        if not settings.failure_rate and not settings.fault:  # no faults are injected
+            limits["max_errors"] = self._MAX_ERRORS
+        return {name: limit for name, limit in limits.items() if settings.origin(name) == "default"}
+
+    def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
+        """Allow a few jobs per worker, but only one until *call_time* is reliable."""
+        jobs_per_worker = self._JOBS_PER_WORKER if call_time.is_reliable else 1
+        return pending_jobs < jobs_per_worker * self._workers
+
+    def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
+        """Return about a second of work, or less if the calls must be spread over the workers.
+
+        With 2 idle workers, 40 calls of 0.1 s make jobs of 7 calls, three for each worker.  Calls
+        of 1 ms make jobs of 20: smaller jobs would not pay, and larger ones leave a worker idle.
+        """
+        even_share = math.ceil(waiting / (self._JOBS_PER_WORKER * self._workers))
+        share_of_idle_worker = math.ceil(waiting / max(1, self._workers - pending_jobs))
+        worthwhile = self._MIN_JOB_SECONDS / max(call_time.seconds or 0.0, _CLOCK_RESOLUTION)
+        share = max(1, even_share, int(min(worthwhile, share_of_idle_worker)))
+        return min(share, call_time.calls_within(self._JOB_SECONDS))
+
+    def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
+        """Return the limits that override the settings for a job of *call_count* calls."""
+        return self._fork_limits or super().limits(call_time, call_count)
+
+
+def choose_job_sizes(settings: Settings, workers: int | None = None) -> JobSizes:
+    """Return the policy for the backend in *settings*; *workers* overrides that setting."""
+    if settings.backend != "local" or settings.is_served:
+        return JobSizes(settings)
+    return LocalJobSizes(settings, workers or settings.workers or os.cpu_count() or 1)

@@ -1,8 +1,8 @@
 """Executes the calls of one job on this computer, in a fork of the user's program.
 
-Besides each call's result, the runner records what the call read, printed and wrote.  The parent
-program uses this record to reproduce the side effects, and to decide in later runs whether the
-result is still valid.  A *trial* is a local test of calls that are meant for volunteers.
+Besides each call's result, the runner records what the call read, printed and wrote.  The program
+uses this record to reproduce the side effects, and to decide in later runs whether the result is
+still valid.
 """
 
 from __future__ import annotations
@@ -11,23 +11,29 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from pyboinc import slave
-from pyboinc.errors import PyboincError
-from pyboinc.executor import surroundings
-from pyboinc.executor.exceptions import rebuild_exception
-from pyboinc.executor.pickles import add_next_step, dumps, load_call, load_saved, loads, seal
-from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments, CallRecord, is_plain
-from pyboinc.executor.unwrapping import unwrap
+from pyboinc.executor.exceptions import append_advice, error_from_traceback, rebuild_exception
+from pyboinc.executor.pickles import dumps, load_call, load_saved_pickle, loads, seal
+from pyboinc.executor.program_calls import (
+    PICKLED_EXCEPTION,
+    PICKLED_RESULT,
+    PLAIN_RESULT,
+    PLAIN_VALUE_BYTES,
+    Arguments,
+    CallRecord,
+    is_plain,
+)
+from pyboinc.executor.surroundings import write_surroundings
+from pyboinc.executor.unwrapping import split_callable
 from pyboinc.reuse.call_recorder import CallRecorder
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_streams import Streams, generators_in, seed_for_call
-from pyboinc.worker.own_files import Change, OwnFiles
-
-ErrorCallback = Callable[[BaseException], object]
+from pyboinc.worker.private_view import PrivateView
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""
@@ -41,74 +47,73 @@ _OUT_OF_MEMORY_ADVICE = (
 )
 
 
+def writable_directories(job_directory: Path) -> list[str]:
+    """Return the directories in which calls may write: the job directory and the current one."""
+    return list(dict.fromkeys([os.path.realpath(job_directory), os.path.realpath(os.curdir)]))
+
+
 @dataclass
 class LocalRunner:
     """Runs a job: calls *initializer* once, then *function* for each of the job's calls."""
 
     function: Callable[..., Any]
     initializer: Callable[[], object] | None
-    streams: Streams
-    state_folder: str
-    """The ``.pyboinc`` folder in the job directory."""
-    writable_folders: list[str]
+    random_streams: Streams
+    """Gives each call its own numbers from the program's random generators."""
+    state_directory: str
+    """The ``.pyboinc`` directory in the job directory."""
+    writable_directories: list[str]
 
     counts_named_files_as_read = True
     """Whether a file named in the arguments counts as read even if no read was observed."""
 
-    def compute(
-        self, own_files: OwnFiles | None = None, on_error: ErrorCallback | None = None
-    ) -> None:
-        """Execute the calls of the current job and return their records as its output.
+    was_interrupted = False
 
-        *own_files* keeps the job's file writes private until its result is accepted.  *on_error* is
-        given only for a replay inside the program itself, and receives each exception.
-        """
-        job = slave.current()
-        if own_files:
-            own_files.begin()
-        records = self._execute_calls(job, own_files, on_error)
-        slave.set_current(job)
+    def run_job(self, job: slave.Instance, view: PrivateView | None) -> None:
+        """Execute the calls of *job*; *view* keeps their writes private until they are accepted."""
+        if view:
+            view.begin_job()
+        records = self._execute_calls(job, view)
+        slave.set_current(job)  # each call has made itself the current job
         if job.alter_output is not None:  # an injected fault: a wrong result
             alter, job.alter_output = job.alter_output, None
             records = [_alter_result(record, alter) for record in records]
-        file_changes = own_files.changes() if own_files else []
-        job.return_output((self._encode_records(records, file_changes), {}))
+        file_changes = view.take_changes() if view else []
+        if not file_changes and all(record.is_bare_value for record in records):
+            job.return_output(([record.value for record in records], {}))
+        else:
+            job.return_output((seal(self.state_directory, (records, file_changes)), {}))
 
-    def _execute_calls(
-        self, job: slave.Instance, own_files: OwnFiles | None, on_error: ErrorCallback | None
-    ) -> list[CallRecord]:
+    def _execute_calls(self, job: slave.Instance, view: PrivateView | None) -> list[CallRecord]:
         """Execute calls until none is left, the output is half full, or one writes a file."""
         keys, job_input = job.get_input()
-        recorder = CallRecorder(os.path.dirname(self.state_folder), own_files)
         calls, _ = calls_and_attachments(job_input)
+        recorder = CallRecorder(os.path.dirname(self.state_directory), view)
         if self.initializer is not None:
             self.initializer()
-        is_replay = on_error is not None
         records: list[CallRecord] = []
         output_bytes = 0
-        for number, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
-            slave.set_current(CallInstance(job, number, len(calls)))
-            self.streams.begin(key)
-            outcome = self._execute_call(content, key, recorder, on_error)
-            printed = ("", "") if is_replay else _take_printed()
-            logged = own_files.logs.take() if own_files else {}
-            reads, seeds_drawn = recorder.take(), self.streams.used_seeds()
-            record = CallRecord(outcome.kind, outcome.value, reads, seeds_drawn, printed, logged)
-            records.append(record)
+        for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
+            slave.set_current(
+                CallInstance(job, position, len(calls))
+            )  # for the user's progress reports
+            self.random_streams.begin(key)
+            kind, value = self._execute_call(content, key, recorder)
+            printed, logged = self._take_printed(), view.take_log_writes() if view else {}
+            seeds_drawn = self.random_streams.used_seeds()
+            records.append(CallRecord(kind, value, recorder.take(), seeds_drawn, printed, logged))
             if len(calls) > 1:
-                job.fraction_done((number + 1) / len(calls))
-            output_bytes += len(record.value) if type(record.value) is bytes else PLAIN_VALUE_BYTES
+                job.fraction_done((position + 1) / len(calls))
+            output_bytes += len(value) if type(value) is bytes else PLAIN_VALUE_BYTES
             output_bytes += sum(map(len, logged.values()))
-            if output_bytes > job.max_output // 2:
+            # Ending the job after a write attributes all written files to its last call.
+            has_written = view is not None and view.has_written()
+            if has_written or output_bytes > job.max_output // 2 or self.was_interrupted:
                 break
-            if own_files and own_files.has_written():
-                break  # ending the job here attributes all written files to its last call
         return records
 
-    def _execute_call(
-        self, content: Any, key: bytes, recorder: CallRecorder, on_error: ErrorCallback | None
-    ) -> CallRecord:
-        """Execute one call; return a record that holds only its result or exception."""
+    def _execute_call(self, content: Any, key: bytes, recorder: CallRecorder) -> tuple[Any, Any]:
+        """Execute one call; return the ``kind`` and ``value`` of its record."""
         try:
             if type(content) is bytes:
                 function, (arguments, keywords) = self._unpickle_call(content, key)
@@ -118,63 +123,50 @@ class LocalRunner:
                 recorder.note_arguments([*arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             if is_plain(result):
-                return CallRecord("plain", result)
-            return CallRecord("result", _pickle_result(result))
+                return PLAIN_RESULT, result
+            return PICKLED_RESULT, _pickle_result(result)
         except BaseException as error:  # noqa: BLE001  # passed on to the call's future
-            if isinstance(error, MemoryError):
-                add_next_step(error, _OUT_OF_MEMORY_ADVICE)
-            if on_error is not None:
-                on_error(error)
-            return CallRecord("raised", _pickle_exception(error))
+            self._on_error(error)
+            return PICKLED_EXCEPTION, _pickle_exception(error)
 
     def _unpickle_call(self, content: bytes, key: bytes) -> tuple[Callable[..., Any], Arguments]:
         """Return a call's function and arguments; reseed generators that other calls also got."""
         function_path, arguments, keywords, generator_states = load_call(content)
-        function = load_saved(function_path) if function_path else self.function
+        function = load_saved_pickle(function_path) if function_path else self.function
         if generator_states:
             generators = generators_in((function, arguments, keywords))
             for generator, state in zip(generators, generator_states, strict=True):
                 seed_for_call(generator, state, key)
         return function, (arguments, keywords)
 
-    def _encode_records(
-        self, records: list[CallRecord], file_changes: Sequence[Change]
-    ) -> list[Any] | bytes:
-        """Return the bare results if that is all there is; otherwise a signed pickle."""
-        are_plain = all(record == CallRecord("plain", record.value) for record in records)
-        if are_plain and not file_changes:
-            return [record.value for record in records]
-        return seal(self.state_folder, (records, file_changes))
+    def _on_error(self, error: BaseException) -> None:
+        if isinstance(error, MemoryError):
+            append_advice(error, _OUT_OF_MEMORY_ADVICE)
+
+    def _take_printed(self) -> tuple[str, str]:
+        """Return and clear the captured stdout and stderr, which are redirected to files."""
+        return _take_text(1, sys.stdout), _take_text(2, sys.stderr)
 
 
 class TrialRunner(LocalRunner):
-    """Runs trials: calls that are meant for volunteers, under a time limit."""
+    """Runs a *trial*: a local test, under a time limit, of calls that are meant for volunteers."""
 
     counts_named_files_as_read = False
 
-    def compute(
-        self, own_files: OwnFiles | None = None, on_error: ErrorCallback | None = None
-    ) -> None:
+    def run_job(self, job: slave.Instance, view: PrivateView | None) -> None:
         """Record the variables and settings that the function sees, then run the job."""
-        if on_error is None:
-            signal.signal(signal.SIGALRM, _end_trial)
-            signal.alarm(MAX_TRIAL_SECONDS)
-            function, _, _ = unwrap(self.function)
-            surroundings.write(function, self.initializer, slave.current().slot)
-        super().compute(own_files, on_error)
+        signal.signal(signal.SIGALRM, self._interrupt)
+        signal.alarm(MAX_TRIAL_SECONDS)
+        write_surroundings(split_callable(self.function).function, self.initializer, job.slot)
+        super().run_job(job, view)
+
+    def _interrupt(self, *_: object) -> None:
+        self.was_interrupted = True
+        raise _TrialTimeout
 
 
 class _TrialTimeout(BaseException):
     """Interrupts a call that exceeds the time limit of a trial."""
-
-
-def _end_trial(*_: object) -> None:
-    raise _TrialTimeout
-
-
-def _take_printed() -> tuple[str, str]:
-    """Return and clear the captured stdout and stderr, which are redirected to files."""
-    return _take_text(1, sys.stdout), _take_text(2, sys.stderr)
 
 
 def _take_text(descriptor: int, stream: Any) -> str:
@@ -183,9 +175,8 @@ def _take_text(descriptor: int, stream: Any) -> str:
     size = os.fstat(descriptor).st_size
     if not size:
         return ""
-    reader = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY)  # *descriptor* is write-only
-    text = os.read(reader, _MAX_PRINTED_BYTES).decode("utf-8", "replace")
-    os.close(reader)
+    with open(f"/proc/self/fd/{descriptor}", "rb") as file:  # *descriptor* is write-only
+        text = file.read(_MAX_PRINTED_BYTES).decode("utf-8", "replace")
     os.ftruncate(descriptor, 0)
     if size > _MAX_PRINTED_BYTES:
         text += f"\n[... {size - _MAX_PRINTED_BYTES:,} bytes left out ...]\n"
@@ -193,9 +184,9 @@ def _take_text(descriptor: int, stream: Any) -> str:
 
 
 def _alter_result(record: CallRecord, alter: Callable[[Any], Any]) -> CallRecord:
-    if record.kind == "plain":
+    if record.kind == PLAIN_RESULT:
         return record._replace(value=alter(record.value))
-    if record.kind == "result":
+    if record.kind == PICKLED_RESULT:
         return record._replace(value=dumps(alter(loads(record.value))))
     return record
 
@@ -204,7 +195,7 @@ def _pickle_result(result: Any) -> bytes:
     try:
         return dumps(result)
     except Exception as error:
-        add_next_step(error, "a result is copied: return plain values, such as a list")
+        append_advice(error, "a result is copied: return plain values, such as a list")
         raise
 
 
@@ -213,18 +204,15 @@ def _pickle_exception(error: BaseException) -> bytes:
     if error.__traceback__ is not None:
         error.__traceback__ = error.__traceback__.tb_next  # hide the frame of `_execute_call`
     traceback_text = "".join(traceback.format_exception(error))
-    candidates: list[object] = []
     if isinstance(error, Exception):  # SystemExit would end the program silently
-        candidates = [error, _ExceptionFields(error, traceback_text)]
-    for candidate in candidates:
-        try:
-            data = dumps((candidate, traceback_text))
-            loads(data)  # some exceptions can be pickled, but not rebuilt
-            return data
-        except Exception:  # noqa: BLE001  # the user's class may raise anything
-            continue
-    last_line = traceback_text.rstrip().rpartition("\n")[2]
-    return dumps((PyboincError(last_line), traceback_text))
+        for candidate in (error, _ExceptionFields(error, traceback_text)):
+            try:
+                data = dumps((candidate, traceback_text))
+                loads(data)  # some exceptions can be pickled, but not rebuilt
+                return data
+            except Exception:  # noqa: BLE001  # the user's class may raise anything
+                continue
+    return dumps((error_from_traceback(traceback_text), traceback_text))
 
 
 class _ExceptionFields:

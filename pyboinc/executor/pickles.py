@@ -1,7 +1,8 @@
-"""Pickles the arguments and results of jobs that run on this computer.
+"""Pickles the calls and the outputs of jobs that run on this computer.
 
-Functions that can't be looked up by name are pickled by value.  A job's output is *sealed*: signed
-with the job directory's secret key (HMAC), so that data from other programs is never unpickled.
+Lambdas and nested functions are pickled by value.  A call's large arrays are saved to files named
+by their hash, which all calls share.  A job's output is *sealed*: signed with the job directory's
+secret key (HMAC), so that data from anywhere else is never unpickled.
 """
 
 from __future__ import annotations
@@ -9,7 +10,6 @@ from __future__ import annotations
 import hmac
 import io
 import marshal
-import os
 import pickle
 import secrets
 import sys
@@ -23,6 +23,7 @@ from pyboinc import disk
 from pyboinc.app.shown_values import PICKLE_MARK, SEAL_BYTES
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import RejectedResult
+from pyboinc.reuse.object_keys import closure_of
 
 _PROTOCOL = 5
 
@@ -30,7 +31,6 @@ _KEY_FILE = "key"
 """The file in ``.pyboinc`` that holds the secret key."""
 
 _LARGE_ARRAY_BYTES = 1 << 14
-"""Larger arrays are saved to separate files, which all calls share."""
 
 
 def dumps(value: Any) -> bytes:
@@ -40,30 +40,21 @@ def dumps(value: Any) -> bytes:
     return file.getvalue()
 
 
-def add_next_step(error: BaseException, next_step: str) -> None:
-    """Append the advice *next_step* to the message of *error*; for other types, add a note."""
-    if type(error) in (TypeError, AttributeError, pickle.PicklingError, MemoryError):
-        error.args = ("; ".join(filter(None, [str(error), next_step])),)
-    else:
-        error.add_note(next_step)
-
-
 def loads(data: bytes) -> Any:
     """Unpickle trusted *data*: made by this process, or verified by :func:`unseal`."""
     return pickle.loads(data)
 
 
-def make_key(state_folder: Path) -> None:
-    """Create the secret key in *state_folder* unless it exists."""
-    if not (state_folder / _KEY_FILE).exists():
-        disk.publish(state_folder / _KEY_FILE, secrets.token_bytes(32))
-        os.chmod(state_folder / _KEY_FILE, 0o600)
+def create_secret_key(state_directory: Path) -> None:
+    """Create the secret key in *state_directory* unless it exists; files there are private."""
+    if not (state_directory / _KEY_FILE).exists():
+        disk.publish(state_directory / _KEY_FILE, secrets.token_bytes(32))
 
 
-def seal(state_folder: str, value: Any) -> bytes:
+def seal(state_directory: str, value: Any) -> bytes:
     """Return a pickle of *value* with a signature, which :func:`unseal` checks."""
     data = dumps(value)
-    return PICKLE_MARK + _signature(state_folder, data) + data
+    return PICKLE_MARK + _signature(state_directory, data) + data
 
 
 def is_sealed(data: bytes) -> bool:
@@ -71,16 +62,16 @@ def is_sealed(data: bytes) -> bool:
     return data.startswith(PICKLE_MARK)
 
 
-def unseal(state_folder: str, data: bytes) -> Any:
+def unseal(state_directory: str, data: bytes) -> Any:
     """Verify and unpickle sealed *data*; raise :class:`RejectedResult` if it is not authentic."""
     actual_seal, pickled = data[:SEAL_BYTES], data[SEAL_BYTES:]
-    if not hmac.compare_digest(actual_seal, PICKLE_MARK + _signature(state_folder, pickled)):
+    if not hmac.compare_digest(actual_seal, PICKLE_MARK + _signature(state_directory, pickled)):
         raise RejectedResult("it was not written by a job of this program")
     return loads(pickled)
 
 
-def _signature(state_folder: str, data: bytes) -> bytes:
-    with open(f"{state_folder}/{_KEY_FILE}", "rb") as file:
+def _signature(state_directory: str, data: bytes) -> bytes:
+    with open(f"{state_directory}/{_KEY_FILE}", "rb") as file:
         return hmac.digest(file.read(), data, "sha256")
 
 
@@ -88,16 +79,18 @@ class _Pickler(pickle.Pickler):
     """A pickler that stores lambdas and nested functions by value."""
 
     def reducer_override(self, value: Any) -> Any:
-        if is_unnamed_function(value):
-            cells = value.__closure__ and [cell.cell_contents for cell in value.__closure__]
-            defaults = value.__defaults__, value.__kwdefaults__
-            code = marshal.dumps(value.__code__)
-            return _rebuild_function, (code, value.__module__, value.__name__, *defaults, cells)
-        return NotImplemented
+        if not is_local_function(value):
+            return NotImplemented
+        defaults = value.__defaults__, value.__kwdefaults__
+        empty_cells = value.__closure__ and [None] * len(value.__closure__)
+        code = marshal.dumps(value.__code__)
+        arguments = code, value.__module__, value.__name__, *defaults, empty_cells
+        # The closure is filled in afterwards, because it may contain the function itself.
+        return _rebuild_function, arguments, closure_of(value), None, None, _fill_closure
 
 
-def is_unnamed_function(value: Any) -> bool:
-    """Whether *value* is a function that can't be looked up by name, such as a lambda."""
+def is_local_function(value: Any) -> bool:
+    """Whether *value* is a function that can't be imported by name, such as a lambda."""
     is_function = type(value) is types.FunctionType
     return is_function and imported_attribute(value.__module__, value.__qualname__) is not value
 
@@ -113,9 +106,17 @@ def _rebuild_function(
     return function
 
 
-def save_pickle(data: bytes, folder: str) -> str:
-    """Save *data* in *folder* under its hash; return the file's path."""
-    path = Path(folder, sha256(data).hexdigest())
+def _fill_closure(function: Any, values: dict[str, Any]) -> None:
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        if name in values:
+            cell.cell_contents = values[name]
+        else:
+            del cell.cell_contents
+
+
+def save_pickle(data: bytes, directory: str) -> str:
+    """Save *data* in *directory* under its hash; return the file's path."""
+    path = Path(directory, sha256(data).hexdigest())
     if not path.exists():
         disk.make_directory(path.parent)
         disk.publish(path, data)
@@ -123,16 +124,16 @@ def save_pickle(data: bytes, folder: str) -> str:
 
 
 @cache
-def load_saved(path: str) -> Any:
+def load_saved_pickle(path: str) -> Any:
     """Load a file written by :func:`save_pickle`, caching the value in this process."""
     with open(path, "rb") as file:
         return pickle.load(file)
 
 
-def dump_call(call: Any, folder: str) -> bytes:
-    """Return a pickle of *call*; its large arrays are saved as files in *folder*."""
+def dump_call(call: Any, directory: str) -> bytes:
+    """Return a pickle of *call*; its large arrays are saved as files in *directory*."""
     file = io.BytesIO()
-    _CallPickler(file, folder).dump(call)
+    _CallPickler(file, directory).dump(call)
     return file.getvalue()
 
 
@@ -142,14 +143,14 @@ def load_call(data: bytes) -> Any:
 
 
 class _CallPickler(_Pickler):
-    def __init__(self, file: io.BytesIO, folder: str) -> None:
+    def __init__(self, file: io.BytesIO, directory: str) -> None:
         super().__init__(file, _PROTOCOL)
-        self._folder = folder
+        self._directory = directory
 
     def persistent_id(self, value: Any) -> Any:
         is_array = type(value).__name__ == "ndarray" and value.dtype != object
         if is_array and value.nbytes > _LARGE_ARRAY_BYTES:
-            return save_pickle(pickle.dumps(value, _PROTOCOL), self._folder)
+            return save_pickle(pickle.dumps(value, _PROTOCOL), self._directory)
         return None
 
 

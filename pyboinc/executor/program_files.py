@@ -13,9 +13,20 @@ from pyboinc.reuse.object_keys import is_importable, is_users
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.users_files import is_users_file, users_file
 
+_MAX_PATH_LENGTH = 1000
+
+
+def is_users_path(text: str) -> bool:
+    """Whether *text* is the path of a file or directory of the user's, which may not exist yet."""
+    parent = os.path.dirname(text)
+    could_be_path = len(text) <= _MAX_PATH_LENGTH and "\0" not in text and text.strip("/")
+    if not could_be_path or not is_users_file(text):
+        return False
+    return os.path.lexists(text) or (parent != "/" and os.path.isdir(parent))
+
 
 class ProgramFiles:
-    """A snapshot of the user's script and of the user's modules that it has imported.
+    """The user's script and the user's modules that it has imported so far.
 
     Files are named by their paths relative to *job_directory*.
     """
@@ -73,6 +84,10 @@ class ProgramFiles:
             ],
             "packages": self.installed_packages(),
         }
+
+    def recorded_name(self, path: str) -> str:
+        """Return *path* as recorded reads spell it: relative if it is in the job directory."""
+        return path.removeprefix(os.path.join(self.job_directory, ""))
 
     def display_name(self, name: str) -> str:
         """Return the path of the file *name* relative to the program's working directory."""

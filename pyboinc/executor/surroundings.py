@@ -1,7 +1,12 @@
 """Records a function's *surroundings*: hashes of the variables and settings it may depend on.
 
-A trial job writes them to its *slot* (its working directory).  If a local trial and a simulated
-volunteer's trial disagree, ``trials.py`` compares their surroundings to name the likely cause.
+A function is tested twice before it is sent to volunteers: in a fork of the program, and in a
+sandbox.  Both test jobs write their surroundings to a file.  If their results differ, an entry that
+differs too is shown to the user as the likely cause, so entries have readable names::
+
+    5f0c... __main__.RATE
+    9a41... the time zone
+    c2d7... mpmath::dps
 """
 
 from __future__ import annotations
@@ -15,38 +20,33 @@ from pyboinc.reuse.object_keys import Reached, digest, is_users, key_of, text_of
 from pyboinc.reuse.process_settings import settings_of
 
 _FILE_NAME = "surroundings"
-"""The file in the slot, with one ``HASH NAME`` line per variable or setting."""
-
-_PLAIN_TYPES = (bool, int, float, str)
 
 PACKAGE_SEPARATOR = "::"
-"""Separates module and variable in the recorded name of an installed package's variable."""
+"""Separates module and variable in the name of an installed package's variable."""
 
 
-def write(function: Any, initializer: Any, slot: str) -> None:
-    """Write the surroundings of *function* and *initializer* to *slot*."""
-    reached = Reached()
-    reached.add((function, initializer), "the function")
-    packages = {*reached.packages, str(getattr(function, "__module__", "")).partition(".")[0]}
-    keys = reached.keys | settings() | _package_variables(packages)
-    del keys["the function"]  # derived from the other hashes, so it names no cause
-    lines = [f"{key.hex()} {name}\n" for name, key in keys.items()]
-    Path(slot, _FILE_NAME).write_text("".join(lines), "utf-8")
+def write_surroundings(function: Any, initializer: Any, directory: str) -> None:
+    """Write the surroundings of *function* and *initializer* to a file in *directory*."""
+    dependencies, root = Reached(), "the function"
+    dependencies.add((function, initializer), root)
+    own_package = str(getattr(function, "__module__", "")).partition(".")[0]
+    hashes = dependencies.keys | hash_process_settings()
+    hashes |= _hash_package_variables({*dependencies.packages, own_package})
+    # The root's hash is derived from the others, so it would name no cause.
+    lines = [f"{value.hex()} {name}\n" for name, value in hashes.items() if name != root]
+    Path(directory, _FILE_NAME).write_text("".join(lines), "utf-8")
 
 
-def _package_variables(packages: set[str]) -> dict[str, bytes]:
-    """Hash the public scalar variables of installed *packages*, which include their settings."""
-    keys = {}
-    for module_name, module in list(sys.modules.items()):
-        if module_name.partition(".")[0] not in packages or is_users(module_name):
-            continue
-        for name, value in list(vars(module).items()):
-            if not name.startswith("_") and type(value) in _PLAIN_TYPES:
-                keys[f"{module_name}{PACKAGE_SEPARATOR}{name}"] = digest(text_of(value))
-    return keys
+def read_surroundings(directory: str) -> dict[str, str]:
+    """Return the hexadecimal hashes that a job wrote to *directory*, by name."""
+    try:
+        lines = Path(directory, _FILE_NAME).read_text("utf-8").splitlines()
+    except FileNotFoundError:  # the job failed before writing them
+        return {}
+    return {name: value for value, _, name in (line.partition(" ") for line in lines)}
 
 
-def settings() -> dict[str, bytes]:
+def hash_process_settings() -> dict[str, bytes]:
     """Return the hashes of process-wide settings, by name."""
     values: dict[str, Any] = {
         "the time zone": time.tzname,
@@ -56,10 +56,13 @@ def settings() -> dict[str, bytes]:
     return {name: key_of(value) for name, value in values.items()}
 
 
-def read(slot: str) -> dict[str, str]:
-    """Return the hashes that a job wrote to its *slot*, by name."""
-    try:
-        lines = Path(slot, _FILE_NAME).read_text("utf-8").splitlines()
-    except FileNotFoundError:  # the job failed before writing them
-        return {}
-    return {name: key for key, _, name in (line.partition(" ") for line in lines)}
+def _hash_package_variables(packages: set[str]) -> dict[str, bytes]:
+    """Hash the public scalar variables of installed *packages*, which include their settings."""
+    hashes = {}
+    for module_name, module in list(sys.modules.items()):
+        if module_name.partition(".")[0] not in packages or is_users(module_name):
+            continue
+        for name, value in list(vars(module).items()):
+            if not name.startswith("_") and type(value) in (bool, int, float, str):
+                hashes[f"{module_name}{PACKAGE_SEPARATOR}{name}"] = digest(text_of(value))
+    return hashes

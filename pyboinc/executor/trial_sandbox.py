@@ -13,7 +13,7 @@ import sys
 import time
 from typing import Any
 
-from pyboinc.executor import surroundings
+from pyboinc.executor.surroundings import write_surroundings
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.users_files import is_shared_folder, is_users_file
 
@@ -25,7 +25,7 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     slot = os.environ.get(IN_SLOT)
     if event == "pyboinc.function" and slot:
         function, initializer = arguments
-        surroundings.write(function, initializer, slot)
+        write_surroundings(function, initializer, slot)
     elif event in _OPEN_EVENTS and slot and isinstance(arguments[0], str | bytes):
         path = os.path.abspath(os.fsdecode(arguments[0]))
         if not path.startswith(os.path.dirname(slot)) and _is_missing_for_volunteers(path):

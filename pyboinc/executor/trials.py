@@ -1,45 +1,44 @@
-"""Runs *trials*: local test jobs that show whether a function will work for volunteers.
+"""Runs and compares *trials*: test jobs that show whether a function will work for volunteers.
 
-The same calls run twice: *here*, in a fork of the user's program, and *there*, in a sandbox that
-has only what a volunteer's computer would receive.  ``volunteer_call_queue.py`` compares the two.
+The same calls run twice on this computer: in a fork of the user's program, and in a sandbox that
+has only what a volunteer would receive.  Messages call the former "here" and the latter "there".
 """
 
 from __future__ import annotations
 
 import math
-import tempfile
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Container, Sequence
+from contextlib import closing
 from pathlib import Path
-from typing import Any
+from tempfile import TemporaryDirectory
+from typing import Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.app.bundle import Bundle
 from pyboinc.backends.local import choose_isolation
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult
-from pyboinc.executor import surroundings
-from pyboinc.executor.call_encoder import AllClasses
+from pyboinc.executor.call_encoder import LoadedClassRegistry
+from pyboinc.executor.function_snapshot import FunctionSnapshot
+from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.local_runner import MAX_TRIAL_SECONDS
-from pyboinc.executor.program_calls import JobOutput
-from pyboinc.executor.surroundings import PACKAGE_SEPARATOR
+from pyboinc.executor.program_calls import Call, encode_job_input
+from pyboinc.executor.surroundings import PACKAGE_SEPARATOR, read_surroundings
 from pyboinc.printed import excerpt, shorten_list
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
 from pyboinc.slave.calls.call_runner import CALLS_BUDGET
 from pyboinc.worker.run_request import RunRequest
-from pyboinc.worker.slots import STDERR
+from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Worker
 
 _MAX_NAMES_SHOWN = 3
+_POLL_SECONDS = 0.2
 
 
-@dataclass
-class Trial:
-    """The outcome of one trial job."""
+class Trial(NamedTuple):
+    """The outcome of one trial job; its *output* is empty if it was killed at the time limit."""
 
-    name: str
-    """The name of the function."""
     output: JobOutput
     surroundings: dict[str, str]
     """Hashes of the variables and settings that the function may depend on, by name."""
@@ -51,53 +50,62 @@ class Trial:
         """Whether the job was interrupted by the time limit."""
         return self.seconds >= MAX_TRIAL_SECONDS
 
-    def difference(self, there: Trial) -> str | None:
-        """Describe how these results differ from those of the sandboxed trial; None if equal."""
+
+class TrialPair(NamedTuple):
+    """Two trials of the same calls of the function *name*."""
+
+    name: str
+    local: Trial
+    remote: Trial
+
+    def describe_difference(self, only_at: Container[int] | None = None) -> str | None:
+        """Describe the first call whose outcomes differ, optionally *only_at* some positions."""
+        local, remote = self.local.output, self.remote.output
+        if only_at is None and self.local.was_cut_short:
+            only_at = remote.exceptions  # an interrupted call has no result to compare with
         # A forked job ends early, after the first call that writes files.
-        calls_done = min(len(self.output.results), len(there.output.results))
-        for number in range(calls_done):
-            error = there.output.exceptions.get(number)
-            if self.was_cut_short and not error:
+        for position in range(min(len(local.results), len(remote.results))):
+            if only_at is not None and position not in only_at:
                 continue
-            result_here = self.output.result_or_error(number)
-            if _is_same_value(result_here, there.output.result_or_error(number)):
-                continue
-            if isinstance(error, EncodeError):
-                return str(error)
-            if error and error.__cause__:
-                traceback_text = error.__cause__.args[0].rstrip()
-                return f"{self.name}() fails there{self._likely_cause(there)}\n{traceback_text}"
-            text_here = _result_text(self.output, number)
-            text_there = _result_text(there.output, number)
-            cause = self._likely_cause(there)
-            return f"{self.name}() gives {text_here} here, and {text_there} there{cause}"
+            if not _are_equal(local.result_or_error(position), remote.result_or_error(position)):
+                return self._describe_call(position)
         return None
 
-    def _differing_surroundings(self, there: Trial) -> list[str]:
-        keys, keys_there = self.surroundings, there.surroundings
-        return [name for name in keys if name in keys_there and keys[name] != keys_there[name]]
-
-    def differing_package_settings(self, there: Trial) -> list[tuple[str, str]]:
+    def differing_package_settings(self) -> list[tuple[str, str]]:
         """Return ``(module, name)`` for each variable of an installed package that differs."""
-        names = (name.partition(PACKAGE_SEPARATOR) for name in self._differing_surroundings(there))
+        names = (name.partition(PACKAGE_SEPARATOR) for name in self._differing_surroundings())
         return [(module, variable) for module, separator, variable in names if separator]
 
-    def _likely_cause(self, there: Trial) -> str:
-        names = [name.removeprefix("__main__.") for name in self._differing_surroundings(there)]
+    def _describe_call(self, position: int) -> str:
+        error = self.remote.output.exceptions.get(position)
+        if isinstance(error, EncodeError):
+            return str(error)
+        if error and error.__cause__:
+            traceback_text = error.__cause__.args[0].rstrip()
+            return f"{self.name}() fails there{self._likely_cause()}\n{traceback_text}"
+        here = _result_text(self.local.output, position)
+        there = _result_text(self.remote.output, position)
+        return f"{self.name}() gives {here} here, and {there} there{self._likely_cause()}"
+
+    def _differing_surroundings(self) -> list[str]:
+        local, remote = self.local.surroundings, self.remote.surroundings
+        return [name for name in local if name in remote and local[name] != remote[name]]
+
+    def _likely_cause(self) -> str:
+        names = [name.removeprefix("__main__.") for name in self._differing_surroundings()]
         if not names:
             return ""
-        variables = shorten_list(names, _MAX_NAMES_SHOWN)
         return (
-            f", where {variables} has another value: set it above `if __name__`, or give it to the "
-            "function as an argument"
+            f", where {shorten_list(names, _MAX_NAMES_SHOWN)} has another value: set it outside "
+            "the `if __name__` block, or pass it as an argument"
         )
 
 
-def _is_same_value(first: Any, second: Any) -> bool:
+def _are_equal(first: Any, second: Any) -> bool:
     """Whether two results are equal; equal tables may have different hashes."""
     if key_of(first) == key_of(second):
         return True
-    classes = AllClasses({})
+    classes = LoadedClassRegistry({})
     try:
         data = [codec.encode(item, "a result", classes, CALLS_BUDGET) for item in (first, second)]
         return codec.same_value(data[0], data[1], classes, CALLS_BUDGET)
@@ -105,76 +113,83 @@ def _is_same_value(first: Any, second: Any) -> bool:
         return False
 
 
-def _result_text(output: JobOutput, number: int) -> str:
-    value = output.result_or_error(number)
+def _result_text(output: JobOutput, position: int) -> str:
+    value = output.result_or_error(position)
     try:
-        return excerpt(value if number in output.exceptions else repr(value))
+        return excerpt(value if position in output.exceptions else repr(value))
     except Exception:  # noqa: BLE001  # the user's __repr__ failed, or an int is too long to print
         return f"another {type(value).__name__}"
 
 
-class Trials:
-    """Runs trial jobs for the function called *name*.
-
-    *unpack* decodes a job's output.  *stop_if_asked* is called periodically while a job runs.
-    """
+class TrialLauncher:
+    """Runs trial jobs of *function*, calling *stop_if_requested* periodically while it waits."""
 
     def __init__(
         self,
-        name: str,
+        function: FunctionSnapshot,
         settings: Settings,
-        unpack: Callable[[Any], JobOutput],
-        stop_if_asked: Callable[[], object],
+        unpack: Unpack,
+        stop_if_requested: Callable[[], object],
     ) -> None:
-        self._name = name
+        self._function = function
         self._settings = settings
-        #: False in a simulation, whose outcome must depend on the seed alone
-        self.are_timed = settings.backend != "simulated"
         self._unpack = unpack
-        self._stop_if_asked = stop_if_asked
+        self._stop_if_requested = stop_if_requested
 
-    def run(self, archive: Bundle, job_input: bytes, state_folder: str | None = None) -> Trial:
-        """Run one job with this *archive* and input, and wait for it.
+    def run_in_fork(self, calls: Sequence[Call]) -> Trial:
+        """Run *calls* in a fork of the program; it inherits all memory, so that is not limited."""
+        archive = self._function.local_archive
+        # The archive's path is how the worker finds the program's copy.
+        path = Path(self._function.state_directory, "bundles", f"{archive.digest}.zip")
+        job_input = encode_job_input(self._function.name, calls, {})
+        with _temporary_directory() as directory:
+            return self._run(self._request(directory, path, archive.slave, job_input, math.inf), ())
 
-        If the job directory's *state_folder* is given, the job is a fork of the program.  Otherwise
-        it runs in the sandbox.
-        """
-        settings = self._settings
-        is_fork = state_folder is not None
-        # A fork inherits all of the program's memory, so it gets no limit.
-        memory = math.inf if is_fork else settings.memory
-        preload = () if is_fork else ("pyboinc.executor.trial_sandbox",)
-        with tempfile.TemporaryDirectory(
-            prefix="pyboinc-try-", ignore_cleanup_errors=True
-        ) as folder:
-            path = Path(state_folder or folder, "bundles", f"{archive.digest}.zip")
-            if not is_fork:
-                path.parent.mkdir()
-                path.write_bytes(archive.data)
-            worker = Worker(choose_isolation(settings.isolation), preload)
-            slot = f"{folder}/slot"
-            try:
-                limits = 2.0 * MAX_TRIAL_SECONDS, memory, settings.disk, settings.max_output
-                worker.start(RunRequest("try", slot, str(path), archive.slave, job_input, *limits))
-                return self._read_trial(slot, self._wait_for_end(worker))
-            finally:
-                worker.close()
+    def run_in_sandbox(self, archive: Bundle, job_input: bytes) -> Trial:
+        """Run a volunteer's job with no access to the user's files."""
+        with _temporary_directory() as directory:
+            path = Path(directory, "bundles", f"{archive.digest}.zip")
+            path.parent.mkdir()
+            path.write_bytes(archive.data)
+            request = self._request(
+                directory, path, archive.slave, job_input, self._settings.memory
+            )
+            return self._run(request, preload=["pyboinc.executor.trial_sandbox"])
+
+    def _request(
+        self, directory: str, archive: Path, script: str, job_input: bytes, memory: float
+    ) -> RunRequest:
+        return RunRequest(
+            name="try",
+            slot=f"{directory}/slot",
+            archive=str(archive),
+            slave=script,
+            input=job_input,
+            time_limit=2.0 * MAX_TRIAL_SECONDS,
+            memory=memory,
+            disk=self._settings.disk,
+            max_output=self._settings.max_output,
+        )
+
+    def _run(self, request: RunRequest, preload: Sequence[str]) -> Trial:
+        with closing(Worker(choose_isolation(self._settings.isolation), preload)) as worker:
+            worker.start(request)
+            while not (ended := worker.reports()):
+                self._stop_if_requested()
+                worker.wait(_POLL_SECONDS)
+            return self._read_trial(request.slot, ended[0])
 
     def _read_trial(self, slot: str, ended: EndedInstance) -> Trial:
         """Read a job's output from its *slot*; raise ``ConfigurationError`` if the job failed."""
         if ended.reason == "time limit":
-            return Trial(self._name, JobOutput([], {}, []), {}, ended.elapsed, "")
-        stderr_path = Path(slot, STDERR)  # missing if the job wrote nothing
-        stderr = stderr_path.read_text(errors="replace").rstrip() if stderr_path.exists() else ""
+            return Trial(JobOutput(), {}, ended.elapsed, "")
+        stderr = read_stderr(slot).rstrip()
         if ended.exit_status:
             cause = f"{ended.reason} reached" if ended.reason else stderr
-            raise ConfigurationError(f"{self._name}() fails as a volunteer's job: {cause}")
-        data = Path(slot, OUTPUT).read_bytes()
-        output = self._unpack(codec.decode(data, codec.Registry({}), CALLS_BUDGET))
-        return Trial(self._name, output, surroundings.read(slot), ended.elapsed, stderr)
+            raise ConfigurationError(f"{self._function.name}() fails as a volunteer's job: {cause}")
+        raw_output = codec.decode(Path(slot, OUTPUT).read_bytes(), codec.Registry({}), CALLS_BUDGET)
+        return Trial(self._unpack(raw_output), read_surroundings(slot), ended.elapsed, stderr)
 
-    def _wait_for_end(self, worker: Worker) -> EndedInstance:
-        while not (ended := worker.reports()):
-            self._stop_if_asked()
-            worker.wait(0.2)
-        return ended[0]
+
+def _temporary_directory() -> TemporaryDirectory[str]:
+    return TemporaryDirectory(prefix="pyboinc-try-", ignore_cleanup_errors=True)

@@ -6,14 +6,21 @@ import copy
 import functools
 from collections.abc import Callable
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
-_FUNCTION_TYPES = FunctionType | BuiltinFunctionType | type | functools._lru_cache_wrapper  # type: ignore[type-arg]
+_CACHED_FUNCTION_TYPE = type(functools.cache(print))
+_FUNCTION_TYPES = FunctionType, BuiltinFunctionType, type, _CACHED_FUNCTION_TYPE
 
 
-def unwrap(
-    function: Callable[..., Any],
-) -> tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]:
+class SplitCallable(NamedTuple):
+    """A function and the arguments bound to it; if it is None, the first argument is called."""
+
+    function: Callable[..., Any] | None
+    arguments: tuple[Any, ...]
+    keywords: dict[str, Any]
+
+
+def split_callable(function: Callable[..., Any]) -> SplitCallable:
     """Return the underlying function, and the arguments and keywords bound to it.
 
     A ``functools.partial`` yields the function inside.  A bound method such as ``line.at`` yields
@@ -28,19 +35,19 @@ def unwrap(
         function = function.func
     owner = getattr(function, "__self__", None)
     if isinstance(function, MethodType):
-        return function.__func__, (owner, *arguments), keywords
+        return SplitCallable(function.__func__, (owner, *arguments), keywords)
     is_bound_to_instance = not isinstance(owner, ModuleType | type | None)
     if isinstance(function, BuiltinFunctionType) and is_bound_to_instance:
-        return getattr(type(owner), function.__name__), (owner, *arguments), keywords
+        return SplitCallable(getattr(type(owner), function.__name__), (owner, *arguments), keywords)
     if isinstance(function, _FUNCTION_TYPES):
-        return function, arguments, keywords
-    return None, (_without_wrapper_attributes(function), *arguments), keywords
+        return SplitCallable(function, arguments, keywords)
+    return SplitCallable(None, (_without_wrapper_attributes(function), *arguments), keywords)
 
 
 def _without_wrapper_attributes(function: Any) -> Any:
     """Strip the attributes set by ``functools.update_wrapper`` from a copy of a callable object.
 
-    They would make the wrapper look like the function that it wraps.
+    With them, the wrapper would be sent under the name of the function that it wraps.
     """
     attributes = {*functools.WRAPPER_ASSIGNMENTS, "__wrapped__"}
     if attributes.isdisjoint(getattr(function, "__dict__", ())):

@@ -24,7 +24,7 @@ from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc.users_files import is_users_file
 from pyboinc.worker.inherited_files import list_open_files
 from pyboinc.worker.overlays import visible_path
-from pyboinc.worker.own_files import OwnFiles
+from pyboinc.worker.private_view import PrivateView
 
 Reads = dict[str, str]
 """Maps the name of each file, directory or variable read to its state, usually a digest.
@@ -60,7 +60,7 @@ class CallRecorder(Recorder):
     be as the call left it.
     """
 
-    def __init__(self, home: str, own_files: OwnFiles | None) -> None:
+    def __init__(self, home: str, own_files: PrivateView | None) -> None:
         LISTENER.recorder = None  # disable the recorder that this fork inherited from the program
         self._own_files = own_files
         self.written = set()

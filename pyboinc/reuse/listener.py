@@ -167,7 +167,7 @@ class Listener:
         """
         with self.paused_in_this_thread():
             self._folder_watcher = FolderWatcher([folder])
-            self._folder_watcher.begin(changes=True)
+            self._folder_watcher.start(watch_writes=True)
             self._folders_seen = {folder}
 
     def watch_folder_of(self, name: str) -> None:
@@ -176,7 +176,7 @@ class Listener:
         if self._folder_watcher is not None and folder not in self._folders_seen:
             self._folders_seen.add(folder)
             if may_be_data(folder):
-                self._folder_watcher.add_folder(folder)
+                self._folder_watcher.watch(folder, watch_writes=True)
 
     def _on_listing(self, recorder: Recorder, path: Any = None) -> None:
         if isinstance(path, int):

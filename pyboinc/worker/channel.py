@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from pyboinc.worker.framing import Receiver, pack
+from pyboinc.worker.processes import empty_stdin
 
 
 class Channel:
@@ -105,8 +106,6 @@ def channel_to_parent() -> Channel:
     Afterwards stdin is empty, and anything that the user's code prints goes to stderr.
     """
     channel = Channel(socket.socket(fileno=os.dup(0)))
-    empty_input = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(empty_input, 0)
-    os.close(empty_input)
+    empty_stdin()
     os.dup2(2, 1)
     return channel

@@ -7,6 +7,8 @@ other computers goes through :mod:`pyboinc.codec` instead.
 from __future__ import annotations
 
 import marshal
+import os
+import select
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
@@ -47,3 +49,47 @@ class Receiver:
         if len(self._buffer) < _HEADER_BYTES:
             return _HEADER_BYTES
         return _HEADER_BYTES + int.from_bytes(self._buffer[:_HEADER_BYTES], "little")
+
+
+class NonBlockingConnection:
+    """A socket on which sending never blocks, so two processes that both send can't deadlock.
+
+    It registers *descriptor* with *poller*.  Call :meth:`exchange` whenever that reports it.
+    """
+
+    def __init__(self, descriptor: int, poller: select.poll) -> None:
+        self.descriptor = descriptor
+        self.is_closed = False
+        self._poller = poller
+        self._receiver = Receiver()
+        self._unsent = b""
+        os.set_blocking(descriptor, False)
+        poller.register(descriptor, select.POLLIN)
+
+    def send(self, message: Any) -> None:
+        """Send as much of *message* as fits now, and buffer the rest."""
+        self._unsent += pack(message)
+        self._flush()
+
+    def exchange(self) -> list[Any]:
+        """Send buffered data, and return the messages that have arrived."""
+        if self._unsent:
+            self._flush()
+        try:
+            data = os.read(self.descriptor, 1 << 16)
+        except BlockingIOError:
+            return []
+        except ConnectionResetError:
+            data = b""
+        self.is_closed |= not data
+        return self._receiver.unpack(data)
+
+    def _flush(self) -> None:
+        try:
+            self._unsent = self._unsent[os.write(self.descriptor, self._unsent) :]
+        except BlockingIOError:
+            pass
+        except (BrokenPipeError, ConnectionResetError):
+            self.is_closed = True
+        when_writable = select.POLLOUT if self._unsent else 0
+        self._poller.modify(self.descriptor, select.POLLIN | when_writable)

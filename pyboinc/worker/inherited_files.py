@@ -21,7 +21,7 @@ class OpenFile(NamedTuple):
     path: str
 
 
-LogTexts = Mapping[OpenFile, bytes]
+LogWrites = Mapping[OpenFile, bytes]
 """The bytes that a call wrote to each inherited file."""
 
 
@@ -50,6 +50,9 @@ class LogCapture:
     def __init__(self) -> None:
         self._offsets: dict[OpenFile, int] = {}
         self._originals: dict[int, int] = {}
+
+    def start(self) -> None:
+        """Redirect the files that are open now."""
         for file in list(list_open_files(os.O_WRONLY)):
             self._redirect(file)
 
@@ -65,14 +68,14 @@ class LogCapture:
         fcntl.fcntl(buffer, fcntl.F_SETFL, os.O_APPEND)
         replace_descriptor(file.descriptor, buffer)
 
-    def take(self) -> LogTexts:
+    def take(self) -> LogWrites:
         """Return what was written since the last call, and empty the buffers."""
-        texts = {}
+        writes = {}
         for file, offset in self._offsets.items():
             if length := os.fstat(file.descriptor).st_size - offset:
-                texts[file] = os.pread(file.descriptor, length, offset)
+                writes[file] = os.pread(file.descriptor, length, offset)
                 os.ftruncate(file.descriptor, offset)
-        return texts
+        return writes
 
     def restore(self, descriptor: int) -> None:
         """Stop capturing *descriptor*, so that it refers to the real file again."""
@@ -91,20 +94,21 @@ def replace_descriptor(descriptor: int, replacement: int) -> None:
     os.close(replacement)
 
 
-def write_logs(texts: LogTexts) -> None:
-    """Append captured *texts* to the matching files that this program has open.
+def write_logs(writes: LogWrites) -> None:
+    """Append captured *writes* to the matching files that this program has open.
 
     Logs are often named by date, so a path that differs only in its digits also matches.
     """
-    for file, text in texts.items():
+    for file, data in writes.items():
         open_files = list(list_open_files(os.O_WRONLY))
         matches = [other for other in open_files if other.path == file.path]
         matches += [other for other in open_files if _strip_digits(other) == _strip_digits(file)]
         if matches:
-            os.write(matches[0].descriptor, text)
+            with open(matches[0].descriptor, "wb", closefd=False) as log:
+                log.write(data)
         elif os.path.isfile(file.path):  # the program has closed it since
-            with open(file.path, "ab") as closed:
-                closed.write(text)
+            with open(file.path, "ab") as log:
+                log.write(data)
 
 
 def _strip_digits(file: OpenFile) -> str:

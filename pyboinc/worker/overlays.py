@@ -1,8 +1,15 @@
 """Mounts overlay file systems that only this process and its children can see (Linux).
 
-``own_files.py`` uses them to give jobs private files: writes go to an *upper layer*, and the real
-folder is unchanged.  Mounting requires capabilities that ordinary users have only in a user
-namespace, which some systems do not let them create.
+Writes to an overlay go to its *upper* layer, and the real directory, its *lower* layer, is
+unchanged.  For the directory ``/home/ann/fit``, the mounts are::
+
+    /home/ann/fit            the overlay
+    /proc/fs                 a tmpfs for the rest: every Linux has it, and no program searches it
+    /proc/fs/lower0          the real /home/ann/fit
+    /proc/fs/scratch         the scratch directory, with upper0/ in it
+    (the scratch's parent)   an empty tmpfs, or a recursive search would find each file twice
+
+Ordinary users may mount only in a user namespace, which some systems do not let them create.
 """
 
 from __future__ import annotations
@@ -23,27 +30,36 @@ _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
 _LINUX_CAPABILITY_VERSION_3 = 0x20080522
 _NO_CAPABILITIES = bytes(24)  # two zeroed `struct __user_cap_data_struct`
 
-_OVERLAY_OPTIONS = "userxattr,volatile,index=off,xino=off"
-"""``volatile`` lets an overlay be unmounted without waiting for its files to reach the disk."""
+_OVERLAY_OPTIONS = (
+    "userxattr",  # lets an ordinary user mount it
+    "volatile",  # lets it be unmounted without waiting for its files to reach the disk
+    "index=off",  # these two let the layers change while it is mounted
+    "xino=off",
+)
 
-_MOUNT_FOLDER = "/proc/fs"
-"""Where the layers are mounted: a folder that every Linux has and no program searches."""
-
-LAYERS = f"{_MOUNT_FOLDER}/layers"
-
-_covered: dict[str, str] = {}
-"""Maps the path at which a covered folder's real files are mounted to its original path."""
+_MOUNT_ROOT = "/proc/fs"
+SCRATCH_MOUNT = f"{_MOUNT_ROOT}/scratch"
 
 
 class Overlay(NamedTuple):
-    """An overlay on the folder *path*; *number* is its index in the list of requested folders."""
+    """An overlay on the directory *path*, which has this *position* among those requested."""
 
-    number: int
+    position: int
     path: str
-    own: str
-    """The upper layer, which holds the files written since the overlay was mounted."""
-    real: str
-    """A path to the real folder, which the overlay hides."""
+    upper: str
+    lower: str
+
+
+class LayerPaths(NamedTuple):
+    """The paths of one file: as programs see it, and in each layer."""
+
+    visible: str
+    upper: str
+    lower: str
+
+
+_mounted: dict[int, Overlay] = {}
+"""The overlays of this process, by device number (``st_dev``)."""
 
 
 def enter_namespace() -> None:
@@ -63,67 +79,77 @@ def enter_namespace() -> None:
     _mount("", "/", _MS_REC | _MS_SLAVE)
 
 
-def mount_all(folders: Iterable[str], shared: Iterable[str], scratch: str) -> dict[int, Overlay]:
-    """Mount overlays on *folders*; return them keyed by their device number (``st_dev``).
+def mount_all(directories: Iterable[str], shared: Iterable[str], scratch: str) -> list[Overlay]:
+    """Mount overlays on *directories*, with their upper layers in the empty directory *scratch*.
 
-    *shared* paths and existing mount points inside the folders stay uncovered.  Writes go to the
-    empty folder *scratch*.  Its parent is hidden, or a recursive search would find each file twice.
+    *shared* paths and existing mount points inside the directories keep showing the real files.
     """
-    _mount("", _MOUNT_FOLDER, 0, "tmpfs")
-    os.mkdir(LAYERS)
-    _mount(scratch, LAYERS, _MS_BIND)
-    overlays: dict[int, Overlay] = {}
-    paths = [os.path.realpath(folder) for folder in folders]
-    for path in sorted({*paths} - {"/"}):  # parents sort before their subfolders
-        is_covered = os.stat(path).st_dev in overlays
-        if is_covered or os.statvfs(path).f_flag & os.ST_RDONLY:
+    _mount("", _MOUNT_ROOT, file_system="tmpfs")
+    os.mkdir(SCRATCH_MOUNT)
+    _mount(scratch, SCRATCH_MOUNT, _MS_BIND)
+    paths = [os.path.realpath(directory) for directory in directories]
+    for path in sorted({*paths} - {"/"}):  # parents sort before their subdirectories
+        if os.stat(path).st_dev in _mounted or os.statvfs(path).f_flag & os.ST_RDONLY:
             continue
-        number = paths.index(path)
-        overlay = Overlay(number, path, f"{LAYERS}/own{number}", f"{_MOUNT_FOLDER}/real{number}")
-        _mount_overlay(overlay, [os.path.join(path, name) for name in shared])
-        _covered[overlay.real] = path
-        overlays[os.stat(path).st_dev] = overlay
-    _mount("", os.path.dirname(scratch), 0, "tmpfs")
-    return overlays
+        position = paths.index(path)
+        upper, lower = f"{SCRATCH_MOUNT}/upper{position}", f"{_MOUNT_ROOT}/lower{position}"
+        overlay = Overlay(position, path, upper, lower)
+        shared_paths = filter(os.path.exists, (os.path.join(path, name) for name in shared))
+        exempt = {*shared_paths, *_mount_points(), *_writable_foreign_directories(path)}
+        _mount_overlay(overlay)
+        _mount_real_files(overlay, exempt)
+        _mounted[os.stat(path).st_dev] = overlay
+    _mount("", os.path.dirname(scratch), file_system="tmpfs")
+    return list(_mounted.values())
 
 
-def _mount_overlay(overlay: Overlay, shared: list[str]) -> None:
-    number, path, own, real = overlay
-    left_uncovered = {*filter(os.path.exists, shared), *_mount_points(), *_folders_of_others(path)}
-    work = f"{LAYERS}/work{number}"
-    for folder in (real, own, work):
-        os.mkdir(folder)
-    os.chmod(own, stat.S_IMODE(os.stat(path).st_mode))
-    os.setxattr(own, "user.pyboinc", b"")  # fail early if xattrs, which overlays need, are missing
-    _mount(path, real, _MS_BIND | _MS_REC)
-    layers = f"lowerdir={real},upperdir={own},workdir={work},{_OVERLAY_OPTIONS}"
-    _mount("overlay", path, 0, "overlay", layers)
+def _mount_overlay(overlay: Overlay) -> None:
+    position, path, upper, lower = overlay
+    work = f"{SCRATCH_MOUNT}/work{position}"
+    for directory in (lower, upper, work):
+        os.mkdir(directory)
+    os.chmod(upper, stat.S_IMODE(os.stat(path).st_mode))
+    os.setxattr(upper, "user.pyboinc", b"")  # overlays need xattrs: fail early without them
+    _mount(path, lower, _MS_BIND | _MS_REC)
+    options = f"lowerdir={lower}", f"upperdir={upper}", f"workdir={work}", *_OVERLAY_OPTIONS
+    _mount("overlay", path, file_system="overlay", options=",".join(options))
+    # The kernel creates these without permissions, so the user could not copy or remove them.
     for name in ("", "/incompat", "/incompat/volatile", "/incompat/volatile/dirty"):
-        os.chmod(f"{work}/work{name}", 0o700)  # or the user could not copy or remove them
-    _uncover(overlay, left_uncovered)
+        os.chmod(f"{work}/work{name}", 0o700)
 
 
-def _uncover(overlay: Overlay, paths: Iterable[str]) -> None:
+def _mount_real_files(overlay: Overlay, paths: Iterable[str]) -> None:
     """Mount the real files at those *paths* that lie inside *overlay*."""
     inner_paths = [path for path in paths if path.startswith(f"{overlay.path}/")]
     last_mounted = None
     for path in sorted(inner_paths, key=lambda path: path.split("/")):
         if last_mounted and path.startswith(f"{last_mounted}/"):
             continue  # it came with its parent
-        _mount(overlay.real + path.removeprefix(overlay.path), path, _MS_BIND | _MS_REC)
+        _mount(overlay.lower + path.removeprefix(overlay.path), path, _MS_BIND | _MS_REC)
         last_mounted = path
 
 
+def locate(path: Any) -> LayerPaths | None:
+    """Return where *path* is in the layers of its overlay; None if its directory is in none."""
+    try:
+        visible = os.path.realpath(os.fsdecode(path))
+        overlay = _mounted[os.stat(os.path.dirname(visible)).st_dev]
+    except (OSError, KeyError):
+        return None
+    name = os.path.relpath(visible, overlay.path)
+    return LayerPaths(visible, f"{overlay.upper}/{name}", f"{overlay.lower}/{name}")
+
+
 def visible_path(path: str) -> str:
-    """Translate a *path* in an overlay's real folder to the path that programs see."""
-    for real, folder in _covered.items():
-        if path.startswith(f"{real}/"):
-            return folder + path.removeprefix(real)
+    """Translate a *path* in an overlay's lower layer to the path that programs see."""
+    for overlay in _mounted.values():
+        if path.startswith(f"{overlay.lower}/"):
+            return overlay.path + path.removeprefix(overlay.lower)
     return path
 
 
 def refresh(overlay: Overlay) -> None:
-    """Drop an overlay's cached entries, so that it shows the real folder's current content."""
+    """Drop an overlay's cached entries, so that it shows the real directory's current content."""
     _mount("", overlay.path, _MS_REMOUNT)
 
 
@@ -137,25 +163,25 @@ def drop_capabilities() -> None:
         _call_c_function("capset", header, _NO_CAPABILITIES)
 
 
-def is_opaque(own: str) -> bool:
-    """Whether the upper-layer folder *own* replaces a real folder that was removed."""
+def is_opaque(upper: str) -> bool:
+    """Whether the upper-layer directory *upper* replaces a real one that was removed."""
     try:
-        return os.getxattr(own, "user.overlay.opaque") == b"y"
+        return os.getxattr(upper, "user.overlay.opaque") == b"y"
     except OSError:
         return False
 
 
-def can_copy(path: str) -> bool:
+def can_copy_up(path: str) -> bool:
     """Whether an overlay can copy *path* up; a user namespace maps only our own user and group."""
     status = os.stat(path)
     return not os.geteuid() or (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
 
 
-def _folders_of_others(path: str) -> list[str]:
-    """Return the subfolders of *path* that we can write to but do not own."""
+def _writable_foreign_directories(path: str) -> list[str]:
+    """Return the subdirectories of *path* that we can write to but do not own."""
     with os.scandir(path) as entries:
-        folders = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
-    return [folder for folder in folders if not can_copy(folder) and os.access(folder, os.W_OK)]
+        children = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
+    return [child for child in children if not can_copy_up(child) and os.access(child, os.W_OK)]
 
 
 def _mount_points() -> list[str]:
@@ -179,6 +205,8 @@ def _call_c_function(name: str, *arguments: Any) -> None:
         raise OSError(number, f"{name}: {os.strerror(number)}")
 
 
-def _mount(source: str, target: str, flags: int, kind: str = "", options: str = "") -> None:
-    texts = map(os.fsencode, (source, target, kind))
+def _mount(
+    source: str, target: str, flags: int = 0, file_system: str = "", options: str = ""
+) -> None:
+    texts = map(os.fsencode, (source, target, file_system))
     _call_c_function("mount", *texts, ctypes.c_ulong(flags), os.fsencode(options))

@@ -1,114 +1,92 @@
-"""The pipes between a keeper and the server that forks its slaves.
+"""The protocol between a keeper and a server that forks *slaves*, the processes that run jobs.
 
-A *keeper* supervises one worker's jobs, and a *slave* is the process that runs one job.  The server
-is either the keeper's own fork server (:mod:`.forkserver`) or, for an ``Executor``'s jobs, a *job
-server* forked from a copy of the user's program (:mod:`.program_copy`).
+A *keeper* supervises one worker's jobs.  Its server is either its own fork server or, for an
+``Executor``'s jobs, a job server forked from a copy of the user's program.  Four pipes join them::
+
+    orders    keeper -> server   a RunRequest
+    pids      server -> keeper   the slave's process ID, as a line of text
+    stderr    slave  -> keeper   whatever the slave writes there
+    statuses  server -> keeper   (wait status, peak memory), once the slave has exited
 """
 
 from __future__ import annotations
 
 import os
 
+from pyboinc.worker import processes, slave_faults
 from pyboinc.worker.framing import Receiver
+from pyboinc.worker.run_request import RunRequest
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
-    from socket import socket
-    from typing import Any
+    from collections.abc import Iterator
 
 
-class ServerPipes:
-    """The keeper's ends of the pipes to the server with the process ID *process*.
+class PipeEnds:
+    """One side's descriptors of the four pipes."""
 
-    The server reads *orders*, and writes to *stderr*, *pids* and *endings* (exit statuses).  Each
-    slave shares *shared_memory* bytes with the server, which do not count towards its limit.
-    Closing *other_pipes* kills the server.
+    def __init__(self, orders: int, pids: int, statuses: int, stderr: int) -> None:
+        self.orders = orders
+        self.pids = pids
+        self.statuses = statuses
+        self.stderr = stderr
+
+    def descriptors(self) -> list[int]:
+        """Return the descriptors, in the order of the constructor's arguments."""
+        return [self.orders, self.pids, self.statuses, self.stderr]
+
+    def close(self) -> None:
+        """Close all four ends."""
+        for descriptor in self.descriptors():
+            os.close(descriptor)
+
+
+class Server:
+    """A keeper's handle on the server process *pid*.
+
+    Each slave shares *shared_memory* bytes with the server, which do not count towards its limit.
+    If there is a *lifeline*, closing that descriptor kills the server.
     """
 
     def __init__(
-        self,
-        process: int,
-        stderr: int,
-        pids: int,
-        endings: int,
-        orders: int,
-        shared_memory: int = 0,
-        other_pipes: tuple[int, ...] = (),
+        self, pid: int, pipes: PipeEnds, shared_memory: int = 0, lifeline: int | None = None
     ) -> None:
-        self.process = process
-        self.stderr = stderr
-        self.pids = pids
-        self.endings = endings
-        self.orders = orders
+        self.pid = pid
+        self.pipes = pipes
         self.shared_memory = shared_memory
-        self._pipes = stderr, pids, endings, orders, *other_pipes
-        os.set_blocking(stderr, False)
+        self._lifeline = lifeline
+        os.set_blocking(pipes.stderr, False)
 
     def close(self) -> None:
-        """Close all pipes, so that the server ends."""
-        for descriptor in self._pipes:
-            os.close(descriptor)
+        """Close all descriptors, so that the server ends."""
+        self.pipes.close()
+        if self._lifeline is not None:
+            os.close(self._lifeline)
 
 
-def open_pipes() -> tuple[tuple[int, int, int, int], tuple[int, int, int, int]]:
-    """Open the pipes between the keeper and a server that forks slaves.
-
-    Return the keeper's ends (stderr, pids, endings, orders), and the server's ends (orders, pids,
-    endings, stderr).
-    """
+def open_pipes() -> tuple[PipeEnds, PipeEnds]:
+    """Open the four pipes; return the keeper's ends and the server's ends."""
     stderr, server_stderr = os.pipe()
     pids, server_pids = os.pipe()
-    endings, server_endings = os.pipe()
+    statuses, server_statuses = os.pipe()
     server_orders, orders = os.pipe()
-    keeper_ends = stderr, pids, endings, orders
-    return keeper_ends, (server_orders, server_pids, server_endings, server_stderr)
+    server_ends = PipeEnds(server_orders, server_pids, server_statuses, server_stderr)
+    return PipeEnds(orders, pids, statuses, stderr), server_ends
 
 
-def connect_to_job_server(program: str, project: int) -> ServerPipes:
-    """Ask the copy of the user's program for a job server for the archive folder *program*.
-
-    *project* is the socket to the keeper's parent.  Raises ``OSError`` if the copy has exited.
-    """
-    from socket import AF_UNIX, send_fds, socket  # imported late: few keepers need it
-
-    from pyboinc.worker.program_address import is_ours, peer_process_and_user
-
-    with socket(fileno=os.dup(project)) as connection:
-        project_process, _ = peer_process_and_user(connection)
-    with socket(AF_UNIX) as connection:
-        _connect_to_copy(connection, project_process, program)
-        if not is_ours(connection):
-            raise PermissionError("another user listens there")
-        keeper_ends, server_ends = open_pipes()
-        server_lifeline, lifeline = os.pipe()  # closes when this keeper dies
-        send_fds(connection, [b"-"], [*server_ends, server_lifeline])
-        for descriptor in (*server_ends, server_lifeline):
-            os.close(descriptor)
-        receiver = Receiver()
-        messages: list[Any] = []
-        while not messages:
-            data = connection.recv(1000)
-            if not data:
-                raise ConnectionResetError
-            messages += receiver.unpack(data)
-    process, shared_memory = messages[0]
-    return ServerPipes(process, *keeper_ends, shared_memory, (lifeline,))
+def read_orders(pipes: PipeEnds) -> Iterator[RunRequest]:
+    """In a server: yield the keeper's requests, until it closes the pipe."""
+    receiver = Receiver()
+    while data := os.read(pipes.orders, 1 << 16):
+        for fields in receiver.unpack(data):
+            yield RunRequest(**fields)
 
 
-def _connect_to_copy(connection: socket, process: int, archive: str) -> None:
-    """Connect to the copy made by the user's program, which is *process* or an ancestor of it."""
-    from pyboinc.worker.program_address import copy_address
-
-    while True:
-        try:
-            return connection.connect(copy_address(process, archive))
-        except ConnectionRefusedError:
-            if process <= 1:
-                raise
-            process = _parent_pid(process)
-
-
-def _parent_pid(process: int) -> int:
-    """Return the ID of the parent of *process*; raises ``OSError`` if *process* is gone."""
-    with open(f"/proc/{process}/stat", "rb") as file:
-        return int(file.read().rpartition(b")")[2].split()[1])
+def wait_for_slave(pipes: PipeEnds, request: RunRequest, pid: int) -> tuple[int, int]:
+    """In a server: announce the slave *pid*, and wait for it; return the message for *statuses*."""
+    os.write(pipes.pids, b"%d\n" % pid)
+    if request.suspended:
+        slave_faults.suspend(pid)
+    _, status, usage = os.wait4(pid, 0)
+    processes.kill_leftovers()
+    return status, usage.ru_maxrss

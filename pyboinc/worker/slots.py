@@ -1,6 +1,6 @@
 """Manages a *slot*, BOINC's term for the working directory of a running job.
 
-An *instance* is one execution of a job, and the *slave* is the process that runs it.  Slots are
+An *instance* is one attempt at a job, and the *slave* is the process that runs it.  Slots are
 reused, and emptied before each instance.  The input file's modification time is set to the time at
 which the project sent the instance, which identifies the slot's owner even if the clock changes.
 An instance that resumes after a restart therefore finds its own files, and never another's.
@@ -35,48 +35,81 @@ _MAX_PRINTED_BYTES = 1 << 14
 _TIME_TOLERANCE_SECONDS = 1e-6
 """How much a file system may round a modification time."""
 
-_LEFT_OUT_LINE = b"\n[... %d bytes left out ...]\n"
-
 _STAT_BLOCK_BYTES = 512
 
 _REPLACED_FILES = (INPUT, OUTPUT, OUTPUT + ".tmp", OUTPUT_TOO_BIG)
 """Files that are removed even when an instance resumes."""
 
 
-class Slot:
-    """A slot directory.  :meth:`prepare` changes into it, and the other methods rely on that.
+class BoundedStderr:
+    """Stores the beginning and the end of a slave's stderr in the current directory."""
 
-    ``stderr_size`` is the number of bytes that the slave has written to stderr.
+    def __init__(self) -> None:
+        self.total_bytes = 0
+        self._tail = b""
+        self._descriptor: int | None = None
+
+    def write(self, data: bytes) -> None:
+        """Write *data* to the file if it belongs to the beginning; otherwise keep it in memory."""
+        room = max(0, KEPT_STDERR_BYTES - self.total_bytes)
+        self.total_bytes += len(data)
+        if room:
+            self._append(data[:room])
+        self._tail = (self._tail + data[room:])[-KEPT_STDERR_BYTES:]
+
+    def close(self) -> None:
+        """Append the end to the file, and close it."""
+        if self._descriptor is not None:
+            left_out = self.total_bytes - KEPT_STDERR_BYTES - len(self._tail)
+            if left_out > 0:
+                self._append(b"\n[... %d bytes left out ...]\n" % left_out)
+            self._append(self._tail)
+            os.close(self._descriptor)
+            self._descriptor = None
+
+    def _append(self, data: bytes) -> None:
+        try:
+            if self._descriptor is None:
+                flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
+                self._descriptor = os.open(STDERR, flags, 0o666)
+            os.write(self._descriptor, data)
+        except OSError:
+            pass  # the disk is full: the result matters more than its stderr
+
+
+class Slot:
+    """A slot directory.
+
+    :meth:`prepare` changes into it, and the other methods use relative paths.  They therefore work
+    even if the job directory is renamed while the instance runs.
     """
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self.stderr_size = 0
-        self._stderr_tail = b""
-        self._stderr_file = -1
+        self.stderr = BoundedStderr()
 
-    def prepare(self, input_data: bytes, sent: float = 0.0) -> None:
+    def prepare(self, input_data: bytes, sent_at: float = 0.0) -> None:
         """Enter the slot, empty it and write the input; raises ``OSError``.
 
-        If the instance with this *sent* time is resuming, its files, such as a checkpoint, are
+        If the instance with this *sent_at* time is resuming, its files, such as a checkpoint, are
         kept.  A slot that can't be emptied is renamed and replaced by a new one.
         """
         try:
-            self._enter_and_empty(sent)
+            self._enter_and_empty(sent_at)
         except OSError:
             os.rename(self.path, f"{self.path}.spoilt-{time.time_ns()}")
-            self._enter_and_empty(sent)
+            self._enter_and_empty(sent_at)
         with open(INPUT, "xb") as file:
             file.write(input_data)
-        os.utime(INPUT, (sent, sent))
+        os.utime(INPUT, (sent_at, sent_at))
 
-    def _enter_and_empty(self, sent: float) -> None:
+    def _enter_and_empty(self, sent_at: float) -> None:
         try:
             names = self._enter()
         except PermissionError:  # a slave removed our permissions
             os.chmod(self.path, 0o700)
             names = self._enter()
-        is_same_instance = has_begun(".", sent)
+        is_same_instance = has_begun(".", sent_at)
         for name in names:
             if name in _REPLACED_FILES or not is_same_instance:
                 _remove(name)
@@ -96,47 +129,19 @@ class Slot:
             os.chdir(self.path)
         return os.listdir(".")
 
-    def add_stderr(self, data: bytes) -> int:
-        """Store *data* from the slave's stderr; return the total number of bytes so far."""
-        room = max(0, KEPT_STDERR_BYTES - self.stderr_size)
-        self.stderr_size += len(data)
-        if room:
-            self._write_stderr(data[:room])
-        self._stderr_tail = (self._stderr_tail + data[room:])[-KEPT_STDERR_BYTES:]
-        return self.stderr_size
-
-    def _write_stderr(self, data: bytes) -> None:
-        try:
-            if self._stderr_file < 0:
-                flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
-                self._stderr_file = os.open(STDERR, flags, 0o666)
-            os.write(self._stderr_file, data)
-        except OSError:
-            pass  # the disk is full: the result matters more than its stderr
-
-    def close_stderr(self) -> None:
-        """Append the buffered end of stderr to the file, and close it."""
-        if self._stderr_file >= 0:
-            left_out = self.stderr_size - KEPT_STDERR_BYTES - len(self._stderr_tail)
-            if left_out > 0:
-                self._write_stderr(_LEFT_OUT_LINE % left_out)
-            self._write_stderr(self._stderr_tail)
-            os.close(self._stderr_file)
-            self._stderr_file = -1
-
     def disk_usage(self) -> int:
-        """Return the disk space used by the slot in bytes, skipping unreadable folders."""
+        """Return the disk space used by the slot in bytes, skipping unreadable directories."""
         blocks = 0
-        folders = ["."]
-        while folders:
+        directories = ["."]
+        while directories:
             try:
-                with os.scandir(folders.pop()) as entries:
+                with os.scandir(directories.pop()) as entries:
                     for entry in entries:
                         blocks += _blocks_of(entry)
                         if entry.is_dir(follow_symlinks=False):
-                            folders.append(entry.path)
+                            directories.append(entry.path)
             except OSError:
-                continue  # the slave removed the folder or our permissions
+                continue  # the slave removed the directory or our permissions
         return blocks * _STAT_BLOCK_BYTES
 
     def output_size(self) -> int | None:
@@ -166,16 +171,16 @@ class Slot:
             os.close(descriptor)
 
 
-def has_begun(slot: str, sent: float) -> bool:
-    """Whether the instance with this *sent* time is the last one that started in *slot*.
+def has_begun(slot: str, sent_at: float) -> bool:
+    """Whether the instance with this *sent_at* time is the last one that started in *slot*.
 
-    A *sent* of 0 stands for an unknown time, and never matches.
+    A *sent_at* of 0 stands for an unknown time, and never matches.
     """
     try:
         input_time = os.stat(f"{slot}/{INPUT}", follow_symlinks=False).st_mtime
     except OSError:
         return False
-    return abs(input_time - sent) < _TIME_TOLERANCE_SECONDS and sent > 0
+    return abs(input_time - sent_at) < _TIME_TOLERANCE_SECONDS and sent_at > 0
 
 
 def _remove(path: str) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from types import ModuleType
 from typing import Any
 
@@ -18,7 +18,7 @@ _MAX_CHARACTERS_SHOWN = 30
 """The longest value that is shown in full."""
 
 
-def summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
+def format_summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
     """Return the *headline*, followed by the items of *sections* under their headings."""
     lines = [f"{headline}, where others can read it:"]
     for title, items in sections.items():
@@ -26,17 +26,21 @@ def summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
         if text := ", ".join(item.replace(" ", _NO_BREAK) for item in items):
             heading, indent = f"  {title}".ljust(_INDENT), " " * _INDENT
             lines += textwrap.wrap(
-                text, _LINE_WIDTH, initial_indent=heading, subsequent_indent=indent
+                text,
+                _LINE_WIDTH,
+                initial_indent=heading,
+                subsequent_indent=indent,
+                break_on_hyphens=False,
             )
     return "\n".join(lines).replace(_NO_BREAK, " ")
 
 
-def files(contents: Mapping[str, bytes]) -> list[str]:
+def describe_files(contents: Mapping[str, bytes]) -> list[str]:
     """Return each file's name with its size."""
     return [f"{name} ({format_size(len(contents[name]))})" for name in sorted(contents)]
 
 
-def variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
+def describe_variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
     """Return each variable's name, with its value or a short description."""
     descriptions = []
     for module, name in sorted(values):
@@ -50,11 +54,13 @@ def variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
 
 def _describe_value(value: Any) -> str:
     """Return the text after a variable's name: the value if small, otherwise its type and size."""
-    if value is None or isinstance(value, bool | int | float | complex):
-        return f" = {value!r:.{_MAX_CHARACTERS_SHOWN}}"
+    if isinstance(value, int) and abs(value) >= 10**_MAX_CHARACTERS_SHOWN:
+        return f" (int, {value.bit_length():,} bits)"
+    if value is None or isinstance(value, int | float | complex):
+        return f" = {value!r}"
     if isinstance(value, str):
         is_short = len(value) <= _MAX_CHARACTERS_SHOWN
-        return f" = {value!r}" if is_short else f" (text, {len(value):,} letters)"
+        return f" = {value!r}" if is_short else f" (text, {len(value):,} characters)"
     if hasattr(value, "columns") and hasattr(value, "index"):  # a table
         return f" ({len(value):,} rows: {_shorten(value.columns)})"
     shape = getattr(value, "shape", None)
@@ -63,7 +69,7 @@ def _describe_value(value: Any) -> str:
         return f" ({dimensions} {value.dtype})"
     if isinstance(value, Mapping):
         return f" ({_shorten(value)})"
-    if isinstance(value, Sequence | Collection):
+    if isinstance(value, Collection):
         return f" ({type(value).__name__}, {len(value):,} items)"
     if callable(value) or not getattr(value, "__dict__", None):
         return ""

@@ -1,8 +1,9 @@
 """Pickles the program's variables for another process that imports the same script.
 
+That process may run another version of Python, so bytecode can't be sent as cloudpickle would.
 Functions and classes are pickled by name where possible.  Otherwise a function is pickled by the
-location of its code in a file or notebook cell, and a class by its attributes.  NumPy and pandas
-values go through :mod:`pyboinc.codec`.  ``by_value`` rebuilds all of these in the other process.
+location of its source code in a file or notebook cell, and a class by its attributes.  NumPy and
+pandas values go through :mod:`pyboinc.codec`.  The module ``by_value`` rebuilds all of these.
 """
 
 from __future__ import annotations
@@ -14,15 +15,18 @@ import linecache
 import marshal
 import os
 import pickle
+import re
 import sys
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from enum import EnumType
 from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.executor.program_files import is_users_path
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Reached, closure_of, is_importable
 from pyboinc.slave.calls import by_value
 from pyboinc.slave.calls.portable_paths import encode_path
@@ -31,9 +35,9 @@ from pyboinc.slave.calls.random_streams import (
     is_generator,
     module_of_generator,
 )
+from pyboinc.slave.program import names_in
 from pyboinc.users_files import is_users_file
 
-_MAX_PATH_LENGTH = 1000
 _SENTINELS = {
     id(value): name
     for name, value in vars(dataclasses).items()
@@ -47,40 +51,44 @@ _LOCK_FACTORIES: dict[type, Any] = {
 }
 
 
+_SHORT_STRING_PATTERN = re.compile(rb"\x8c[\0-\xff](\w+)[\w.]*\x94")
+"""Matches a short dotted name in a pickle: SHORT_BINUNICODE, length, text, MEMOIZE."""
+
+VariableName = tuple[str, str]
+"""The name of a module, and of a variable in it."""
+
+
 def pickle_with_variables(
-    value: Any, reached: Reached, folder: str = ""
-) -> tuple[bytes, set[tuple[str, str]]]:
-    """Pickle *value* together with the variables that it refers to, listed in *reached*.
+    value: Any, dependencies: Reached, job_directory: str | None = None
+) -> tuple[bytes, set[VariableName]]:
+    """Pickle *value* together with the variables among its *dependencies*.
 
     Also return the names of unpicklable variables, which keep the values that importing the script
-    gives them.  If *folder* is given, paths are encoded relative to it.
+    gives them.  If *job_directory* is given, paths are encoded relative to it.
     """
 
-    def pickled(variables: Mapping[Any, Any]) -> bytes:
+    def dumps(item: Any) -> bytes:
         file = io.BytesIO()
-        _Pickler(file, reached.generators, folder).dump((value, variables))
+        _Pickler(file, dependencies.generators, job_directory).dump(item)
         return file.getvalue()
 
-    try:
-        return pickled(reached.variables), set()
-    except Exception:  # noqa: BLE001  # the user's classes may raise anything
-        picklable = {}
-        for name, variable in reached.variables.items():
-            try:
-                pickled({name: variable})
-                picklable[name] = variable
-            except Exception:  # noqa: BLE001  # skip this variable
-                continue
-    return pickled(picklable), reached.variables.keys() - picklable.keys()
+    def can_pickle(item: Any) -> bool:
+        try:
+            dumps(item)
+        except Exception:  # noqa: BLE001  # the user's classes may raise anything
+            return False
+        return True
+
+    variables = dependencies.variables
+    with suppress(Exception):  # usually all can be pickled; an error in *value* recurs below
+        return dumps((value, variables)), set()
+    picklable = {name: item for name, item in variables.items() if can_pickle(item)}
+    return dumps((value, picklable)), variables.keys() - picklable.keys()
 
 
-def is_users_path(text: str) -> bool:
-    """Whether *text* is the path of one of the user's files or folders, which may not exist yet."""
-    folder = os.path.dirname(text)
-    could_be_path = len(text) <= _MAX_PATH_LENGTH and "\0" not in text and text.strip("/")
-    if not could_be_path or not is_users_file(text):
-        return False
-    return os.path.lexists(text) or (folder != "/" and os.path.isdir(folder))
+def names_in_pickle(data: bytes) -> set[str]:
+    """Return the first component of each name in a pickle; they include all its packages."""
+    return {name.decode() for name in _SHORT_STRING_PATTERN.findall(data)}
 
 
 class _Pickler(pickle.Pickler):
@@ -90,16 +98,19 @@ class _Pickler(pickle.Pickler):
     gets its own random stream.
     """
 
-    def __init__(self, file: io.BytesIO, generators: Mapping[str, Any], folder: str) -> None:
+    def __init__(
+        self, file: io.BytesIO, generators: Mapping[str, Any], job_directory: str | None
+    ) -> None:
         super().__init__(file, protocol=4)
         self._generators = {id(item): name for name, item in generators.items()}
-        self._folder = folder
+        self._job_directory = job_directory
 
     def persistent_id(self, value: Any) -> Any:
+        """Return ``(name,)`` for a module, a string for a path, a longer tuple for a generator."""
         if isinstance(value, ModuleType):
             return (value.__name__,)
-        if self._folder and (name := encode_path(value, self._folder, is_users_path)):
-            return name
+        if self._job_directory and (path := encode_path(value, self._job_directory, is_users_path)):
+            return path
         if not is_generator(value):
             return None
         name = module_of_generator(value) or self._generators.get(id(value), "")
@@ -141,16 +152,16 @@ def _can_import(definition: FunctionType | type) -> bool:
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     source = _source_of(code.co_filename)
     if source:
-        place = source, code.co_name, code.co_firstlineno
-        codes = by_value.codes_in_line(*place)
-        if code in codes:
-            return by_value.code_from_source, (*place, codes.index(code))
+        location = source, code.co_name, code.co_firstlineno
+        candidates = by_value.codes_in_line(*location)  # a line may have several lambdas
+        if code in candidates:
+            return by_value.code_from_source, (*location, candidates.index(code))
     # The code was generated by a library, or its source was edited after the program started.
     return by_value.code_from_bytes, (marshal.dumps(code), list(sys.version_info[:2]))
 
 
 def _source_of(file: str) -> str | bytes:
-    """Return the path of a user's *file*, the source of a cell or ``-c`` command, or ``b""``."""
+    """Return a user's *file* as a path, a cell or ``-c`` command as bytes, or else ``b""``."""
     if os.path.isfile(file):
         return os.path.abspath(file) if is_users_file(os.path.abspath(file)) else b""
     if file == "<string>" and "-c" in sys.orig_argv:
@@ -164,6 +175,7 @@ def _reduce_function(function: FunctionType) -> Any:
         return _reduce_function_by_value(function)
     if function.__module__ != "__main__" or function.__closure__:
         return NotImplemented
+    # The script may define it only under `if __name__ == "__main__"`, so the code is sent too.
     defaults = function.__defaults__, function.__kwdefaults__
     return by_value.function_of_script, (function.__qualname__, function.__code__, *defaults)
 
@@ -173,7 +185,7 @@ def _reduce_function_by_value(function: FunctionType) -> tuple[Any, ...]:
     is_in_module = function.__globals__ is getattr(module, "__dict__", None)
     variables: dict[str, Any] = {}
     if not is_in_module:
-        names = function.__globals__.keys() & {*function.__code__.co_names}
+        names = function.__globals__.keys() & names_in(function.__code__)
         variables = {name: function.__globals__[name] for name in names}
     arguments = function.__code__, function.__module__, function.__qualname__, is_in_module
     defaults = function.__defaults__, function.__kwdefaults__

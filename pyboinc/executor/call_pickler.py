@@ -1,0 +1,152 @@
+"""Pickles the calls of one function for local jobs, and gives each call its key.
+
+The *key* is a hash of the function and the arguments, under which later runs look up the result.
+Local jobs are forked from a *copy* of the program, made at the function's first call.  A call
+therefore consists of its arguments, plus the function only if the copy does not have it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Callable, Iterable
+from types import FunctionType, MethodType
+from typing import Any, NamedTuple
+from weakref import WeakMethod, ref
+
+from pyboinc.executor.exceptions import append_advice
+from pyboinc.executor.pickles import dump_call, dumps, save_pickle
+from pyboinc.executor.program_calls import Arguments, Call, is_plain
+from pyboinc.reuse.object_keys import Reached, digest, text_of
+from pyboinc.slave.calls.call_runner import KEY_BYTES
+from pyboinc.slave.calls.random_streams import generators_in, state_digest
+
+_SAVED_PICKLES = "parts"
+"""The directory in ``.pyboinc`` for the large arrays and the functions that calls refer to."""
+
+_UNSEEDED_PREFIX = "?"
+"""How the state of a random generator starts if the program has not seeded it."""
+
+
+class _SavedFunction(NamedTuple):
+    """A function that the copy lacks, pickled to the file at *path*."""
+
+    function: Any
+    path: str
+    digest: bytes
+
+
+_IN_COPY = _SavedFunction(None, "", b"")
+"""Stands for the function that the copy already has."""
+
+
+class CallPickler:
+    """Pickles calls of *function*, the object that the copy has.
+
+    Of an argument's attributes, only those in *names_read* by the function affect the key.
+    *call_counts* counts this run's calls by key.
+    """
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        function_digest: bytes,
+        names_read: Iterable[str],
+        state_directory: str,
+        call_counts: Counter[bytes],
+    ) -> None:
+        self._original = _weak_reference(function)
+        self._function_digest = function_digest
+        self._names_read = names_read
+        self._directory = f"{state_directory}/{_SAVED_PICKLES}"
+        self._call_counts = call_counts
+        self._first_state: bytes | None = None  # the digest of a callable object at its first call
+        self._generators_passed: dict[int, Any] = {}  # by id
+
+    def pickle_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
+        """Return one call per item of *arguments*; a call that can't be pickled has failed.
+
+        *function* has the same code as the original, but may be a different object: a method of
+        another instance, a closure with other variables, or a library's wrapper.
+        """
+        try:
+            saved = self._save_unless_in_copy(function)
+        except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
+            return [_failed_call(error) for _ in arguments]
+        return [self._pickle_call(saved, *call) for call in arguments]
+
+    def _save_unless_in_copy(self, function: Any) -> _SavedFunction:
+        original = self._original()
+        if function is original and isinstance(function, FunctionType | type):
+            return _IN_COPY
+        dependencies = self._find_dependencies(function, "function")
+        # Each `obj.method` access creates a new object, so methods are compared by equality.
+        if function is original or (type(function) is MethodType and function == original):
+            state = dependencies.key()  # a callable object may have changed since its first call
+            self._first_state = self._first_state or state
+            if state == self._first_state:
+                return _IN_COPY
+        path = save_pickle(dumps(function), self._directory)
+        return _SavedFunction(function, path, hash_dependencies(dependencies))
+
+    def _pickle_call(
+        self, saved: _SavedFunction, arguments: tuple[Any, ...], keywords: dict[str, Any]
+    ) -> Call:
+        if saved is _IN_COPY and not keywords and all(map(is_plain, arguments)):
+            return Call(arguments, self._unique_key(text_of(arguments)))
+        states, seeds = self._track_generators((saved.function, arguments, keywords))
+        try:
+            content = dump_call((saved.path, arguments, keywords, states), self._directory)
+        except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
+            return _failed_call(error)
+        arguments_digest = hash_dependencies(self._find_dependencies((arguments, keywords), "call"))
+        key = self._unique_key(saved.digest + arguments_digest + seeds)
+        return Call(content, key, needs_reseeding=bool(states))
+
+    def _find_dependencies(self, value: Any, name: str) -> Reached:
+        dependencies = Reached(self._names_read)
+        dependencies.add(value, name)
+        return dependencies
+
+    def _track_generators(self, value: object) -> tuple[list[str], bytes]:
+        """Record the random generators in *value*; return the states to reseed, and bytes to hash.
+
+        A call is reseeded only if an earlier call received one of the same generator objects.
+        Separate generators with equal seeds still draw equal numbers, as they would in a loop.
+        """
+        generators = {id(generator): generator for generator in generators_in(value)}
+        if not generators:
+            return [], b""
+        states = [state_digest(generator) for generator in generators.values()]
+        were_passed_before = not self._generators_passed.keys().isdisjoint(generators)
+        self._generators_passed.update(generators)
+        seeds = ["" if state.startswith(_UNSEEDED_PREFIX) else state for state in states]
+        return states if were_passed_before else [], f"{seeds} {were_passed_before}".encode()
+
+    def _unique_key(self, identity: bytes) -> bytes:
+        """Return a key for the call with this *identity*; repeats of a call get distinct keys."""
+        key = digest(self._function_digest, identity)
+        repeats = self._call_counts[key]
+        self._call_counts[key] += 1
+        return digest(key, b"%d" % repeats) if repeats else key
+
+
+def hash_dependencies(dependencies: Reached) -> bytes:
+    """Hash *dependencies*; randomly if they include shared memory, which calls may have to fill."""
+    combined = dependencies.key()
+    return digest(combined, os.urandom(KEY_BYTES)) if dependencies.has_shared_memory else combined
+
+
+def _weak_reference(function: Any) -> Callable[[], Any]:
+    """Return a weak reference to *function*, or a strong one if it supports none."""
+    try:
+        return WeakMethod(function) if type(function) is MethodType else ref(function)
+    except TypeError:
+        return lambda: function
+
+
+def _failed_call(error: Exception) -> Call:
+    append_advice(error, "arguments are copied: pass plain values, and create the rest in the call")
+    call = Call((), b"")
+    call.future.set_exception(error)
+    return call

@@ -1,0 +1,89 @@
+"""Validates and decodes the output of an ``Executor``'s job, which contains one or more calls.
+
+The raw output is a pair ``(results, exceptions by position)``.  The results are a list of plain
+values, or bytes: a signed pickle of call records from a local job, or a volunteer's encoded list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from pyboinc.errors import RejectedResult
+from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
+from pyboinc.executor.pickles import is_sealed, loads, unseal
+from pyboinc.executor.program_calls import PICKLED_EXCEPTION, PLAIN_RESULT, CallRecord
+from pyboinc.reuse.object_keys import key_of
+from pyboinc.slave.calls.call_runner import CALLS_BUDGET
+from pyboinc.worker.own_files import DIRECTORY, Change
+
+
+class JobOutput(NamedTuple):
+    """The decoded output of a job: results and exceptions, indexed by the call's position."""
+
+    results: Sequence[Any] = ()
+    exceptions: Mapping[int, BaseException] = {}
+    records: Sequence[CallRecord] = ()
+    """One record per call; empty if the job returned only results, as volunteers' jobs do."""
+    file_changes: Sequence[Change] = ()
+    """The files written by the job's last call."""
+
+    def result_or_error(self, position: int) -> Any:
+        """Return a call's result, or the ``repr`` of the exception that it raised."""
+        error = self.exceptions.get(position)
+        return self.results[position] if error is None else repr(error)
+
+    def digests(self, position: int) -> dict[str, bytes]:
+        """Hash each thing that a call produced: its result and files, or else what it printed."""
+        result = self.result_or_error(position)
+        digests = {"result": key_of(result)}
+        if position == len(self.results) - 1:
+            # Skip directories: creating one is only a change if it did not exist yet.
+            files = [change for change in self.file_changes if change.kind != DIRECTORY]
+            digests |= {f"file {file.name}": key_of(file.content_or_digest()) for file in files}
+        if result is None and len(digests) == 1 and self.records:
+            record = self.records[position]
+            digests["printed"] = key_of([record.printed, record.logged])
+        return digests
+
+    def is_random(self, position: int) -> bool:
+        """Whether the call used a random generator that the program did not seed."""
+        return bool(self.records) and not all(self.records[position].seeds_drawn.values())
+
+
+Unpack = Callable[[Any], JobOutput]
+"""A function that turns a raw output into a :class:`JobOutput`, or raises ``RejectedResult``."""
+
+
+def unpack_output(state_directory: str, decode: Callable[..., Any], raw_output: Any) -> JobOutput:
+    """Validate an untrusted *raw_output*, and *decode* the objects in it."""
+    pair_types = tuple(map(type, raw_output)) if type(raw_output) is tuple else None
+    if pair_types not in ((list, dict), (bytes, dict)):
+        raise RejectedResult("it is not the output of an Executor's job")
+    results, exceptions = raw_output
+    for position, item in exceptions.items():
+        if type(position) is not int or not is_encoded_exception(item):
+            raise RejectedResult("it contains a malformed exception")
+    if type(results) is bytes and is_sealed(results):
+        return unseal_output(state_directory, results)
+    if type(results) is bytes:
+        results = decode(results, CALLS_BUDGET)
+    if type(results) is not list or not results:
+        raise RejectedResult("it has no result")
+    errors = {position: decode_exception(item, decode) for position, item in exceptions.items()}
+    return JobOutput(results, errors)
+
+
+def unseal_output(state_directory: str, data: bytes) -> JobOutput:
+    """Decode the signed output of a local job; raise ``RejectedResult`` on a bad signature."""
+    records, file_changes = unseal(state_directory, data)
+    results: list[Any] = []
+    exceptions: dict[int, BaseException] = {}
+    for position, record in enumerate(records):
+        value = record.value if record.kind == PLAIN_RESULT else loads(record.value)
+        if record.kind == PICKLED_EXCEPTION:
+            error, traceback_text = value
+            error.__cause__ = SlaveTraceback(traceback_text)
+            exceptions[position], value = error, None
+        results.append(value)
+    return JobOutput(results, exceptions, records, file_changes)

@@ -1,0 +1,230 @@
+"""Tracks the jobs that an ``Executor`` waits for, and completes the futures of their calls.
+
+A job contains one or more calls, and may be new or left by an earlier run.  It has a permanent
+*sequence* number in the job directory, and an *index* among the jobs that this run has asked for.
+Calls that a job did not compute return to their queue; a failed job is retried in halves until the
+failing call is alone.
+"""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass, field, replace
+from typing import Any, cast
+
+from pyboinc.backends import Failure, Job, failure_to_bytes
+from pyboinc.backends.local import LocalBackend
+from pyboinc.config.limit_message import limit_message
+from pyboinc.errors import JobsFailed
+from pyboinc.executor.call_queue import CallQueue
+from pyboinc.executor.earlier_results import EarlierResults
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.local_runner import writable_directories
+from pyboinc.executor.program_calls import Call, CallRecord
+from pyboinc.jobdir import OUTPUT, OutcomeFile
+from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
+from pyboinc.master.batch import Batch
+from pyboinc.master.failures_text import group_by_cause
+from pyboinc.master.next_command import directory_suffix
+from pyboinc.printed import pluralize
+from pyboinc.worker.files_in_place import ChangeApplier
+from pyboinc.worker.inherited_files import write_logs
+
+_MAX_TIMEOUTS = 3
+"""How often a local job with a single call may time out before the call fails."""
+
+
+@dataclass(eq=False)
+class _PendingJob:
+    queue: CallQueue
+    calls: dict[int, Call] = field(default_factory=dict)
+    """The calls that the program is waiting for, by position in the job."""
+    timeout_failure: Failure | None = None
+    """Set if the job was cancelled because it kept timing out."""
+
+
+class PendingJobs:
+    """The jobs of *batch* whose results have not been delivered, by sequence."""
+
+    def __init__(self, batch: Batch, earlier: EarlierResults) -> None:
+        self.earlier = earlier
+        self.reused_calls = 0
+        self._batch = batch
+        self._directory = directory = batch.directory
+        self._files = ChangeApplier(
+            writable_directories(directory.path), directory.state / WRITTEN_BY_EXECUTORS_FILE
+        )
+        self._jobs: dict[int, _PendingJob] = {}
+        self._failed_jobs: set[int] = set()
+        self._outputs: dict[int, JobOutput] = {}
+        """The outputs of finished jobs; emptied if all their results were delivered."""
+
+    def __len__(self) -> int:
+        return len(self._jobs)
+
+    def sizes(self) -> list[int]:
+        """Return the number of awaited calls in each job."""
+        return [len(job.calls) for job in self._jobs.values()]
+
+    def add(self, sequence: int, queue: CallQueue, calls: list[Call]) -> None:
+        """Wait for a new job that contains these *calls*."""
+        self._jobs[sequence] = _PendingJob(queue, dict(enumerate(calls)))
+
+    # Reusing earlier jobs.
+
+    def match_new_calls(self, queue: CallQueue) -> None:
+        """Attach the queue's new calls to earlier jobs; move the rest to ``queue.waiting``."""
+        calls, queue.new_calls = queue.new_calls, []
+        if calls and self.earlier.job_count:
+            calls = queue.matcher.best_candidate_first(calls)
+            calls = [call for call in calls if not self._try_to_reuse(queue, call)]
+            self._finish_lookups()
+            if count := self.earlier.legacy_result_count:
+                results = pluralize(count, "result")
+                self._batch.tell_once(f"computed anew: {results} stored by an older PyBOINC")
+            if calls:
+                self._batch.tell(queue.matcher.explain_once())
+        queue.waiting.extend(calls)
+
+    def _try_to_reuse(self, queue: CallQueue, call: Call) -> bool:
+        """Attach *call* to an earlier job or a spot check; return False if it needs a new job."""
+        earlier = queue.matcher.claim(call, self._failed_jobs)
+        if earlier is None:
+            return queue.matcher.postpone(call)
+        if not call.start():
+            return True
+        sequence, position = earlier
+        if self._directory.program.call_of(sequence) is None:
+            self._batch.calls.assign_job(sequence)
+        self.reused_calls += 1
+        call.is_reused = True
+        self._jobs.setdefault(sequence, _PendingJob(queue)).calls[position] = call
+        if sequence in self._outputs:
+            self._deliver_output(sequence, self._outputs[sequence])
+        return True
+
+    def _finish_lookups(self) -> None:
+        self.earlier.clear_caches()
+        if changes := self.earlier.take_changes():
+            others = f", and {len(changes) - 1:,} more" if len(changes) > 1 else ""
+            self._batch.tell_once(f"{changes[0]}{others}: calls that used it are made anew")
+
+    def _retry(self, queue: CallQueue, call: Call) -> None:
+        """Requeue *call*, unless another earlier job has a result for it."""
+        call.is_reused = False
+        self._finish_lookups()
+        if call.is_spot_check or not self._try_to_reuse(queue, call):
+            queue.waiting.append(call)
+
+    # Delivering results.
+
+    def handle_outcome(self, arrival: OutcomeFile, outcome: Any) -> None:
+        """Deliver the results of a finished job, or retry the calls of a failed job."""
+        sequence = arrival.sequence
+        index = self._directory.program.call_of(sequence)
+        assert index is not None
+        if arrival.kind != OUTPUT:
+            self._split_or_fail(sequence, replace(outcome, index=index))
+            return
+        job, call_count = self._jobs[sequence], len(outcome.results)
+        # The program may yet ask for the other calls of an earlier job.
+        are_all_awaited = all(position in job.calls for position in range(call_count))
+        self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
+        self._deliver_output(sequence, outcome)  # before measuring: the program may be waiting
+        name, _, _extension = arrival.file.rpartition(".")
+        details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
+        job.queue.call_time.record_job(details, call_count)
+
+    def _deliver_output(self, sequence: int, output: JobOutput) -> None:
+        job = self._jobs.pop(sequence)
+        if not self._apply_file_changes(sequence, list(job.calls.values()), output):
+            for call in job.calls.values():
+                call.is_reused = False
+                job.queue.waiting.append(call)
+            return
+        for position, call in job.calls.items():
+            if position < len(output.results):
+                self._deliver_result(job.queue, call, output, position)
+            else:  # the job ended before this call, so its next job must be smaller
+                call.max_calls_in_job = len(output.results) or call.max_calls_in_job
+                self._retry(job.queue, call)
+
+    def _apply_file_changes(self, sequence: int, calls: list[Call], output: JobOutput) -> bool:
+        """Write the job's files; return False if they are outdated and it must run again."""
+        if not output.file_changes or any(call.is_spot_check for call in calls):
+            return True
+        is_reused = any(call.is_reused for call in calls)
+        return self._files.try_apply(str(sequence), output.file_changes, is_reused)
+
+    def _deliver_result(
+        self, queue: CallQueue, call: Call, output: JobOutput, position: int
+    ) -> None:
+        error = output.exceptions.get(position)
+        if error is not None and call.is_reused:
+            self._retry(queue, call)
+        elif call.is_spot_check:
+            self._judge_spot_check(queue, output, position)
+        else:
+            if output.records:
+                _show_printed(output.records[position])
+            if error is not None:
+                call.future.set_exception(error)
+            else:
+                call.future.set_result(output.results[position])
+
+    def _judge_spot_check(self, queue: CallQueue, output: JobOutput | None, position: int) -> None:
+        is_trusted = queue.matcher.judge(output, position)
+        if is_trusted is not None:
+            queue.new_calls += queue.matcher.end_check()
+        if is_trusted is False:
+            name = queue.name
+            self._batch.tell(f"{name}() is computed anew: it gives another result than before")
+
+    # Failures.
+
+    def _split_or_fail(self, sequence: int, failure: Failure) -> None:
+        job = self._jobs.pop(sequence)
+        self._failed_jobs.add(sequence)
+        if job.timeout_failure:  # the backend reports such a job as merely cancelled
+            failure = job.timeout_failure
+            self._directory.deliver(sequence, failure_to_bytes(failure))
+        for call in reversed(job.calls.values()):
+            if len(job.calls) > 1:
+                call.max_calls_in_job, call.chunk = len(job.calls) // 2, None
+                job.queue.waiting.appendleft(call)
+            elif call.is_reused:
+                self._retry(job.queue, call)
+            elif call.is_spot_check:
+                self._judge_spot_check(job.queue, None, 0)
+            else:
+                cause = group_by_cause([failure])[0].text
+                replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
+                text = f"{job.queue.name}() failed: {cause} (try it here: {replay})"
+                call.future.set_exception(JobsFailed(text, (failure,)))
+
+    def cancel_timed_out_jobs(self) -> None:
+        """Cancel local jobs that keep reaching their time limit, as further retries would too."""
+        backend = cast(LocalBackend, self._batch.backend)
+        # The emulator records a timeout only in the instance's stderr.
+        message = limit_message("delay_bound", self._batch.settings.delay_bound)
+        timeout_text = message.partition(" reached")[0]
+        for name, attempts in backend.retried():
+            sequence = int(name.rpartition("_")[2])  # jobs are named BATCH_SEQUENCE
+            job, index = self._jobs.get(sequence), self._directory.program.call_of(sequence)
+            if job is None or index is None or job.timeout_failure:
+                continue
+            timeouts = sum(timeout_text in attempt.stderr for attempt in attempts)
+            max_timeouts = _MAX_TIMEOUTS if len(job.calls) == 1 else 1  # split a larger job now
+            if timeouts >= max_timeouts:
+                reason = f"its time limit was reached {timeouts} times"
+                job.timeout_failure = Failure(index, name, reason, attempts=attempts)
+                backend.withdraw([sequence])
+
+
+def _show_printed(record: CallRecord) -> None:
+    """Write a call's captured output to the program's streams and log files."""
+    for text, stream in zip(record.printed, (sys.stdout, sys.stderr), strict=True):
+        if text and stream is not None:
+            stream.write(text)
+            stream.flush()
+    write_logs(record.logged)

@@ -1,0 +1,197 @@
+"""Matches the calls of one function with earlier results, and tests those after an edit.
+
+A result belongs to an *edition*: the version of the program that computed it.  An edit that leaves
+the function's own code and variables alone may or may not affect its results.  So one call of an
+unknown edition is computed again, as a *spot check*, while the other calls wait:
+
+    same result                                  the edition is trusted, also in later runs
+    different, and a second repeat differs too   trusted: the function is not deterministic
+    different, and a second repeat agrees        all results of that edition are discarded
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container
+from concurrent.futures import Future
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
+from pyboinc.executor.editions import changed_dependencies
+from pyboinc.executor.function_snapshot import FunctionSnapshot
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.program_calls import Call
+from pyboinc.printed import shorten_list
+from pyboinc.reuse.function_keys import display_name
+from pyboinc.reuse.object_keys import digest
+
+_PASSED_CHECKS_FILE = "checked"
+"""The file in ``.pyboinc`` with a line ``OLD NEW`` (edition digests) per passed spot check."""
+
+_MAX_CANDIDATES = 1000
+"""How many calls are considered for a spot check."""
+
+_MAX_NAMES_SHOWN = 3
+
+_FAILED_JOB_DIGESTS = {"failure": b""}
+"""Stands for the output of a failed job: unlike any result, but equal to another failure."""
+
+
+@dataclass
+class _SpotCheck:
+    call: Call
+    edition_digest: str
+    expected: dict[str, bytes]
+    """The digests of what the call produced in the earlier run."""
+    first_repeat: dict[str, bytes] | None = None
+    postponed: list[Call] = field(default_factory=list)
+
+
+class ResultMatcher:
+    """Looks up calls of *function* in the *earlier* results; adds spot checks to *waiting*.
+
+    *jobs_need_copy* is true for local jobs.  They run in a fork of the program, so an unfinished
+    job of another edition can't be resumed.
+    """
+
+    def __init__(
+        self,
+        function: FunctionSnapshot,
+        earlier: EarlierResults,
+        waiting: deque[Call],
+        jobs_need_copy: bool,
+    ) -> None:
+        self._function = function
+        self._earlier = earlier
+        self._waiting = waiting
+        self._jobs_need_copy = jobs_need_copy
+        self._edition_digest = digest(function.edition.encode()).hex()
+        self._checks_path = Path(function.state_directory, _PASSED_CHECKS_FILE)
+        self._is_trusted = dict.fromkeys(self._equivalent_editions(self._edition_digest), True)
+        self._check: _SpotCheck | None = None
+        self._owes_explanation = True  # until an earlier result is found
+
+    @property
+    def is_checking(self) -> bool:
+        """Whether a spot check is in progress."""
+        return self._check is not None
+
+    def best_candidate_first(self, calls: list[Call]) -> list[Call]:
+        """Return *calls* with the best candidate for a spot check moved to the front.
+
+        That is the call with the longest earlier result: a short one may stay the same by chance.
+        """
+        if self._check:
+            return calls
+        sizes = {}
+        for index, call in enumerate(calls[:_MAX_CANDIDATES]):
+            if earlier := self._find_unchecked(call):
+                summary = self._earlier.summary(earlier)
+                sizes[index] = summary.result_sizes[earlier.position] if summary.is_finished else 0
+        best = max(sizes, key=sizes.__getitem__, default=0)
+        return [calls[best], *calls[:best], *calls[best + 1 :]]
+
+    def claim(self, call: Call, failed_jobs: Container[int]) -> EarlierCall | None:
+        """Claim an earlier call with a valid result for *call*, skipping the *failed_jobs*.
+
+        Return None if there is none, or if that depends on a spot check: see :meth:`postpone`.
+        """
+        while earlier := self._find(call):
+            job = self._earlier.summary(earlier)
+            if job.edition_digest not in self._is_trusted and (self._check or job.is_finished):
+                return None
+            self._earlier.claim(call.key, earlier)  # if it is unusable, this discards it
+            can_resume = job.edition_digest == self._edition_digest or not self._jobs_need_copy
+            if self._is_trusted.get(job.edition_digest) and (job.is_finished or can_resume):
+                self._owes_explanation = False
+                if earlier.sequence not in failed_jobs:
+                    return earlier
+        return None
+
+    def postpone(self, call: Call) -> bool:
+        """Hold *call* back if it needs a spot check, starting one; return whether it does."""
+        earlier = self._find_unchecked(call)
+        if earlier is None:
+            return False
+        if self._check is None:
+            output = self._earlier.read_output(earlier.sequence)
+            if output is None:
+                return False
+            edition_digest = self._earlier.summary(earlier).edition_digest
+            self._check = _SpotCheck(call, edition_digest, output.digests(earlier.position))
+            self._waiting.append(_repeat_of(call))
+            self._owes_explanation = False
+        self._check.postponed.append(call)
+        return True
+
+    def judge(self, output: JobOutput | None, position: int = 0) -> bool | None:
+        """Judge the spot check by its job's *output*, which is None if the job failed.
+
+        Return whether the edition is trusted, or None if the call was queued for a second repeat.
+        """
+        check = self._check
+        assert check is not None
+        actual = output.digests(position) if output else _FAILED_JOB_DIGESTS
+        # Files that only the earlier call wrote are ignored: this time they already existed.
+        differences = {item for item in actual.items() if item not in check.expected.items()}
+        if not differences or (output and output.is_random(position)):
+            is_trusted = True
+        elif check.first_repeat is None:
+            check.first_repeat = actual
+            self._waiting.appendleft(_repeat_of(check.call))
+            return None
+        else:
+            is_trusted = differences.isdisjoint(check.first_repeat.items())
+        editions = self._equivalent_editions(check.edition_digest)
+        self._is_trusted |= dict.fromkeys(editions, is_trusted)
+        if is_trusted:
+            with self._checks_path.open("a", encoding="ascii") as file:
+                file.write(f"{check.edition_digest} {self._edition_digest}\n")
+        return is_trusted
+
+    def end_check(self) -> list[Call]:
+        """End the spot check; return the calls that waited for it."""
+        check, self._check = self._check, None
+        return check.postponed if check else []
+
+    def explain_once(self) -> str | None:
+        """Say which edit is the reason that no earlier result was found, if any."""
+        if not self._owes_explanation:
+            return None
+        self._owes_explanation = False
+        name, edition = self._function.name, self._function.edition
+        archives = self._earlier.archives(self._function.local_archive.slave)
+        other_editions = [archive.edition for archive in archives if archive.edition != edition]
+        changed = changed_dependencies(other_editions[-1], edition) if other_editions else []
+        if not changed:
+            return None
+        root_causes = [dependency for dependency in changed if dependency != name] or changed
+        names = shorten_list(list(dict.fromkeys(map(display_name, root_causes))), _MAX_NAMES_SHOWN)
+        return f"{name}() is computed anew: since the last run {names} changed"
+
+    def _find(self, call: Call) -> EarlierCall | None:
+        return self._earlier.find(call.key, self._function.seeds, self._is_trusted)
+
+    def _find_unchecked(self, call: Call) -> EarlierCall | None:
+        earlier = self._find(call)
+        if earlier and self._earlier.summary(earlier).edition_digest not in self._is_trusted:
+            return earlier
+        return None
+
+    def _equivalent_editions(self, edition_digest: str) -> set[str]:
+        """Return *edition_digest* and the older ones linked to it by passed spot checks."""
+        path = self._checks_path
+        lines = path.read_text("ascii").splitlines() if path.exists() else []
+        passed_checks = [line.partition(" ") for line in lines]  # a kill may have torn a line
+        found, pending = set(), [edition_digest]
+        while pending:
+            current = pending.pop()
+            if current not in found:
+                found.add(current)
+                pending += [old for old, _, new in passed_checks if new == current]
+        return found
+
+
+def _repeat_of(call: Call) -> Call:
+    return replace(call, future=Future(), chunk=None, is_spot_check=True)

@@ -1,0 +1,76 @@
+"""The socket through which a keeper asks a copy of the user's program for a job server.
+
+A *keeper* supervises one worker's jobs.  The *copy* is the fork of the program from which an
+``Executor``'s jobs are started.  The keeper connects and sends its pipes; the copy forks a *job
+server*, which answers with its process ID and memory size.  Keepers import only this side of it,
+because importing ``program_copy.py`` takes longer than a short job.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from hashlib import sha256
+
+from pyboinc.worker.framing import Receiver
+from pyboinc.worker.server_pipes import Server, open_pipes
+
+
+def copy_address(program_pid: int, archive_directory: str) -> str:
+    """Return the address of the copy that runs an archive; it vanishes with its listener."""
+    return f"\0pyboinc-{program_pid}-{sha256(os.fsencode(archive_directory)).hexdigest()[:40]}"
+
+
+def is_same_user(connection: socket.socket) -> bool:
+    """Whether the peer runs as our user; any user can connect to an abstract socket."""
+    _, user = _peer_pid_and_user(connection)
+    return user == os.getuid()
+
+
+def request_job_server(archive_directory: str, parent_socket: int) -> Server:
+    """Return a job server for an archive; raise ``OSError`` if the program has exited.
+
+    *parent_socket* is the descriptor that connects this keeper to its parent.
+    """
+    with socket.socket(fileno=os.dup(parent_socket)) as connection:
+        parent_pid, _ = _peer_pid_and_user(connection)
+    with socket.socket(socket.AF_UNIX) as connection:
+        _connect_to_copy(connection, parent_pid, archive_directory)
+        if not is_same_user(connection):
+            raise PermissionError("the address belongs to another user")
+        keeper_ends, server_ends = open_pipes()
+        server_lifeline, lifeline = os.pipe()  # closes when this keeper dies
+        # Descriptors can only be sent along with some data.
+        socket.send_fds(connection, [b"-"], [*server_ends.descriptors(), server_lifeline])
+        server_ends.close()
+        os.close(server_lifeline)
+        receiver = Receiver()
+        while data := connection.recv(1000):
+            for pid, shared_memory in receiver.unpack(data):
+                return Server(pid, keeper_ends, shared_memory, lifeline)
+    raise ConnectionResetError("the job server ended before it answered")
+
+
+def _connect_to_copy(connection: socket.socket, pid: int, archive_directory: str) -> None:
+    """Connect to the copy of *pid* or of an ancestor: the emulator is a child of the program."""
+    while True:
+        try:
+            return connection.connect(copy_address(pid, archive_directory))
+        except ConnectionRefusedError:
+            if pid <= 1:
+                raise
+            pid = _parent_pid(pid)
+
+
+def _peer_pid_and_user(connection: socket.socket) -> tuple[int, int]:
+    credentials = connection.getsockopt(
+        socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")
+    )
+    pid, user, _group = struct.unpack("3i", credentials)
+    return pid, user
+
+
+def _parent_pid(pid: int) -> int:
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return int(file.read().rpartition(b")")[2].split()[1])

@@ -1,0 +1,136 @@
+"""Gives each job a private view of the program's directories, so that its writes can be undone.
+
+    job server:  view = create_private_view(directories, [".pyboinc"], scratch)
+    job:         view.begin_job()
+                 changes = view.take_changes()  # sent with the result
+    job server:  view.reset()
+
+The *job server* is the process that forks the jobs of an ``Executor``, one at a time.  The view is
+an overlay file system, which all its jobs reuse: emptying one is far faster than mounting one.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+
+from pyboinc.removal import remove
+from pyboinc.worker import overlays
+from pyboinc.worker.file_sharing import SharingHook
+from pyboinc.worker.folder_watcher import FolderWatcher
+from pyboinc.worker.inherited_files import LogCapture, LogWrites
+from pyboinc.worker.own_files import Change, ChangeCollector
+from pyboinc.worker.processes import LINUX
+
+
+def create_private_view(
+    directories: Sequence[str], shared: Sequence[str], scratch: str
+) -> PrivateView | None:
+    """Give each job that this process forks a private view of *directories*.
+
+    If the system does not allow this, change nothing and return None.  Otherwise the working
+    directory becomes ``/``.  *shared* paths, absolute or relative to the directories, stay shared.
+    *scratch* holds what jobs write, ideally on the same disk; it may be removed once all changes
+    are applied and no job server is left.
+    """
+    if not LINUX:
+        return None
+    watcher = FolderWatcher(directories)  # before mounting: overlays must stay untouched
+    child = os.fork()
+    if child == 0:  # try it in a child first: a failed setup can't be undone
+        is_usable = False
+        try:
+            is_usable = PrivateView(directories, shared, scratch, watcher).run_self_test()
+        finally:
+            os._exit(0 if is_usable else 1)
+    _, status = os.waitpid(child, 0)
+    return PrivateView(directories, shared, scratch, watcher) if status == 0 else None
+
+
+class PrivateView:
+    """The private files of one job at a time; raises ``OSError`` if mounting is not allowed."""
+
+    def __init__(
+        self,
+        directories: Sequence[str],
+        shared: Sequence[str],
+        scratch: str,
+        watcher: FolderWatcher,
+    ) -> None:
+        self._watcher = watcher
+        self._working_directory = os.getcwd()
+        self._scratch = f"{os.path.realpath(scratch)}/{secrets.token_hex(8)}"
+        os.makedirs(self._scratch)
+        overlays.enter_namespace()
+        self._overlays = overlays.mount_all(directories, shared, self._scratch)
+        os.chdir("/")  # an overlay does not refresh a working directory
+        # Only jobs use these, each in its own fork, so they start empty for every job.
+        self._logs = LogCapture()
+        self._hook = SharingHook(self._logs)
+
+    def run_self_test(self) -> bool:
+        """Act as a job; return False if new directories look like replaced ones (Linux < 5.15)."""
+        self.begin_job()
+        self._watcher.stop()
+        for overlay in self._overlays:
+            with suppress(PermissionError):
+                os.mkdir(f"{overlay.path}/.pyboinc-new")
+                if overlays.is_opaque(f"{overlay.upper}/.pyboinc-new"):
+                    return False
+        return bool(self._overlays)
+
+    def begin_job(self) -> None:
+        """Start a job in this process: it sees the current files, and its writes are private."""
+        os.chdir(self._working_directory)
+        overlays.drop_capabilities()
+        self._logs.start()
+        self._watcher.start()
+        sys.addaudithook(self._hook.on_audit_event)
+
+    def has_written(self) -> bool:
+        """Whether the job has written anything."""
+        return any(os.listdir(overlay.upper) for overlay in self._overlays)
+
+    def has_private_copy(self, path: str) -> bool:
+        """Whether the job has written its own version of *path*."""
+        paths = overlays.locate(path)
+        return paths is not None and os.path.exists(paths.upper) and not os.path.islink(paths.upper)
+
+    def is_untouched(self, path: str) -> bool:
+        """Whether *path* refers to a real file that the job has neither changed nor shared."""
+        paths = overlays.locate(path)
+        return paths is not None and not os.path.lexists(paths.upper)
+
+    def opened_files(self) -> set[str]:
+        """Return the untouched files that were opened since the last call."""
+        return {path for path, _ in self._watcher.read_events() if self.is_untouched(path)}
+
+    def take_log_writes(self) -> LogWrites:
+        """Return and clear what the job wrote to files that the program has open."""
+        return self._logs.take()
+
+    def take_changes(self) -> list[Change]:
+        """Return and discard what the job wrote; call this when the job ends."""
+        collector = ChangeCollector(self._scratch, self._hook.append_offsets)
+        changes = [change for overlay in self._overlays for change in collector.changes_in(overlay)]
+        self._empty_upper_layers()
+        return changes
+
+    def reset(self) -> None:
+        """In the job server: discard whatever the last job left.
+
+        Nothing accesses the overlays between jobs, so the next job still sees up-to-date files.
+        Refreshing them at its start instead would take longer than many calls do.
+        """
+        self._watcher.stop()
+        self._empty_upper_layers()
+        for overlay in self._overlays:
+            overlays.refresh(overlay)
+
+    def _empty_upper_layers(self) -> None:
+        for overlay in self._overlays:
+            for name in os.listdir(overlay.upper):
+                remove(f"{overlay.upper}/{name}")

@@ -1,0 +1,92 @@
+"""Checks the time, memory, disk and output limits of an *instance*, one attempt at a job."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+
+from pyboinc.slave.posix import memory_used
+from pyboinc.worker.processes import LINUX
+from pyboinc.worker.run_request import RunRequest
+from pyboinc.worker.slots import Slot
+
+_SAMPLE_SECONDS = 0.1
+"""How often the memory and disk of a running instance are measured."""
+
+_PAUSE_TO_SAMPLE_RATIO = 20
+"""The minimum ratio of the pause between measurements to the duration of a measurement."""
+
+_MAXRSS_UNIT = 1024 if LINUX else 1  # ru_maxrss is in KiB on Linux, else in bytes
+_NO_OUTPUT = b"the slave's process ended without an output (os._exit, or another program?)\n"
+
+
+class SupervisedInstance:
+    """A waiting or running instance, in its *slot* (working directory)."""
+
+    def __init__(self, request: RunRequest) -> None:
+        self.request = request
+        self.slot = Slot(request.slot)
+        self.start_time = 0.0
+        self.reason: str | None = None
+        """Why the instance is being ended; see ``EndedInstance.reason``."""
+        self._bytes_used = 0
+        self._next_sample = _SAMPLE_SECONDS
+
+    def run_time(self) -> float:
+        """Return the wall-clock seconds since the instance started."""
+        return time.monotonic() - self.start_time
+
+    def seconds_to_next_check(self) -> float:
+        """Return how long it is until :meth:`check_limits` is due."""
+        return max(0.0, min(self._next_sample, self.request.time_limit) - self.run_time())
+
+    def check_limits(self, pid: int, shared_memory: int) -> str | None:
+        """Return the limit that the process *pid* exceeds, not counting its *shared_memory*."""
+        start = self.run_time()
+        if start >= self.request.time_limit:
+            return "time limit"
+        exceeded = self._check_usage(memory_used(pid) - shared_memory)
+        end = self.run_time()
+        self._next_sample = end + max(_SAMPLE_SECONDS, _PAUSE_TO_SAMPLE_RATIO * (end - start))
+        return exceeded
+
+    def report_exit(self, wait_status: int, max_rss: int, shared_memory: int) -> tuple[object, ...]:
+        """Check the limits one last time; return the fields of an ``EndedInstance``."""
+        elapsed = self.run_time()
+        by_signal = os.WIFSIGNALED(wait_status)
+        status = os.WTERMSIG(wait_status) if by_signal else os.WEXITSTATUS(wait_status)
+        self.reason = self.reason or self._check_usage(max_rss * _MAXRSS_UNIT - shared_memory)
+        if self.reason is None:
+            output_size = self.slot.output_size()
+            if output_size is None and status == 0:
+                self.slot.stderr.write(_NO_OUTPUT)
+                status = 1
+            elif output_size is None and not by_signal:
+                self._blame_output(self.slot.refused_output_size())
+            elif output_size is not None and output_size > self.request.max_output:
+                self._blame_output(output_size)
+        self.slot.stderr.close()
+        return self.request.name, status, by_signal, self.reason, elapsed, self._bytes_used
+
+    def report_cancellation(self, reason: str) -> tuple[object, ...]:
+        """Return the fields of an ``EndedInstance`` for an instance that was still waiting."""
+        return self.request.name, int(signal.SIGKILL), True, reason, 0.0
+
+    def report_failed_start(self, reason: str | None) -> tuple[object, ...]:
+        """Return the fields of an ``EndedInstance`` for an instance that could not start."""
+        self.slot.stderr.close()
+        return self.request.name, 1, False, reason, 0.0
+
+    def _check_usage(self, memory: int) -> str | None:
+        if memory > self.request.memory:
+            self._bytes_used = memory
+            return "memory limit"
+        if (disk := self.slot.disk_usage()) > self.request.disk:
+            self._bytes_used = disk
+            return "disk limit"
+        return None
+
+    def _blame_output(self, size: int | None) -> None:
+        if size is not None:
+            self.reason, self._bytes_used = "output too big", size

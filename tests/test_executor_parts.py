@@ -1,0 +1,79 @@
+"""Parts of the executor that can be tested without starting a job."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter, deque
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pyboinc.executor import archive_for_volunteers
+from pyboinc.executor.archive_summary import describe_variables
+from pyboinc.executor.call_encoder import CallEncoder
+from pyboinc.executor.earlier_results import EarlierResults
+from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
+from pyboinc.executor.local_runner import LocalRunner
+from pyboinc.executor.pickles import dumps, loads
+from pyboinc.executor.result_matcher import ResultMatcher
+from pyboinc.executor.variable_pickler import pickle_with_variables
+from pyboinc.reuse.object_keys import Reached
+from pyboinc.slave.calls.script import VariableReader
+
+
+def test_a_nested_function_may_call_itself() -> None:
+    """Its closure contains the function, and may have a variable that is never set."""
+
+    def factorial(n: int) -> int:
+        return n * factorial(n - 1) if n > 0 else 1 if n == 0 else never_set
+
+    assert loads(dumps(factorial))(5) == 120
+    with pytest.raises(NameError):
+        loads(dumps(factorial))(-1)
+    never_set = 0
+
+
+def test_generated_code_keeps_the_globals_of_its_inner_functions() -> None:
+    """A function from ``exec`` has no module in which the other process could find them."""
+    namespace: dict[str, Any] = {"factor": 3}
+    exec("def scale(x): return (lambda: factor * x)()", namespace)
+    namespace["scale"].__module__ = "generated"
+    data, _ = pickle_with_variables(namespace["scale"], Reached())
+    assert VariableReader(os.sep).read(data)(2) == 6
+
+
+def test_a_freed_argument_is_not_mistaken_for_the_next(tmp_path: Path) -> None:
+    """Python reuses the id of a freed object."""
+    encoder = CallEncoder(str(tmp_path))
+    calls = [encoder.encode(((bytes([byte]) * 5000,), {}), "f") for byte in (1, 1, 2, 2, 3)]
+    sent = [value.original[0] for call in calls for value in call.large_values.values()]
+    assert sent == [1, 1, 2, 2, 3]
+
+
+def test_a_torn_line_of_passed_checks_is_ignored(tmp_path: Path) -> None:
+    """A kill may leave half a line, which the next line then continues."""
+    function = FunctionSnapshot(LiveFunction(abs, None, tmp_path, LocalRunner), 0, Counter())
+    (tmp_path / ".pyboinc").mkdir(exist_ok=True)
+    (tmp_path / ".pyboinc" / "checked").write_text("aa bb\n12cdd bb\nbb cc\n12c")
+    matcher = ResultMatcher(function, object.__new__(EarlierResults), deque(), True)
+    assert matcher._equivalent_editions("cc") >= {"aa", "bb", "cc"}
+
+
+def test_the_summary_shows_no_truncated_number() -> None:
+    """The first digits of a long number would look like its value."""
+    values = {("__main__", "big"): 2**20_000, ("__main__", "small"): 12}
+    assert describe_variables(values) == ["big (int, 20,001 bits)", "small = 12"]
+
+
+@pytest.mark.parametrize(("seconds_west", "offset"), [(-19_800, "-5:30"), (0, "+0"), (3600, "+1")])
+def test_a_time_zone_without_a_name_keeps_its_minutes(
+    monkeypatch: pytest.MonkeyPatch, seconds_west: int, offset: str
+) -> None:
+    """India is five and a half hours ahead."""
+    with monkeypatch.context() as patch:
+        patch.setattr(os.path, "realpath", str)
+        patch.setattr(time, "timezone", seconds_west)
+        zone = archive_for_volunteers._time_zone()
+    assert zone == f"<{time.tzname[0]}>{offset}"
