@@ -27,7 +27,7 @@ from aiohttp import web
 from measuring import verdict
 
 from pyboinc.app.bundle import pack
-from pyboinc.backends.local.connection import start_server_process
+from pyboinc.backends.local.server_process import start_server_process
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.served import ServedOptions
 from pyboinc.jobdir import JobDirectory

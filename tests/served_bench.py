@@ -20,12 +20,12 @@ from pyboinc import codec
 from pyboinc.app.output_rules import OutputValidator, UserRules
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.app.zip_writer import uncompressed_zip
-from pyboinc.backends.causes import FirstErrors
+from pyboinc.backends.local import recovery, reruns
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.backends.served.addresses import Address
-from pyboinc.backends.served.dispatcher import Dispatcher
+from pyboinc.backends.served.dispatcher import Dispatcher, Pacing
 from pyboinc.backends.served.keys import Key, from_hex_lines
 from pyboinc.backends.served.scheduler import Scheduler
 from pyboinc.backends.served.scheduler_reply import write_reply
@@ -75,22 +75,21 @@ class ServedBench:
         store = Store(state / "local/project.sqlite")
         rules = OutputValidator(UserClasses(self.path), MAX_OUTPUT, UserRules())
         self.emulator = Emulator(1, store, uploads, rules, MAX_OUTPUT)
-        self.emulator.recover()
+        recovery.recover(self.emulator)
         spool = AppendLog(state / "spool")
         self.project = ServedProject(
             self.emulator,
-            FirstErrors(),
-            state,
+            self.path,
             spool,
             self.address,
-            MAX_OUTPUT,
             signing_key=self.signing_key,
         )
-        self.work = Dispatcher(self.project, self.started, lambda: False)
+        self.work = Dispatcher(self.project, self.started, lambda: False, Pacing())
         self.uploads = UploadHandler(self.project, at_once)
         self.scheduler = Scheduler(self.project, self.uploads.incoming, self.work)
         registry = self.project.registry
-        self.keys = [registry.find_or_add_client_account(n).key for n in range(self.clients + 1)]
+        self.keys = [registry.volunteer_account().key]
+        self.keys += [registry.client_account(n + 1).key for n in range(self.clients)]
         self.emulator.commit()
 
     def reopen(self) -> None:
@@ -112,7 +111,7 @@ class ServedBench:
         changed = uncompressed_zip({"app_slave.py": b"changed = 1\n"})
         digest = sha256(changed).hexdigest()
         (self.path / f".pyboinc/bundles/{digest}.zip").write_bytes(changed)
-        self.emulator.replace_archives({self.bundle: digest})
+        reruns.replace_archives(self.emulator, {self.bundle: digest})
         self.emulator.commit()
         self.reopen()
 
@@ -139,7 +138,7 @@ class ServedBench:
 
     def pass_deadlines(self) -> None:
         """Let the deadline of everything that is in progress pass."""
-        for identifier in self.emulator.store.workunits_in_progress(1):
+        for identifier in self.emulator.store.in_progress_job_ids(1):
             for one in self.emulator.job(identifier).results:
                 self.emulator.expire(identifier, one.instance)
         self.emulator.commit()

@@ -51,8 +51,10 @@ def place_of(path: Path, calls: int) -> Place:
 @cache
 def _keys() -> dict[str, bytes]:
     with tempfile.TemporaryDirectory() as name:
+        Path(name, ".pyboinc").mkdir()
         Catalogue(Path(name), None)
-        return {path.name: path.read_bytes() for path in Path(name, "local/keys").iterdir()}
+        keys = Path(name, ".pyboinc/local/keys")
+        return {path.name: path.read_bytes() for path in keys.iterdir()}
 
 
 def put_keys(local: Path) -> None:

@@ -5,15 +5,12 @@ from __future__ import annotations
 import select
 import socket
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any
 
 from served_bench import HERE, ServedBench
 
 from pyboinc.backends.served.addresses import Address, listen_at
 from pyboinc.backends.served.certificate import Certificate
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
-from pyboinc.backends.served.server import ServedServer
 from pyboinc.backends.served.web_server import WebServer
 
 PATIENCE = 60.0
@@ -73,17 +70,15 @@ class Site:
 
     def do_what_is_asked(self) -> None:
         """One turn of the project's loop."""
-        self.calls.run_waiting()
+        self.calls.run_queued()
         self.bench.emulator.commit()
-        self.calls.return_results()
+        self.calls.release_results()
 
     def stop(self) -> None:
         """Stop as the project's loop does."""
         self.stopped = True
-        loop: Any = SimpleNamespace(
-            _web=self.web, _calls=self.calls, _commit=self.bench.emulator.commit
-        )
-        ServedServer._stop_web_server(loop)
+        self.web.request_stop()
+        self.calls.serve_until(self.web.has_ended, self.bench.emulator.commit)
 
 
 def rest(sock: socket.socket) -> bytes:

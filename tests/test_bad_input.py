@@ -845,7 +845,7 @@ def test_a_project_that_is_none_for_a_fresh_start(half_done: Place) -> None:
         ("--backend=boinc", "project"),
         ("--project-dir=.", "project"),
         ("--include=absent.csv", "'absent.csv' matches no file"),
-        ("--public-url=https://boinc.example.org/", "has to know the port"),
+        ("--public-url=https://boinc.example.org/", "needs a fixed port"),
     ):
         stops(half_done.run("--fresh", flag), 2, why)
     assert not (half_done / ".pyboinc/previous").exists()

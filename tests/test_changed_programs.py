@@ -701,7 +701,7 @@ def test_jobs_of_a_later_phase(tmp_path: Path, inputs: str) -> None:
     (tmp_path / "app_master.py").write_text(MASTER.format(inputs=inputs, label="one") + second)
     assert study.go()[0].endswith("second 36 49")
     is_other = inputs != "(2, 3)"
-    assert ("cancels 2 workunits" in (tmp_path / ".pyboinc/log").read_text()) == is_other
+    assert ("cancelled 2 jobs" in (tmp_path / ".pyboinc/log").read_text()) == is_other
 
 
 def test_a_phase_that_is_put_in_front(tmp_path: Path) -> None:

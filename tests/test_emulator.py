@@ -20,13 +20,15 @@ from pyboinc.app.output_rules import OutputValidator, UserRules
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
-from pyboinc.backends.local import new_limits
+from pyboinc.backends.local import new_limits, recovery, reruns
 from pyboinc.backends.local import uploads as uploads_module
 from pyboinc.backends.local.attempts import failure_of
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import EmulatedHosts
+from pyboinc.backends.local.job_maker import reconcile_job
+from pyboinc.backends.local.records import Execution, StoredJob, Tally, workunit_id
 from pyboinc.backends.local.running_progress import sent_instances
-from pyboinc.backends.local.store import Execution, Store, StoredJob, Tally, workunit_id
+from pyboinc.backends.local.store import Store
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, DirectoryDamaged, JobDirectoryError
@@ -57,7 +59,7 @@ class Bench:
         """Lose everything that was not committed and start again; return what was running."""
         self.emulator.store.close()
         self.open()
-        self.emulator.recover()
+        recovery.recover(self.emulator)
         return self.emulator.results_in_progress()
 
     def create(self, number: int = 1, first: int = 0, **limits: Any) -> None:
@@ -69,7 +71,7 @@ class Bench:
 
     def send(self, host: str = "host-1") -> tuple[StoredJob, int]:
         """Send the next unsent result to a host."""
-        taken = self.emulator.take_unsent()
+        taken = self.emulator.unsent.take()
         assert taken is not None
         rows, result = taken
         self.emulator.send(rows, result.instance, host, Execution(slot=0))
@@ -126,10 +128,10 @@ def test_an_output_is_delivered_when_its_rows_are_durable(bench: Bench) -> None:
     bench.create()
     bench.answer(*bench.send(), 42)
     assert (bench.names("upload"), bench.names("new")) == (["1_0_0"], [])
-    assert bench.emulator.has_changes
+    assert bench.emulator.store.has_staged_changes
     assert bench.emulator.commit()
     assert (bench.names("upload"), bench.names("new")) == ([], ["1_0.out"])
-    assert not bench.emulator.has_changes
+    assert not bench.emulator.store.has_staged_changes
     assert not bench.emulator.commit()
     assert bench.tally() == (1, 1, 0, 0)
     assert codec.decode((bench.path / "new/1_0.out").read_bytes(), codec.Registry({})) == 42
@@ -140,7 +142,7 @@ def test_a_job_is_tried_again_until_its_errors_are_too_many(bench: Bench) -> Non
     bench.create(max_errors=2)
     for _ in range(3):
         bench.fail(*bench.send())
-    assert bench.emulator.take_unsent() is None
+    assert bench.emulator.unsent.take() is None
     bench.emulator.commit()
     assert bench.names("new") == ["1_0.error"]
     failure = failure_from_bytes((bench.path / "new/1_0.error").read_bytes())
@@ -216,7 +218,7 @@ def test_an_answer_after_the_deadline(bench: Bench) -> None:
     bench.answer(rows, instance, 5)
     bench.emulator.commit()
     assert bench.names("new") == ["1_0.out"]
-    assert bench.emulator.take_unsent() is None
+    assert bench.emulator.unsent.take() is None
 
 
 def test_an_answer_that_comes_too_late(bench: Bench) -> None:
@@ -227,7 +229,7 @@ def test_an_answer_that_comes_too_late(bench: Bench) -> None:
     bench.do(5)
     bench.answer(bench.emulator.job(rows.workunit.id), instance, 5)
     bench.emulator.commit()
-    bench.emulator.deliver_or_delete_uploads()
+    recovery.deliver_or_delete_uploads(bench.emulator)
     assert (bench.names("upload"), bench.names("new")) == ([], ["1_0.out"])
     assert bench.tally() == (1, 1, 0, 1)
 
@@ -272,7 +274,7 @@ def test_only_running_jobs_stay_in_memory(bench: Bench) -> None:
     bench.do(1, 2)
     assert len(bench.names("new")) == 3
     assert bench.emulator._jobs == {}
-    bench.emulator.forget_job(job.workunit.id)
+    bench.emulator.release_job(job.workunit.id)
 
 
 def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench) -> None:
@@ -281,7 +283,7 @@ def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench
     hosts = EmulatedHosts(2, FaultPlan(), Latency())
     for _ in range(2):
         for _ in range(40):
-            unsent = bench.emulator.take_unsent()
+            unsent = bench.emulator.unsent.take()
             assert unsent is not None
             rows, result = unsent
             plan = hosts.plan(rows.details.sequence, result.instance, rows.results)
@@ -290,7 +292,7 @@ def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench
             first, second = rows.results[-2:]
             assert first.host != second.host
         bench.emulator.commit()
-        bench.emulator.reissue(range(20))
+        reruns.reissue(bench.emulator, range(20))
 
 
 def test_an_instance_that_was_withdrawn_needs_no_retry(bench: Bench) -> None:
@@ -299,7 +301,7 @@ def test_an_instance_that_was_withdrawn_needs_no_retry(bench: Bench) -> None:
     bench.send()
     bench.emulator.cancel()
     bench.emulator.commit()
-    bench.emulator.reissue([0, 1, 2])
+    reruns.reissue(bench.emulator, [0, 1, 2])
     bench.fail(*bench.send())
     bench.do(1, 2, 3)
     assert bench.tally() == (3, 3, 0, 1)
@@ -330,7 +332,7 @@ def test_cancelled_jobs_fail(bench: Bench) -> None:
     assert len(bench.emulator.cancel()) == 2
     bench.emulator.commit()
     assert bench.names("new") == ["1_0.out", "1_1.error", "1_2.error"]
-    assert bench.emulator.take_unsent() is None
+    assert bench.emulator.unsent.take() is None
     failure = failure_from_bytes((bench.path / "new/1_1.error").read_bytes())
     assert "cancelled" in failure.reason
     assert bench.tally() == (3, 1, 2, 0)
@@ -358,7 +360,7 @@ def test_done_again(bench: Bench) -> None:
         bench.fail(*bench.send())
     bench.create(3, max_errors=1, first=2)
     assert bench.tally() == (3, 1, 1, 1)
-    bench.emulator.reissue([0, 1, 2])
+    reruns.reissue(bench.emulator, [0, 1, 2])
     assert bench.tally()[:3] == (3, 0, 0)
     bench.do(5, 6, 7)
     assert bench.tally()[:3] == (3, 3, 0)
@@ -374,7 +376,7 @@ def test_each_time_it_is_done_again_a_job_may_fail_as_often(bench: Bench) -> Non
             bench.fail(*bench.send())
             bench.emulator.commit()
         assert bench.tally()[2] == 1
-        bench.emulator.reissue([0])
+        reruns.reissue(bench.emulator, [0])
         bench.emulator.commit()
     new_limits.change_limits(bench.emulator, workunit_id(1, 0), Limits(max_errors=1))
     for _ in range(2):
@@ -383,19 +385,42 @@ def test_each_time_it_is_done_again_a_job_may_fail_as_often(bench: Bench) -> Non
     assert bench.tally()[2] == 1
 
 
+def test_a_job_that_is_renewed_twice_before_a_commit(bench: Bench) -> None:
+    """Rerun: its earlier errors are disregarded once, also if its code is replaced at once."""
+    bench.create(1, max_errors=1)
+    for _ in range(2):
+        bench.fail(*bench.send())
+    bench.emulator.commit()
+    reruns.reissue(bench.emulator, [0])
+    bench.emulator.commit()
+    bench.fail(*bench.send())
+    bench.emulator.commit()
+    for digest in ("cd", "ef"):
+        reruns.replace_archives(bench.emulator, {"ab": digest})
+    bench.emulator.commit()
+    assert with_other_limits(bench, Limits(max_errors=1)) == set()
+
+
+def with_other_limits(bench: Bench, limits: Limits) -> set[int]:
+    """Return the sequences of the unfinished jobs that don't have these *limits*."""
+    job_ids = range(workunit_id(1, 0), workunit_id(2, 0))
+    stored = new_limits.limits_of_unfinished_jobs(bench.emulator.store, job_ids)
+    return {job_ids.index(job_id) for job_id in stored if stored[job_id] != limits.asdict()}
+
+
 def test_limits_that_are_given_later(bench: Bench) -> None:
     """Limits: a job that is not done gets them, one that is done does not, and they stay."""
     bench.create(3, memory=2e8)
     bench.do(1)
     limits = Limits(memory=3e8, priority=4)
-    assert new_limits.find_jobs_with_other_limits(bench.emulator.store, 1, limits) == {1, 2}
+    assert with_other_limits(bench, limits) == {1, 2}
     new_limits.change_limits(bench.emulator, workunit_id(1, 2), limits)
     bench.emulator.commit()
-    assert new_limits.find_jobs_with_other_limits(bench.emulator.store, 1, limits) == {1}
+    assert with_other_limits(bench, limits) == {1}
     bench.reopen()
     jobs = [bench.send()[0] for _ in range(2)]
     assert [(job.details.sequence, job.details.memory) for job in jobs] == [(2, 3e8), (1, 2e8)]
-    assert bench.emulator.take_unsent() is None
+    assert bench.emulator.unsent.take() is None
 
 
 def test_done_again_only_if_it_is_gone(bench: Bench) -> None:
@@ -405,7 +430,7 @@ def test_done_again_only_if_it_is_gone(bench: Bench) -> None:
     (bench.path / "new/1_0.out").rename(bench.path / "old/1_0.out")
     (bench.path / "new/1_1.out").unlink()
     bench.answer(*bench.send(), 3)
-    bench.emulator.reissue([0, 1, 2], unless_there=True)
+    reruns.reissue(bench.emulator, [0, 1, 2], only_if_lost=True)
     assert bench.tally() == (3, 2, 0, 1)
 
 
@@ -420,7 +445,7 @@ def test_what_was_not_committed_never_was(bench: Bench) -> None:
     bench.answer(rows, instance, 5)
     left = bench.reopen()
     assert [(rows.workunit.name, one.instance) for rows, one in left] == [("1_0", 0)]
-    bench.emulator.restart_instance(*left[0])
+    bench.emulator.renew_deadline(*left[0])
     bench.answer(left[0][0], 0, 5)
     bench.emulator.commit()
     assert (bench.names("upload"), bench.names("new")) == ([], ["1_0.out"])
@@ -518,9 +543,9 @@ def test_a_database_that_is_none(tmp_path: Path) -> None:
     (tmp_path / "db").write_bytes(b"nonsense" * 1000)
     with pytest.raises(DirectoryDamaged, match="db is damaged: file is not a database"):
         Store(tmp_path / "db")
-    with pytest.raises(BackendError, match="can not be used: unable to open"):
+    with pytest.raises(BackendError, match="cannot be used: unable to open"):
         Store(tmp_path / "nowhere/db")
-    with pytest.raises(BackendError, match="can not be used: unable to open"):
+    with pytest.raises(BackendError, match="cannot be used: unable to open"):
         Store(tmp_path / "none", read_only=True)
 
 
@@ -531,7 +556,7 @@ def test_a_database_that_fails_later(bench: Bench) -> None:
     with sqlite3.connect(bench.path / "db") as database:
         database.execute("drop table result")
     database.close()
-    with pytest.raises(BackendError, match="can not be used: no such table: result; mend that"):
+    with pytest.raises(BackendError, match="cannot be used: no such table: result; fix that"):
         bench.emulator.commit()
 
 
@@ -543,18 +568,18 @@ def test_looking_changes_nothing(bench: Bench) -> None:
     bench.emulator.commit()
     looking = Store(bench.path / "db", read_only=True)
     assert looking.tally(1) == Tally(2, 1, 0, 0)
-    assert [sent.workunit for sent in sent_instances(looking, 1, "slots")] == [workunit_id(1, 1)]
+    assert [sent.job_id for sent in sent_instances(looking, 1, "slots")] == [workunit_id(1, 1)]
     found = looking.find_job("1_1")
     assert found is not None
     assert found.results[0].server_state == ServerState.IN_PROGRESS
     assert looking.find_job("1_7") is None
-    assert looking.retried_workunits(1) == []
+    assert looking.retried_job_ids(1) == []
     with pytest.raises(BackendError, match="readonly"):
         looking.begin_batch("another")
     looking.close()
     bench.fail(rows, 0)
     bench.emulator.commit()
-    assert bench.emulator.store.retried_workunits(1) == [workunit_id(1, 1)]
+    assert bench.emulator.store.retried_job_ids(1) == [workunit_id(1, 1)]
 
 
 def test_batches_by_token(tmp_path: Path) -> None:
@@ -573,13 +598,13 @@ def test_another_archive_for_jobs_that_are_not_done(bench: Bench) -> None:
     bench.emulator.commit()
     sent = rows.results[instance].sent_time
     for replaced, begins_anew in (({"ef": "gh"}, False), ({"ab": "cd"}, True)):
-        bench.emulator.replace_archives(replaced)
+        reruns.replace_archives(bench.emulator, replaced)
         bench.emulator.commit()
         bench.reopen()
         (found,) = bench.emulator.results_in_progress()
         assert (found[1].sent_time != sent) == begins_anew
     assert bench.emulator.archive_digest(bench.send()[0]) == "cd"
-    bench.emulator.replace_archives({})
+    reruns.replace_archives(bench.emulator, {})
     assert bench.emulator.archive_digest(rows) == "ab"
 
 
@@ -587,8 +612,10 @@ def test_rows_with_an_archive_that_was_written_over(bench: Bench) -> None:
     """Database: a workunit of the first versions runs what has replaced its call's archive."""
     bench.create()
     call = SpooledCall(0, "s.py", "call's", 1, {}, 0, 0, "0")
-    bench.emulator.check_same_call(call, bench.emulator.store.find_calls(1, 0, 1)[0])
-    bench.emulator.replace_archives({"call's": "cd"})
+    job_id = workunit_id(1, 0)
+    stored = bench.emulator.store.load_details(range(job_id, job_id + 1))
+    reconcile_job(bench.emulator, call, stored[job_id])
+    reruns.replace_archives(bench.emulator, {"call's": "cd"})
     bench.emulator.commit()
     bench.reopen()
     assert bench.emulator.archive_digest(bench.send()[0]) == "cd"
@@ -709,18 +736,18 @@ def test_where_an_output_is_read_from(uploads: Uploads, tmp_path: Path) -> None:
     """Uploads: an output is found in upload/, in new/ or in old/; only a plain file is one."""
     (tmp_path / "slot/out").write_bytes(b"data")
     uploads.take_from_slot(str(tmp_path / "slot"), "1_0_0")
-    assert uploads.read("1_0_0", "1_0.out", 10) == b"data"
-    assert uploads.read("1_0_0", "1_0.out", 3) is None
+    assert uploads.read("1_0_0", 10, "1_0.out") == b"data"
+    assert uploads.read("1_0_0", 3, "1_0.out") is None
     uploads.deliver([("1_0_0", "1_0.out")])
-    assert uploads.read("1_0_0", "1_0.out", 10) == b"data"
+    assert uploads.read("1_0_0", 10, "1_0.out") == b"data"
     assert uploads.has_outcome("1_0.out")
     (tmp_path / "new/1_0.out").rename(tmp_path / "old/1_0.out")
-    assert uploads.read("1_0_0", "1_0.out", 10) == b"data"
+    assert uploads.read("1_0_0", 10, "1_0.out") == b"data"
     assert uploads.has_outcome("1_0.out")
     assert uploads.outcome_names() == {"1_0.out"}
     assert not uploads.has_outcome("1_1.out")
     (tmp_path / "upload/1_1_0").symlink_to("/etc/passwd")
-    assert uploads.read("1_1_0", "1_1.out", 10**6) is None
+    assert uploads.read("1_1_0", 10**6, "1_1.out") is None
 
 
 def test_a_delivery_that_fails(uploads: Uploads, monkeypatch: pytest.MonkeyPatch) -> None:

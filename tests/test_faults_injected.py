@@ -18,6 +18,7 @@ from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.local import LocalBackend, instances
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
+from pyboinc.backends.local.timers import Timers
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.faults import FaultKind, FaultPlan
@@ -41,17 +42,18 @@ def emulate_job(path: Path, faults: str) -> list[object]:
         emulator = Emulator(1, store, uploads, rules, MAX_OUTPUT)
         emulator.report = report = Mock(wraps=emulator.report)  # type: ignore[method-assign]
         workers = Mock()
-        workers.computer_with_room.return_value.number = 0
+        workers.lane_with_room.return_value.number = 0
         options = replace(options, faults=faults, max_output=MAX_OUTPUT)
-        runner = instances.InstanceRunner(emulator, workers, Mock(), options)
+        timers = Timers(emulator.now)
+        runner = instances.InstanceRunner(emulator, workers, timers, Mock(), options)
         emulator.create_job(SpooledCall(0, "app_slave.py", "ab", 1, {}, 0, 0, "0"), Limits())
 
         runner.assign_instances()
         _, request = workers.assign.call_args.args
         workers.take_ended.return_value = [EndedInstance(request.name, 0, False, None, 1.0)]
-        has_timer = runner.seconds_to_next_timer(60.0) < 60.0
+        has_timer = timers.seconds_to_next(60.0) < 60.0
         runner.handle_ended(Mock())
-        is_down = runner._outage_until > 0
+        is_down = runner._reporter._outage_until > 0
     return [request.fault, request.suspended, has_timer, report.call_args_list, is_down]
 
 

@@ -7,7 +7,7 @@ from xml.etree import ElementTree
 
 from lab_site import PROJECT, REQUEST
 
-from pyboinc.backends.served.keys import generate_key, has_signed
+from pyboinc.backends.served.keys import generate_key, verify_signature
 from pyboinc.lab.access_keys import AccessKeys
 from pyboinc.lab.account_manager import (
     ProjectAccount,
@@ -49,7 +49,7 @@ def test_an_answer_is_signed() -> None:
     accounts = reply.findall("account")
     for account in accounts[:2]:
         signature = account.findtext("url_signature", "").removeprefix("\n")
-        assert has_signed(key.public, account.findtext("url", "").encode(), signature)
+        assert verify_signature(key.public, account.findtext("url", "").encode(), signature)
     assert [each.findtext("dont_request_more_work") for each in accounts] == ["0", "1", None, "1"]
     assert [each.findtext("detach") for each in accounts] == [None, None, "1", None]
     shares = [int(each.findtext("resource_share", "-1")) for each in accounts]

@@ -21,7 +21,7 @@ from pyboinc import codec, config
 from pyboinc.app import bundle
 from pyboinc.backends import local
 from pyboinc.backends.local import LocalBackend
-from pyboinc.backends.local.connection import ServerOptions
+from pyboinc.backends.local.server_process import ServerOptions
 from pyboinc.errors import BackendError, ConfigurationError, DirectoryDamaged
 from pyboinc.jobdir import JobDirectory, RunRecord
 from pyboinc.worker.channel import Channel
@@ -103,9 +103,8 @@ class Project:
 
     def server(self) -> int:
         """The server's process number."""
-        assert self.backend._server is not None
-        assert self.backend._server.process is not None
-        return self.backend._server.process.pid
+        assert self.backend._link.private_server is not None
+        return self.backend._link.private_server.process.pid
 
     def close(self) -> None:
         self.backend.close()
@@ -150,7 +149,7 @@ def test_workers_that_end_before_they_begin(
     project.directory.run_record.preload = ["unlicensed"]
     project.backend = project.open()
     project.submit()
-    with pytest.raises(BackendError, match="slaves can not be started here: .* said stands above"):
+    with pytest.raises(BackendError, match="slaves cannot be started here: .* their output above"):
         project.finish()
 
 
@@ -347,7 +346,7 @@ def test_what_the_server_refuses(make: Make) -> None:
     project = make([2], quorum=30)
     with pytest.raises(ConfigurationError, match="a quorum of 30 needs as many hosts"):
         project.submit()
-    assert project.backend._server is None
+    assert project.backend._link.channel is None
     project = make([2])
     spool = project.directory.state / "spool"
     data = bytearray(spool.read_bytes())
@@ -362,8 +361,8 @@ def test_a_command_that_is_none(make: Make) -> None:
     """Server: what it does not understand ends it: a newer master would know what it means."""
     project = make([2])
     project.submit()
-    assert project.backend._server is not None
-    project.backend._server.channel.send({"dance": True})
+    assert project.backend._link.channel is not None
+    project.backend._link.channel.send({"dance": True})
     wait_for_end(project.server())
     project.finish()
 
@@ -389,7 +388,9 @@ def test_slaves_that_can_not_be_started(make: Make, monkeypatch: pytest.MonkeyPa
     project = make([2], isolation="spawn")
     project.submit()
     (project.directory.state / "local/slots").write_text("in the way")
-    with pytest.raises(BackendError, match="slaves have no place to work in: .*slots/0"):
+    with pytest.raises(
+        BackendError, match="cannot create a working directory for a job: .*slots/0"
+    ):
         project.finish()
     project.backend.close()
     (project.directory.state / "local/slots").unlink()

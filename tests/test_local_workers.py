@@ -64,16 +64,16 @@ class Desk:
     def fill(self) -> list[int]:
         """Give instances while there is room; return who got them."""
         got = []
-        while (computer := self.workers.computer_with_room()) is not None:
+        while (lane := self.workers.lane_with_room()) is not None:
             run: Any = SimpleNamespace(name=str(self.given), slot="")
-            self.workers.assign(computer, run)
+            self.workers.assign(lane, run)
             self.given += 1
-            got.append(computer.number)
+            got.append(lane.number)
         self.workers.rebalance()
         return got
 
     def worker(self, number: int) -> Recorder:
-        found: Any = self.workers.computers[number].worker
+        found: Any = self.workers.lanes[number].worker
         assert isinstance(found, Recorder)
         return found
 
@@ -84,7 +84,7 @@ class Desk:
         worker = self.worker(number)
         name = worker.waiting.pop(-1 if last else 0)
         worker.ended = [EndedInstance(name, 0, False, reason, elapsed)]
-        ended = self.workers.take_ended(self.workers.computers[number])
+        ended = self.workers.take_ended(self.workers.lanes[number])
         assert [each.name for each in ended] == ([] if reason == "taken back" else [name])
         return name
 

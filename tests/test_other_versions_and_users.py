@@ -14,8 +14,8 @@ import pytest
 from pyboinc.app import signing
 from pyboinc.app.versions.bytecode import with_compiled
 from pyboinc.app.versions.wheels import _unpacked
-from pyboinc.backends.served import _other_users_can_start
 from pyboinc.backends.served.app_versions import make_script
+from pyboinc.backends.served.attaching import other_users_can_start
 from pyboinc.codec import tables
 from pyboinc.joblib_backend import PyboincBackend
 
@@ -49,11 +49,11 @@ def test_a_client_that_can_not_start_the_users_python(tmp_path: Path) -> None:
 
 def test_whether_a_client_can_start_the_users_python(tmp_path: Path) -> None:
     """Served: not if it is in a home, or a virtual environment that is closed to others."""
-    assert _other_users_can_start("/bin/sh")
+    assert other_users_can_start("/bin/sh")
     (tmp_path / "python").symlink_to("/bin/sh")
     tmp_path.chmod(0o700)
-    assert not _other_users_can_start(str(tmp_path / "python"))
-    assert not _other_users_can_start("/home/ada/venv/bin/python")
+    assert not other_users_can_start(str(tmp_path / "python"))
+    assert not other_users_can_start("/home/ada/venv/bin/python")
 
 
 def test_packages_keep_what_they_may_read(tmp_path: Path) -> None:

@@ -64,19 +64,19 @@ def test_an_answer_comes_when_it_is_durable(asking: Asking) -> None:
     done: list[str] = []
     answer = asking.ask(lambda: done.append("it") or "answer")
     assert asking.asked() and done == []
-    asking.calls.run_waiting()
+    asking.calls.run_queued()
     asking.settle()
-    assert done == ["it"] and asking.calls.has_results and not answer.done()
-    asking.calls.return_results()
-    assert answer.result(60) == "answer" and not asking.calls.has_results
+    assert done == ["it"] and asking.calls.has_held_results and not answer.done()
+    asking.calls.release_results()
+    assert answer.result(60) == "answer" and not asking.calls.has_held_results
     assert not asking.asked()
 
 
 def test_one_question_that_fails_stops_no_other(asking: Asking) -> None:
     """Strangers: its asker gets the error, the rest their answers."""
     bad, good = asking.ask(lambda: 1 // 0), asking.ask(lambda: 2)
-    asking.calls.run_waiting()
-    asking.calls.return_results()
+    asking.calls.run_queued()
+    asking.calls.release_results()
     with pytest.raises(ZeroDivisionError):
         bad.result(60)
     assert good.result(60) == 2
@@ -90,7 +90,7 @@ def test_a_project_that_can_not_go_on_answers_nobody(asking: Asking) -> None:
 
     before, failing = asking.ask(lambda: 1), asking.ask(fail)
     with pytest.raises(BackendError, match="the disk is full"):
-        asking.calls.run_waiting()
+        asking.calls.run_queued()
     asking.settle()
     assert not before.done() and not failing.done()
 
@@ -103,8 +103,8 @@ def test_many_questions_are_answered_in_turns(
     answers = [asking.ask(lambda n=n: n) for n in range(5)]
     turns = 0
     while asking.asked():
-        asking.calls.run_waiting()
-        asking.calls.return_results()
+        asking.calls.run_queued()
+        asking.calls.release_results()
         turns += 1
     assert [answer.result(60) for answer in answers] == list(range(5))
     assert turns == 3
@@ -116,11 +116,11 @@ def test_a_full_pipe_wakes_the_project_all_the_same(asking: Asking) -> None:
         while os.write(asking.calls._writer, b"!" * 4096):
             pass
     answer = asking.ask(lambda: "heard")
-    asking.calls.run_waiting()
-    asking.calls.return_results()
+    asking.calls.run_queued()
+    asking.calls.release_results()
     assert answer.result(60) == "heard"
     while asking.asked():
-        asking.calls.run_waiting()  # there is nothing, and nothing happens
+        asking.calls.run_queued()  # there is nothing, and nothing happens
 
 
 def test_who_has_gone_is_not_told(asking: Asking) -> None:
@@ -128,11 +128,11 @@ def test_who_has_gone_is_not_told(asking: Asking) -> None:
     gone, there = asking.ask(lambda: 1), asking.ask(lambda: 2)
     gone.cancel()
     asking.settle()
-    asking.calls.run_waiting()
-    asking.calls.return_results()
+    asking.calls.run_queued()
+    asking.calls.release_results()
     assert there.result(60) == 2
     asking.ask(lambda: 3)
-    asking.calls.run_waiting()
+    asking.calls.run_queued()
     asking.close()
-    asking.calls.return_results()
-    assert not asking.calls.has_results
+    asking.calls.release_results()
+    assert not asking.calls.has_held_results

@@ -417,7 +417,7 @@ def test_a_server_that_always_dies_is_given_up(tmp_path: Path) -> None:
     run = place.run(environ=crash("write rows", who="server", what="always kill"))
     assert (run.code, run.stdout) == (3, "")
     assert "the emulated project's server died" in run.stderr
-    assert "run the same command to go on" in run.stderr
+    assert "run the same command to resume" in run.stderr
     assert "Traceback" not in run.stderr
     run = place.run()
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run

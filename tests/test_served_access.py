@@ -57,8 +57,8 @@ def requests(site: Site) -> list[tuple[Route, str]]:
     """Each route, with a request for it."""
     found = []
     for route in site.web._routes():
-        path = re.sub("{number:.*?}}|{[a-z]+}", "1", route.path)
-        found += [(route, f"{method} {path}") for method in route.methods.split()]
+        path = re.sub("{sequence:.*?}}|{[a-z]+}", "1", route.path)
+        found += [(route, f"{method} {path}") for method in route.methods]
     return found
 
 
@@ -66,9 +66,9 @@ def test_all_routes_are_in_the_table(site: Site) -> None:
     """Strangers: no route was added beside the place that says whom it is for."""
     known = {(route.method, route.resource.canonical) for route in site.web.app.router.routes()}
     table = {
-        (method, re.sub("{number:.*?}}", "{number}", route.path))
+        (method, re.sub("{sequence:.*?}}", "{sequence}", route.path))
         for route in site.web._routes()
-        for method in route.methods.split()
+        for method in route.methods
     }
     assert known == table
 
@@ -95,7 +95,7 @@ def test_a_link_leads_to_the_page_and_no_further(site: Site) -> None:
     link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"]
     for route, request in requests(site):
         status, _ = site.ask(request, *link)
-        allowed = route.audience is Audience.ANYBODY and route.methods != "POST"
+        allowed = route.audience is Audience.ANYBODY and route.methods != ("POST",)
         assert (status != 403) == allowed, request
 
 

@@ -63,8 +63,8 @@ def test_who_sends_half_of_a_file_sends_the_rest_later(site: Site) -> None:
     length = f"Content-Length: {len(said[0])}"
     sock = site.connect(site.head("POST", "file_upload_handler", length) + said[0][:-40])
     assert select.select([site.calls], [], [], PATIENCE)[0]
-    site.calls.run_waiting()
-    site.calls.return_results()
+    site.calls.run_queued()
+    site.calls.release_results()
     assert_gone(rest(sock))
     client.post = post
     assert "<file_size>60</file_size>" in client.size(name)

@@ -11,11 +11,11 @@ from served_bench import has_signed
 
 from pyboinc.backends.served.keys import (
     Key,
-    UploadCertificates,
+    TransferSecret,
     from_hex_lines,
     generate_key,
     load_or_make_key,
-    load_or_make_upload_certificates,
+    load_or_make_transfer_secret,
     to_hex_lines,
 )
 from pyboinc.errors import DirectoryDamaged
@@ -52,19 +52,21 @@ def test_a_signature_is_of_these_bytes_alone(data: bytes, other: bytes) -> None:
 def test_what_is_no_signature_is_none(text: str) -> None:
     """Strangers: no text that a client may send breaks the check, or passes it."""
     assert not has_signed(KEY, b"a", text)
-    assert not UploadCertificates(b"secret").is_valid("a", 1, text)
+    assert not TransferSecret(b"secret").authorises_upload("a", 1, text)
 
 
 def test_a_certificate_is_for_one_name_and_size(tmp_path: Path) -> None:
     """Strangers: who has a certificate may upload that file, no other and no larger one."""
-    made = load_or_make_upload_certificates(tmp_path / "keys/upload")
-    text = made.make("1_0_0_r0", 100)
+    made = load_or_make_transfer_secret(tmp_path / "keys/upload")
+    text = made.upload_certificate("1_0_0_r0", 100)
 
-    assert made.is_valid("1_0_0_r0", 100, text.strip())
-    assert not made.is_valid("1_0_1_r0", 100, text) and not made.is_valid("1_0_0_r0", 101, text)
-    again = load_or_make_upload_certificates(tmp_path / "keys/upload")
-    assert again.is_valid("1_0_0_r0", 100, text)
-    assert not UploadCertificates(b"another").is_valid("1_0_0_r0", 100, text)
+    assert made.authorises_upload("1_0_0_r0", 100, text.strip())
+    assert not made.authorises_upload("1_0_1_r0", 100, text) and not made.authorises_upload(
+        "1_0_0_r0", 101, text
+    )
+    again = load_or_make_transfer_secret(tmp_path / "keys/upload")
+    assert again.authorises_upload("1_0_0_r0", 100, text)
+    assert not TransferSecret(b"another").authorises_upload("1_0_0_r0", 100, text)
 
 
 def test_another_key_signs_otherwise() -> None:
@@ -81,5 +83,5 @@ def test_a_key_is_made_once_and_is_its_owners_alone(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o600
     assert path.parent.stat().st_mode & 0o777 == 0o700
     path.write_text("1024\n00\n.\n")
-    with pytest.raises(DirectoryDamaged, match="is no key of this project"):
+    with pytest.raises(DirectoryDamaged, match="is not a valid key"):
         load_or_make_key(path)

@@ -20,8 +20,8 @@ from pyboinc.backends.served import (
     accounts_and_hosts,
     client_routes,
     connections,
+    incoming_uploads,
     transfers,
-    upload_handler,
 )
 
 FEW = 8
@@ -185,7 +185,7 @@ def test_a_host_too_many_comes_again(bench: ServedBench, monkeypatch: pytest.Mon
         bench.create(1)
     late = bench.client(cpid="late")
     answer = late.ask()
-    assert "<request_delay>3600</request_delay>" in answer and "come again later" in late.said[0]
+    assert "<request_delay>3600</request_delay>" in answer and "try again later" in late.said[0]
     for name in list(workers[0].tasks):
         workers[0].finish(name, output(1))
     workers[0].ask(seconds=0)
@@ -201,14 +201,14 @@ def test_uploads_wait_for_room_on_the_disk(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: where there is none, clients hear "transient", and come again."""
-    monkeypatch.setattr(upload_handler, "has_room", lambda directory, size: size <= 150)
+    monkeypatch.setattr(incoming_uploads, "has_room", lambda directory, size: size <= 150)
     bench.create(2)
     client = bench.client(cpus=2)
     client.ask()
     first, second = client.tasks
     client.finish(first, b"x" * 100)
     assert "<status>1</status>" in client.upload(second, b"y" * 100)
-    assert bench.project.first_errors == [
+    assert bench.emulator.first_errors == [
         f"{second}: its output waits for room on the server's disk"
     ]
     client.ask(seconds=0)
@@ -220,7 +220,7 @@ def test_uploads_that_nobody_needs_make_room(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: what was uploaded and never reported is removed when its job is over."""
-    monkeypatch.setattr(upload_handler, "has_room", lambda directory, size: size <= 150)
+    monkeypatch.setattr(incoming_uploads, "has_room", lambda directory, size: size <= 150)
     bench.create(2)
     gone, other = bench.client(cpid="gone", cpus=2), bench.client(cpid="other", cpus=2)
     gone.ask()
@@ -240,5 +240,5 @@ def test_half_of_the_free_disk_is_for_uploads(tmp_path: Path) -> None:
     """Strangers: the project keeps room for what it writes itself."""
     status = os.statvfs(tmp_path)
     free = status.f_bavail * status.f_frsize
-    assert upload_handler.has_room(str(tmp_path), free // 4)
-    assert not upload_handler.has_room(str(tmp_path), free)
+    assert incoming_uploads.has_room(str(tmp_path), free // 4)
+    assert not incoming_uploads.has_room(str(tmp_path), free)

@@ -19,9 +19,11 @@ from pyboinc.backends.served.scheduler_reply import (
     Reply,
     write_reply,
 )
-from pyboinc.backends.served.scheduler_request import Request, elements, parse_request
+from pyboinc.backends.served.scheduler_request import Request, parse_request
+from pyboinc.backends.served.tag_scanner import elements
 from pyboinc.config.limits import Limits
 from pyboinc.errors import RejectedRequest
+from pyboinc.project import AbortRequest
 
 EXCHANGES = Path(__file__).with_name("data") / "exchanges"
 
@@ -45,13 +47,13 @@ def test_a_first_request() -> None:
     assert request.authenticator == "45e05760f10ed5e8373e32384b20cbf5"
     assert (request.hostid, request.rpc_seqno, request.version) == (0, 0, "7.20.5")
     assert request.platforms == ("x86_64-pc-linux-gnu",)
-    assert (request.work_seconds, request.cpus, request.knows_key) == (1.0, 8, False)
-    assert request.results == () and request.other_tasks == ()
+    assert (request.work_seconds, request.cpus, request.has_code_sign_key) == (1.0, 8, False)
+    assert request.finished_tasks == () and request.unfinished_tasks == ()
 
 
 def test_results_of_every_kind() -> None:
     """Protocol: exit status and state of each, its files, and what its task wrote."""
-    results = {one.name: one for one in recorded("reports_failures").results}
+    results = {one.name: one for one in recorded("reports_failures").finished_tasks}
 
     found = {name: (one.exit_status, one.client_state) for name, one in results.items()}
     assert found == {
@@ -74,7 +76,7 @@ def test_results_of_every_kind() -> None:
 )
 def test_the_other_ways_to_fail(name: str, status: int, state: int) -> None:
     """Protocol: an abort and a failed download have numbers of their own."""
-    reported = {(one.exit_status, one.client_state) for one in recorded(name).results}
+    reported = {(one.exit_status, one.client_state) for one in recorded(name).finished_tasks}
 
     assert (status, state) in reported
 
@@ -83,22 +85,22 @@ def test_a_signal_that_left_a_core_dump() -> None:
     """Protocol: the exit status is then 128 more than the signal's number, which the text has."""
     said = "<message>\nprocess got signal 11</message>\n<stderr_txt>\n\n</stderr_txt>"
     body = f"<result><exit_status>139</exit_status><stderr_out><![CDATA[{said}]]></stderr_out>"
-    (result,) = parse_request(wrap(f"{body}</result>")).results
+    (result,) = parse_request(wrap(f"{body}</result>")).finished_tasks
     assert (result.signal, result.exit_status) == (True, 11)
 
 
 def test_what_a_host_still_has() -> None:
     """Protocol: the other results are those on the host; an empty list is not none at all."""
-    assert len(recorded("wants_work").other_tasks or ()) > 0
-    assert recorded("after_reset_lost_results").other_tasks == ()
-    assert parse_request(wrap("<hostid>1</hostid>")).other_tasks is None
+    assert len(recorded("wants_work").unfinished_tasks or ()) > 0
+    assert recorded("after_reset_lost_results").unfinished_tasks == ()
+    assert parse_request(wrap("<hostid>1</hostid>")).unfinished_tasks is None
 
 
 def test_a_trickle() -> None:
     """Protocol: a message of a task comes with its result's name, as it was written."""
     (trickle,) = recorded("trickle_up").trickles
 
-    assert trickle.result == "job_00003_0"
+    assert trickle.task == "job_00003_0"
     assert trickle.text == "<variety>pyboinc</variety>\n<hello>1 &lt; 2</hello>"
 
 
@@ -123,7 +125,7 @@ def test_too_much_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     for inside in ("<result></result>" * 11, others, "<![CDATA[]]>" * 11):
         with pytest.raises(RejectedRequest, match="more than 10"):
             parse_request(wrap(inside))
-    with pytest.raises(RejectedRequest, match="1,000 are the most"):
+    with pytest.raises(RejectedRequest, match="the limit is 1,000"):
         parse_request(wrap(" " * 1000))
 
 
@@ -136,8 +138,8 @@ def test_what_a_task_writes_is_never_read_as_a_request() -> None:
     )
     request = parse_request(wrap(reported))
 
-    assert [one.name for one in request.results] == ["mine_0"]
-    assert forged in request.results[0].stderr
+    assert [one.name for one in request.finished_tasks] == ["mine_0"]
+    assert forged in request.finished_tasks[0].stderr
 
 
 def test_preferences_and_trickles_are_not_looked_into() -> None:
@@ -149,7 +151,7 @@ def test_preferences_and_trickles_are_not_looked_into() -> None:
             f"<msg_from_host><result_name>b</result_name><time>1</time>{pasted}</msg_from_host>"
         )
     )
-    assert (request.hostid, request.results) == (0, ())
+    assert (request.hostid, request.finished_tasks) == (0, ())
     assert request.trickles[0].text == pasted
 
 
@@ -167,7 +169,7 @@ def test_what_a_task_wrote_comes_out_as_it_was() -> None:
     written = "<stderr_txt>\nna&#195;&#175;ve &#120; &lt;\n</stderr_txt>"
     body = f"<result><stderr_out><![CDATA[{written}]]></stderr_out></result>"
     request = parse_request(f"<scheduler_request>{body}</scheduler_request>".encode())
-    assert request.results[0].stderr == "na\u00efve &#120; &lt;\n"
+    assert request.finished_tasks[0].stderr == "na\u00efve &#120; &lt;\n"
 
 
 def test_elements_that_are_not_closed_cost_no_more_than_others() -> None:
@@ -180,7 +182,7 @@ def test_elements_that_are_not_closed_cost_no_more_than_others() -> None:
             Counted.finds += 1
             return str.find(self, *arguments)  # type: ignore[arg-type]
 
-    assert list(elements(Counted("<result>" * 1000), "result")) == []
+    assert list(elements(Counted("<result>" * 1000), ["result"])) == []
     assert Counted.finds == 1
 
 
@@ -193,7 +195,7 @@ def test_texts_that_are_not_closed_cost_no_more_than_others(
     closed = "<stderr_out><![CDATA[said]]></stderr_out>"
     request = parse_request(wrap(f"<result>{closed}</result>" + "<![CDATA[]]>" * 1000))
 
-    assert request.results[0].stderr == "said\n"
+    assert request.finished_tasks[0].stderr == "said\n"
     assert end_of_text.search.call_count == 2
 
 
@@ -207,7 +209,7 @@ def test_whatever_comes_is_a_request_or_refused(noise: bytes, data: st.DataObjec
     except RejectedRequest:
         return
     assert 0 <= request.hostid < 2**53 or request.hostid < 0
-    assert all(-(2**31) <= one.exit_status < 2**31 for one in request.results)
+    assert all(-(2**31) <= one.exit_status < 2**31 for one in request.finished_tasks)
 
 
 # ---------------------------------------------------------------- replies
@@ -222,12 +224,12 @@ def test_a_reply_can_be_read_again(
 ) -> None:
     """Protocol: every name of a reply comes out as it went in, and no text closes an element."""
     reply = Reply("http://127.0.0.1:1/p/", "P", hostid)
-    reply.received_results, reply.results_to_abort = acks, aborts
+    reply.received_results, reply.aborts = acks, dict.fromkeys(aborts, AbortRequest.NOW)
     reply.messages = [("low", text)]
     written = write_reply(reply).decode()
 
     assert [one.strip() for one in _inside(written, "result_ack")] == acks
-    assert [one.strip() for one in _inside(written, "result_abort")] == aborts
+    assert [one.strip() for one in _inside(written, "result_abort")] == list(reply.aborts)
     assert ("<hostid>" in written) == bool(hostid)
     assert written.count("</scheduler_reply>") == 1 and written.count("<message ") == 1
 

@@ -17,9 +17,9 @@ import pytest
 from served_bench import ServedBench, at_once, output
 
 from pyboinc import codec
-from pyboinc.backends.local.store import Execution
+from pyboinc.backends.local.records import Execution
 from pyboinc.backends.served.addresses import listen_at
-from pyboinc.backends.served.page_data import BatchQueries
+from pyboinc.backends.served.page_overview import Overview
 from pyboinc.backends.served.web_server import WebServer
 
 HOSTILE = "<script>document.title = 'taken over'</script>\x1b[31m"
@@ -43,13 +43,13 @@ class Site:
 
     def stop(self) -> None:
         """Answer no more."""
-        self.web.stop()
+        self.web.request_stop()
         self.web._thread.join()
 
     @property
-    def queries(self) -> BatchQueries:
+    def overview(self) -> Overview:
         """What the pages are made from."""
-        return self.web.pages.queries
+        return self.web.pages.overview
 
     def get(self, what: str = "", **headers: str) -> tuple[int, str]:
         """Status and text of what lies at *what*."""
@@ -70,7 +70,7 @@ class Site:
 
     def now(self) -> Any:
         """How the batch is, looked at anew."""
-        self.queries._reuse_until = 0.0
+        self.overview._cache_expiry = 0.0
         return self.json("batch")
 
 
@@ -192,7 +192,7 @@ def test_jobs_at_work_say_how_far_they_are(site: Site, tmp_path: Path) -> None:
         (slots / str(slot)).mkdir(parents=True)
         (slots / str(slot) / "in").write_bytes(b"x")
         (slots / str(slot) / "fraction_done").write_text(said)
-        unsent = bench.emulator.take_unsent()
+        unsent = bench.emulator.unsent.take()
         assert unsent is not None
         rows, result = unsent
         bench.emulator.send(rows, result.instance, f"host-{slot}", Execution(slot))
@@ -231,11 +231,11 @@ def test_the_bars_of_a_finished_batch_fill_the_chart(site: Site) -> None:
 def test_a_look_is_shared(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pages: however many people look, the database is asked once in a while."""
     looks: list[int] = []
-    whole = site.queries._overview
-    monkeypatch.setattr(site.queries, "_overview", lambda store: looks.append(1) or whole(store))
-    site.queries._reuse_until = 0.0
+    whole = site.overview.compute
+    monkeypatch.setattr(site.overview, "compute", lambda: looks.append(1) or whole())
+    site.overview._cache_expiry = 0.0
     first = site.json("batch")
-    site.queries._reuse_until += 1e6
+    site.overview._cache_expiry += 1e6
 
     assert [site.json("batch") for _ in range(5)] == [first] * 5
     assert len(looks) == 1
@@ -439,7 +439,7 @@ def test_a_key_opens_the_page_once_and_for_later(site: Site, browser: Any) -> No
     until(browser, lambda page: page.find_element("id", "login").is_displayed())
     field = browser.find_element("name", "key")
     field.send_keys("wrong\n")
-    until(browser, lambda page: "no account key" in text(page, "#refused"))
+    until(browser, lambda page: "not an account key" in text(page, "#refused"))
     assert text(browser, "main") == ""
     field.clear()
     field.send_keys(site.bench.keys[0] + "\n")

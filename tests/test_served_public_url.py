@@ -194,7 +194,7 @@ def test_what_is_no_certificate_is_said(tmp_path: Path, certificate: Path) -> No
     locked = tmp_path / "locked.pem"
     command = ["openssl", "pkey", "-in", certificate, "-out", locked, "-aes256"]
     subprocess.run([*command, "-passout", "pass:secret"], check=True)
-    with pytest.raises(ConfigurationError, match="the key has no passphrase"):
+    with pytest.raises(ConfigurationError, match="without a passphrase"):
         Certificate(certificate, locked)
 
 

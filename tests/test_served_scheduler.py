@@ -14,9 +14,10 @@ from fake_client import FakeClient, Report, names, one
 from served_bench import INPUT, MAX_OUTPUT, ServedBench, output
 from test_emulator import Bench
 
+from pyboinc.backends.local import reruns
 from pyboinc.backends.local.attempts import attempts_of
 from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.store import workunit_id
+from pyboinc.backends.local.records import workunit_id
 from pyboinc.config.limits import Limits
 from pyboinc.errors import RejectedRequest
 from pyboinc.jobdir.spool import SpooledCall, checksum
@@ -94,7 +95,7 @@ def test_an_error_is_reported_with_its_traceback(bench: ServedBench) -> None:
     assert bench.states() == [(OVER, "CLIENT_ERROR"), ("UNSENT", "INIT")]
     rows = bench.emulator.store.find_job("1_0")
     assert rows is not None and rows.executions[0].stderr == "Traceback\nValueError: seven\n"
-    assert bench.project.first_errors == ["1_0_0: ValueError: seven"]
+    assert bench.emulator.first_errors == ["1_0_0: ValueError: seven"]
 
 
 def test_an_error_without_a_word_is_reported(bench: ServedBench) -> None:
@@ -146,14 +147,14 @@ def test_deadlines_pass_though_nobody_asks(bench: ServedBench) -> None:
     bench.create()
     bench.client(1).ask()
     bench.reopen()
-    bench.work.pass_deadlines()
+    bench.project.held_results.expire_overdue()
     assert bench.states() == [(SENT, "INIT")]
     bench.emulator._clock_offset += 8 * 86400
-    bench.work.pass_deadlines()
+    bench.project.held_results.expire_overdue()
     bench.emulator.commit()
     assert bench.states() == [(OVER, "NO_REPLY"), ("UNSENT", "INIT")]
-    bench.work.pass_deadlines()
-    assert not bench.emulator.has_changes, "what is over is not looked at again"
+    bench.project.held_results.expire_overdue()
+    assert not bench.emulator.store.has_staged_changes, "what is over is not looked at again"
 
 
 def test_a_quorum_that_wants_the_same_bits_goes_to_one_system(bench: ServedBench) -> None:
@@ -262,7 +263,7 @@ def test_a_host_has_not_failed_with_another_slave(bench: ServedBench) -> None:
     assert bench.states(2)[-1] == ("UNSENT", "INIT"), "the new slave may fail as often"
     bench.emulator.cancel()
     bench.emulator.commit()
-    bench.emulator.reissue([0, 1, 2])
+    reruns.reissue(bench.emulator, [0, 1, 2])
     bench.emulator.commit()
     two.ask()
     one.tasks.clear()
@@ -283,7 +284,7 @@ def test_a_job_that_is_done_again_may_go_to_the_same_hosts(bench: ServedBench, q
         for client in clients:
             client.ask(seconds=0)
         assert (bench.path / "new/1_0.out").read_bytes() == output(value)
-        bench.emulator.reissue([0])
+        reruns.reissue(bench.emulator, [0])
         bench.emulator.commit()
 
 
@@ -310,7 +311,7 @@ def test_a_cancelled_job_is_aborted_on_its_host(bench: ServedBench) -> None:
     client.reports[0].stderr = "aborted by project - no longer usable"
     client.ask(seconds=0)
 
-    assert bench.project.first_errors.take() == []
+    assert bench.emulator.first_errors.take() == []
     assert bench.states() == [(OVER, "CLIENT_ERROR")]
     assert client.tasks == {}
 
@@ -322,7 +323,7 @@ def test_a_cancelled_job_that_is_done_again_waits_for_no_host(bench: ServedBench
     gone.ask()
     bench.emulator.cancel()
     bench.emulator.commit()
-    bench.emulator.reissue([0])
+    reruns.reissue(bench.emulator, [0])
     bench.emulator.commit()
     other.ask()
 
@@ -472,7 +473,7 @@ def test_what_can_not_be_done_in_time_is_not_sent(bench: ServedBench) -> None:
     client.ask()
 
     assert client.tasks == {}
-    assert "give fpops" in bench.project.first_errors[0]
+    assert "lower fpops" in bench.emulator.first_errors[0]
     bench.create(delay_bound=60, fpops=Limits().fpops)  # nobody has given an estimate
     answer = client.ask()
     assert list(client.tasks) == ["1_1_0"]
@@ -485,7 +486,7 @@ def test_a_task_that_exceeds_a_limit_says_what_to_give(bench: ServedBench) -> No
     client = bench.client(1)
     client.ask()
     bench.emulator._clock_offset += 16
-    bench.work.pass_deadlines()
+    bench.project.held_results.expire_overdue()
     bench.emulator.commit()
     assert bench.states()[0] == (OVER, "NO_REPLY")
     assert "<result_abort" not in client.ask(seconds=0)
@@ -494,7 +495,7 @@ def test_a_task_that_exceeds_a_limit_says_what_to_give(bench: ServedBench) -> No
     client.fail("1_0_1", 198, stderr="")
     client.ask(seconds=0)
 
-    first, second = bench.project.first_errors
+    first, second = bench.emulator.first_errors
     assert first == '1_0_0: time limit 15 s reached; give delay_bound="30s" in the program'
     assert second == "1_0_1: memory limit 500 MB reached; give --memory 1GB"
 
@@ -535,10 +536,10 @@ def test_everything_is_there_after_a_restart(bench: ServedBench) -> None:
     bench.create(2)
     client = bench.client(1)
     client.ask()
-    before = bench.keys, bench.project.url, bench.project.catalogue.code_sign.public
+    before = bench.keys, bench.project.url, bench.project.catalogue.code_sign_key.public
     bench.reopen()
 
-    assert (bench.keys, bench.project.url, bench.project.catalogue.code_sign.public) == before
+    assert (bench.keys, bench.project.url, bench.project.catalogue.code_sign_key.public) == before
     assert "<hostid>" not in client.ask(seconds=0)
     client.finish("1_0_0", output(1))
     client.ask(seconds=0)
@@ -577,7 +578,7 @@ def _task(client: FakeClient) -> object:
     from fake_client import Task
 
     bench = client.post.__self__  # type: ignore[attr-defined]  # a bound method
-    signature = bench.project.certificates.make("1_0_0_r0", MAX_OUTPUT)
+    signature = bench.project.transfer_secret.upload_certificate("1_0_0_r0", MAX_OUTPUT)
     return Task("1_0_0", "1_0", 0, "1_0_0_r0", MAX_OUTPUT, signature)
 
 
@@ -585,18 +586,18 @@ def _task(client: FakeClient) -> object:
     ("lies", "status", "word"),
     [
         ({"name": "1_1_0_r0"}, -1, "invalid signature"),
-        ({"name": "../../../new/1_0.out"}, -1, "no name of an output"),
-        ({"name": "1_0_0_r0/../x"}, -1, "no name of an output"),
-        ({"name": "/etc/passwd"}, -1, "no name of an output"),
+        ({"name": "../../../new/1_0.out"}, -1, "invalid file name"),
+        ({"name": "1_0_0_r0/../x"}, -1, "invalid file name"),
+        ({"name": "/etc/passwd"}, -1, "invalid file name"),
         ({"xml_signature": "00" * 128 + "\n."}, -1, "invalid signature"),
         ({"max_nbytes": 10**9}, -1, "invalid signature"),
         ({"nbytes": 10**9}, -1, "file too big"),
-        ({"nbytes": 3}, -1, "more bytes than were said"),
+        ({"nbytes": 3}, -1, "longer than announced"),
         ({"nbytes": 500}, 1, "ended too soon"),
-        ({"offset": 5}, 1, "so much of it is not here"),
-        ({"offset": -1}, -1, "no such offset"),
-        ({"offset": 10**12}, -1, "no such offset"),
-        ({"md5_cksum": "0" * 32}, 1, "other bytes"),
+        ({"offset": 5}, 1, "before the offset are missing"),
+        ({"offset": -1}, -1, "invalid offset"),
+        ({"offset": 10**12}, -1, "invalid offset"),
+        ({"md5_cksum": "0" * 32}, 1, "does not match its MD5"),
     ],
 )
 def test_uploads_that_lie_are_refused(
@@ -658,7 +659,7 @@ def test_nobody_uploads_what_was_not_sent(bench: ServedBench) -> None:
     client = bench.client(1)
     client.tasks = {"1_0_0": _task(client)}
 
-    assert "nobody waits" in client.upload("1_0_0", output(1))
+    assert "not expected" in client.upload("1_0_0", output(1))
     assert bench.uploads.incoming.names() == []
 
 
@@ -718,8 +719,8 @@ def test_names_that_are_none(bench: ServedBench, name: str) -> None:
     answer = client.ask()
 
     assert answer.count("<result_ack>") == 1 and names(answer, "result_abort") == ["1_7_0"]
-    assert b"nobody waits" in (bench.uploads._answer_without_data(f"{name}_r0", 1) or b"")
-    secret = bench.project.certificates.secret_for_input(f"{name}.in")
+    assert bench.uploads._admit(f"{name}_r0", 1).name == "UNEXPECTED"
+    secret = bench.project.transfer_secret.input_token(f"{name}.in")
     assert (bench.project.find_input(f"{name}.in", secret) is not None) == (name == "1_0")
 
 

@@ -20,7 +20,7 @@ from served_masters import Address, Crowd, address_of, command_lines, files, pau
 from starter import Process
 
 from pyboinc.backends.served.addresses import listen_for_clients
-from pyboinc.backends.served.keys import load_or_make_upload_certificates
+from pyboinc.backends.served.keys import load_or_make_transfer_secret
 
 pytestmark = pytest.mark.unmeasured
 
@@ -104,7 +104,7 @@ def test_a_master_that_is_killed_finds_its_clients_again(tmp_path: Path) -> None
     at = (place / ".pyboinc/local/address").read_text()
     assert f'"port": {before.url.split(":")[2].split("/")[0]}' in at
     assert f"to attach one: boinccmd --project_attach {before.url}" in run.stderr
-    assert "jobs wait for such clients; with --workers 2 this computer helps" in run.stderr
+    assert "jobs wait for such clients; add --workers 2 to run some" in run.stderr
 
 
 def test_what_clients_had_is_done_here_when_nobody_serves_any_more(tmp_path: Path) -> None:
@@ -130,7 +130,7 @@ def test_what_clients_had_is_done_here_when_nobody_serves_any_more(tmp_path: Pat
 
     run = place.run()
     place.check(run, ANSWER)
-    assert f"jobs that BOINC clients have ({len(client.tasks)}) are done again" in run.stderr
+    assert f"jobs that BOINC clients hold ({len(client.tasks)}) will run again" in run.stderr
     detached = place.select("select count(*) from result where outcome = 7")[0][0]
     assert detached == len(client.tasks)
 
@@ -216,8 +216,8 @@ def test_accounts_are_made_and_looked_up(served: tuple[Place, Address]) -> None:
 def test_downloads_whole_and_in_part(served: tuple[Place, Address]) -> None:
     """Protocol: a download that broke goes on where it was; one that is complete is told so."""
     place, address = served
-    certificates = load_or_make_upload_certificates(place / ".pyboinc/local/keys/upload")
-    name = f"download/{certificates.secret_for_input('1_0.in')}/1_0.in"
+    secret = load_or_make_transfer_secret(place / ".pyboinc/local/keys/upload")
+    name = f"download/{secret.input_token('1_0.in')}/1_0.in"
     status, data = address.get(name)
     assert status == 200
     size = len(data)
@@ -315,7 +315,7 @@ def test_an_address_that_is_taken_is_said(tmp_path: Path) -> None:
         place = Place(tmp_path / "job")
         run = place.run("--serve", f"127.0.0.1:{taken.getsockname()[1]}")
     assert run.code == 3
-    assert "can not be served at 127.0.0.1" in run.stderr and "or port 0" in run.stderr
+    assert "cannot be served at 127.0.0.1" in run.stderr and "or port 0" in run.stderr
 
 
 def test_a_quorum_needs_as_many_clients(tmp_path: Path) -> None:

@@ -98,7 +98,7 @@ def test_each_platform_gets_its_version_of_the_highest_number(bench: ServedBench
     assert served(bench, LINUX) == (110, LINUX, f"pyboinc_1.10_{LINUX}_python3")
     assert served(bench, ARM) == (109, ARM, f"pyboinc_1.9_{ARM}_python3")
     assert served(bench, WINDOWS) == (201, WINDOWS, f"pyboinc_2.1_{WINDOWS}.exe")
-    configuration = client_routes.configuration(bench.project)
+    configuration = client_routes.configuration_xml(bench.project)
     assert re.findall("<platform_name>(.*)</platform_name>", configuration) == [ARM, WINDOWS, LINUX]
 
 
@@ -170,7 +170,7 @@ def test_all_files_are_signed_and_can_be_fetched(bench: ServedBench) -> None:
         )
         assert one(info, "url") == f"{bench.project.url}download/{path.name}"
         assert one(info, "nbytes") == str(path.stat().st_size)
-        assert has_signed(catalogue.code_sign, path.read_bytes(), one(info, "file_signature"))
+        assert has_signed(catalogue.code_sign_key, path.read_bytes(), one(info, "file_signature"))
         assert ("<executable/>" in info) == (path == main)
         kept = catalogue.find_file(path.name)
         assert kept is not None and kept.read_bytes() == path.read_bytes()
@@ -214,8 +214,8 @@ def test_archives_are_signed_by_the_key_that_a_version_trusts(bench: ServedBench
     bench.create(3)
     client, other = bench.client(0), bench.client(0, cpid="e" * 32, platforms=(ARM,))
     assert client.ask() and client.tasks == {}
-    (news,) = bench.project.first_errors
-    assert "has signed, and the archive of app_slave.py is not: pyboinc sign" in news
+    (news,) = bench.emulator.first_errors
+    assert "has not signed the archive of app_slave.py; run pyboinc sign" in news
     assert key_id(public_key()) in news
     open_archive(archive_for(other.ask(), bench), own_key(bench))
 
@@ -266,7 +266,7 @@ def test_what_clients_may_have_does_not_change(bench: ServedBench) -> None:
     main = built(bench.path, LINUX, trusts=own_key(bench))
     bench.reopen()
     main.write_bytes(main.read_bytes() + b"\n")
-    with pytest.raises(ConfigurationError, match="has changed: .* with the next --version"):
+    with pytest.raises(ConfigurationError, match="has changed, but .* with the next --version"):
         bench.reopen()
     main.write_bytes(main.read_bytes()[:-1])
     bench.reopen()
@@ -275,11 +275,11 @@ def test_what_clients_may_have_does_not_change(bench: ServedBench) -> None:
 @pytest.mark.parametrize(
     ("xml", "why"),
     [
-        (None, "can not be read"),
-        ("<version><file>", "can not be read"),
+        (None, "cannot be read"),
+        ("<version><file>", "cannot be read"),
         ("<version/>", "must name one main_program"),
-        ("<version><file><physical_name>../main</physical_name></file></version>", "is no file"),
-        ("<version><file><physical_name>gone</physical_name></file></version>", "is no file"),
+        ("<version><file><physical_name>../main</physical_name></file></version>", "is not a file"),
+        ("<version><file><physical_name>gone</physical_name></file></version>", "is not a file"),
         (
             "<version><file><physical_name>main</physical_name><main_program/></file></version>",
             "does not say which key it trusts",
@@ -304,9 +304,9 @@ def test_what_is_no_version_is_passed_over(tmp_path: Path) -> None:
         (tmp_path / "apps/pyboinc" / name).mkdir()
     (tmp_path / "apps/pyboinc/1.1").write_text("a file")
     (tmp_path / "apps/pyboinc/1.0/README").write_text("a file")
-    (found,) = app_versions.built_versions(tmp_path, "pyboinc").values()
+    ((_, found),) = app_versions.built_versions(tmp_path, "pyboinc")
     assert (found.number, found.platform, found.trusted_key) == (100, LINUX, key_id(public_key()))
-    assert app_versions.built_versions(tmp_path, "another") == {}
+    assert app_versions.built_versions(tmp_path, "another") == []
     (tmp_path / f"apps/pyboinc/1.0/{LINUX}__mt").mkdir()
     with pytest.raises(ConfigurationError, match="plan classes are not served"):
         app_versions.built_versions(tmp_path, "pyboinc")

@@ -22,7 +22,8 @@ from served_masters import Address, Crowd, pause, place_of, serve, square, stop
 from starter import Process
 
 from pyboinc import config
-from pyboinc.backends.local import finding_shared_server
+from pyboinc.backends.local.server_discovery import ServerDiscovery
+from pyboinc.backends.local.server_link import Introduction
 from pyboinc.backends.served import shared_server
 from pyboinc.errors import BackendError
 from pyboinc.jobdir.locks import lock_holder
@@ -141,8 +142,10 @@ def test_a_master_goes_on_with_the_next_server(tmp_path: Path) -> None:
 
     assert stop(again, signal.SIGINT).code == 0
     place.check(run, ANSWER)
-    assert run.stderr.count("the server that stood here has ended; waiting") == 1, run.stderr
-    assert run.stderr.count(f"is used: pyboinc serve, process {again.pid}\n") == 1, run.stderr
+    assert run.stderr.count("the server has ended; waiting") == 1, run.stderr
+    assert run.stderr.count(f"running server: pyboinc serve, process {again.pid}\n") == 1, (
+        run.stderr
+    )
     assert place.select("select count(*) from result where host is not null") == [(8,)]
 
 
@@ -206,7 +209,7 @@ def test_none_stands_beside_a_master_s_own(tmp_path: Path) -> None:
     until(made(place, 8), master)
     beside = place.run("serve", command=VERB)
     assert beside.code == 3
-    assert f"a master (process {master.pid}) is at work" in beside.stderr
+    assert f"a master (process {master.pid}) is running" in beside.stderr
     kill(master)
 
 
@@ -226,7 +229,7 @@ def test_what_was_left_or_copied_leads_nowhere(tmp_path: Path) -> None:
     assert f"  pyboinc serve --accept-copy {copy.path}\n" in refused.stderr, "it is typed anywhere"
     here = copy.run()
     assert here.stdout == "The answer is 14\n"
-    assert "stands here" not in here.stderr
+    assert "running server" not in here.stderr
     (copy / ".pyboinc/local/channel").unlink()
     copy.check(here)
     assert place.select("select count(*) from result where outcome = 1") == [(0,)]
@@ -235,7 +238,7 @@ def test_what_was_left_or_copied_leads_nowhere(tmp_path: Path) -> None:
     server.communicate()
     place.wait_for_processes()
     left = place.run()
-    assert "stands here" not in left.stderr
+    assert "running server" not in left.stderr
     (place / ".pyboinc/local/channel").unlink()
     place.check(left, "The answer is 14\n")
 
@@ -255,17 +258,35 @@ def _copy_all(source: Path, target: Path) -> None:
 
 def test_a_directory_may_lie_deep(tmp_path: Path) -> None:
     """Standing: a socket whose path is longer than the system takes is reached all the same."""
-    local = tmp_path / ("d" * 60) / ("e" * 60)
-    local.mkdir(parents=True)
-    lock = finding_shared_server.lock_for_shared_server(local)
-    with finding_shared_server.listen(local) as listener:
-        server = finding_shared_server.connect(local, {"master": 1})
-        assert server is not None
+    directory = tmp_path / ("d" * 60) / ("e" * 60)
+    (directory / ".pyboinc").mkdir(parents=True)
+    discovery = ServerDiscovery(directory)
+    lock = discovery.lock_for_shared_server()
+    with discovery.listen() as listener:
+        channel = discovery.connect()
+        assert channel is not None
+        channel.send({"master": 1})
         caller = Channel(listener.accept()[0])
         assert caller.wait_for_message() == {"master": 1}
         caller.close()
-        server.channel.close()
+        channel.close()
     os.close(lock)
+
+
+def test_a_refused_master_may_have_gone(tmp_path: Path) -> None:
+    """Standing: a master that exits before it is refused does not take the server with it."""
+    (tmp_path / ".pyboinc").mkdir()
+    server = shared_server.SharedServer(tmp_path, config.load(tmp_path, environ={}))
+    discovery = ServerDiscovery(tmp_path)
+    lock = discovery.lock_for_shared_server()
+    with discovery.listen() as server._master_listener:
+        channel = discovery.connect()
+        assert channel is not None
+        channel.send(Introduction(1, "another directory", {}, {}).to_message())
+        channel.close()
+        server._accept_master()
+    os.close(lock)
+    assert server._project is None
 
 
 def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> None:
@@ -287,10 +308,10 @@ def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> Non
     server, _ = serve(place)
     second = place.run("serve", command=VERB)
     assert second.code == 3
-    assert f"is served already, by process {server.pid}" in second.stderr
+    assert f"(pyboinc serve, process {server.pid}) is running" in second.stderr
     workers = place.run("--workers=3", command=ALONE)
     assert workers.code == 2
-    assert "--workers is 3 for this master and 0 for the server that stands here" in workers.stderr
+    assert "--workers is 3 for this master and 0 for the running server" in workers.stderr
     clients = place.run("clean", "--yes", command=VERB)
     assert clients.code == 3 and "stop it with ^C or kill, then run pyboinc clean" in clients.stderr
     assert stop(server, signal.SIGHUP).code == 0

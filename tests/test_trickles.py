@@ -15,7 +15,7 @@ from served_bench import ServedBench
 
 from pyboinc import slave
 from pyboinc.backends.local import trickles
-from pyboinc.backends.served.page_data import BatchQueries
+from pyboinc.backends.served.page_jobs import JobQueries
 from pyboinc.errors import SlaveError
 from pyboinc.slave.boinc_api import Task
 
@@ -41,7 +41,7 @@ def bench(tmp_path: Path) -> Iterator[ServedBench]:
 
 def said(bench: ServedBench, sequence: int = 0) -> list[tuple[int, float, str]]:
     """Instance, time and text of what is shown of a job's trickles."""
-    job = BatchQueries(bench.emulator.store.path, 1).job(sequence)
+    job = JobQueries(bench.path, 1).describe_job(sequence)
     assert job is not None
     return [
         (one["instance"], each["time"], each["text"])
@@ -66,7 +66,7 @@ def test_what_a_task_says_is_kept_before_it_is_acknowledged(bench: ServedBench) 
     bench.reopen()
 
     assert said(bench) == [(0, 100, "half < way"), (0, 200, "more")]
-    assert trickles.of_workunit(bench.emulator.store, 1 << 40)[0].variety == "v"
+    assert trickles.load_for_job(bench.emulator.store, 1 << 40)[0].variety == "v"
 
 
 def test_nobody_speaks_for_another(bench: ServedBench) -> None:
@@ -156,9 +156,9 @@ def test_whatever_a_file_holds(written: str, variety: str, text: str) -> None:
 
 def test_what_a_slave_made_of_its_slot(tmp_path: Path) -> None:
     """Strangers: a slot without a trickle, or with something else in its place, says nothing."""
-    assert trickles.read(str(tmp_path), 0) is None
+    assert trickles.read_from_slot(str(tmp_path), 0) is None
     (tmp_path / "trickle_up.xml").mkdir()
-    assert trickles.read(str(tmp_path), 0) is None
+    assert trickles.read_from_slot(str(tmp_path), 0) is None
     (tmp_path / "trickle_up.xml").rmdir()
     (tmp_path / "trickle_up.xml").write_bytes(b"x" * 100_000)
-    assert trickles.read(str(tmp_path), 0) is None
+    assert trickles.read_from_slot(str(tmp_path), 0) is None

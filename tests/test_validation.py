@@ -19,7 +19,8 @@ from masters import PATIENCE, SLAVE, TYPES, Place
 
 from pyboinc.app.output_rules import OutputValidator, UserRules, defined_rules, load_user_rules
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.backends.local.store import Store, Tally
+from pyboinc.backends.local.records import Tally
+from pyboinc.backends.local.store import Store
 from pyboinc.codec import encode
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan

@@ -18,7 +18,8 @@ from pyboinc.app.output_rules import OutputValidator
 from pyboinc.backends import Counts, finding
 from pyboinc.backends.local import LocalBackend, uploads
 from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.store import Execution, Store, workunit_id
+from pyboinc.backends.local.records import Execution, workunit_id
+from pyboinc.backends.local.store import Store
 from pyboinc.codec import encode
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
@@ -47,7 +48,7 @@ class WithoutSlaves(LocalBackend):
                 self._project.commit()
         self._project.commit()
         spool.close()
-        self._project._unsent._entries.clear()  # nobody takes them in its order here
+        self._project.unsent._entries.clear()  # nobody takes them in its order here
         self._left = array("Q", range(first, last))
         random.Random(int(seed)).shuffle(self._left)
 

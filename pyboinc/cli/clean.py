@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from pyboinc import disk
-from pyboinc.backends.local.finding_shared_server import refuse_if_running
+from pyboinc.backends.local.server_discovery import ServerDiscovery
 from pyboinc.cli.options import confirm, directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.errors import CheckpointMismatch, ConfigurationError, DirectoryDamaged
@@ -33,7 +33,7 @@ def command(directory: Path, yes: bool) -> None:
     with closing(job_directory):
         job_directory.lock(make_folders=False)
         suffix = directory_suffix(job_directory.path)
-        refuse_if_running(state / "local", f"run pyboinc clean{suffix} again")
+        ServerDiscovery(job_directory.path).refuse_if_served(f"run pyboinc clean{suffix} again")
         batch = _load_batch(directory, job_directory)
         echo(f"In {job_directory.path} this will be removed:")
         if batch is not None:

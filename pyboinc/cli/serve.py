@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from pyboinc import config
-from pyboinc.backends.local.finding_shared_server import SERVER_SETTINGS
+from pyboinc.backends.local.server_discovery import SERVER_SETTINGS
 from pyboinc.backends.served import check_installed
 from pyboinc.cli.options import settings_options
 from pyboinc.config.table import BY_NAME

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from xml.sax.saxutils import escape
 
 from pyboinc.backends.served.keys import Key
-from pyboinc.backends.served.scheduler_request import (
+from pyboinc.backends.served.tag_scanner import (
     clean_line,
     elements,
     first_contents,

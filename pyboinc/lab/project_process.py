@@ -17,10 +17,11 @@ from dataclasses import asdict, dataclass, replace
 from socket import socket
 
 from pyboinc.backends.lab import OWN_FUNCTION
-from pyboinc.backends.local.connection import ServerProcess
-from pyboinc.backends.local.server import main
+from pyboinc.backends.local.server import run_server
+from pyboinc.backends.local.server_process import ServerProcess
 from pyboinc.backends.served import ServedBackend, ServedOptions
 from pyboinc.backends.served.catalogue import link_built_files
+from pyboinc.backends.served.dispatcher import Pacing
 from pyboinc.backends.served.server import ServedServer
 from pyboinc.config import Settings
 from pyboinc.jobdir import JobDirectory
@@ -48,6 +49,8 @@ class ProjectOptions(ServedOptions):
 class LabServer(ServedServer):
     """The server that runs inside a project's process."""
 
+    _pacing = Pacing(_SECONDS_PER_CPU, _REQUEST_SECONDS)
+
     def _make_validator(self) -> OutputComparer:
         assert isinstance(self._options, ProjectOptions)
         comparison = self._options.comparison
@@ -56,12 +59,10 @@ class LabServer(ServedServer):
 
     def _start_services(self) -> None:
         # Copies of all Pythons would take hundreds of megabytes for each batch.
-        link_built_files(self._directory / ".pyboinc", self._served_options.app)
+        link_built_files(self._directory, self._options.app)
         super()._start_services()
-        self._dispatcher.seconds_per_cpu = _SECONDS_PER_CPU
-        self._dispatcher.request_seconds = _REQUEST_SECONDS
         emulator = self._emulator
-        for identifier in emulator.store.unfinished_workunits(emulator.batch):
+        for identifier in emulator.store.unfinished_job_ids(emulator.batch):
             job = emulator.job(identifier)
             if job.workunit.transition_time <= emulator.now():  # awaiting a verdict, or overdue
                 emulator.settle(job)
@@ -72,10 +73,10 @@ class LabServer(ServedServer):
         for identifier, undecided in list(self._emulator.undecided.items()):
             if not undecided.question.exists():
                 self._emulator.settle(self._emulator.job(identifier))
-        self._runner.call_later(1.0, self._settle_decided)
+        self._timers.call_later(1.0, self._settle_decided)
 
-    def _count_running(self) -> int:
-        return super()._count_running() + len(self._emulator.undecided)
+    def _count_running_elsewhere(self) -> int:
+        return super()._count_running_elsewhere() + len(self._emulator.undecided)
 
 
 class LabProject(ServedBackend):
@@ -97,22 +98,25 @@ class LabProject(ServedBackend):
     @property
     def is_serving(self) -> bool:
         """Whether the process has reported its address; the properties below require that."""
-        return bool(self._server_address)
+        return self.access is not None
 
     @property
     def url(self) -> str:
         """The project's URL at the lab."""
-        return str(self._server_address["url"])
+        assert self.access is not None
+        return self.access.url
 
     @property
     def local_url(self) -> str:
         """The URL at which the project's process listens."""
-        return str(self._server_address["near"])
+        assert self.access is not None
+        return self.access.local_url
 
     @property
     def account_key(self) -> str:
         """The key of the account that all office computers share."""
-        return str(self._server_address["keys"][0])
+        assert self.access is not None
+        return self.access.volunteer_key
 
     def options(self) -> ProjectOptions:
         options = asdict(replace(super().options(), public_url=self._lab_url))
@@ -198,7 +202,7 @@ def fork_projects() -> None:
                 channel.close()
                 os.dup2(descriptors[0], 0)
                 os.close(descriptors[0])
-                status = main([options], LabServer, ProjectOptions)
+                status = run_server(LabServer, ProjectOptions.from_json(options))
             finally:
                 sys.stderr.flush()
                 os._exit(status)

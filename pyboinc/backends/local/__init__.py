@@ -1,306 +1,76 @@
-"""The local emulator: a BOINC project on this computer, with real slave processes.
+"""The local backend: an emulated BOINC project on this computer, which runs jobs in real processes.
 
-This module is the client side, used by the master (the user's program).  The server is a process:
+:class:`LocalBackend` lives in the *master*, the user's program.  It sends commands to the project's
+server process (:mod:`.server_link`), and answers queries from the server's database directly, so
+they also work while no server runs.  The server consists of
 
     server.py        its main loop
-    emulator.py      its jobs, managed by the rules in :mod:`pyboinc.project`
+    emulator.py      its jobs, managed by BOINC's rules in :mod:`pyboinc.project`
     store.py         its database
-    hosts.py         its hosts, which fail as often as the user wants
-    instances.py     the life of each instance (one attempt at a job)
-    worker_pool.py   the processes that run the instances (:mod:`pyboinc.worker.worker`)
+    hosts.py         its emulated hosts, which fail as often as the user wants
+    instances.py     the start of each *instance* (attempt at a job); reporter.py has the end
+    worker_pool.py   the processes that run the instances
 
-Normally the master starts its own server, which ends with it.  If ``pyboinc serve`` is running, the
-master joins that *shared* server instead (:mod:`~pyboinc.backends.local.finding_shared_server`).
+A server may also hand jobs to real BOINC *clients*: see :mod:`pyboinc.backends.served`.
 """
 
 from __future__ import annotations
 
-import os
 import sys
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import asdict
 from socket import socket
-from typing import Any, cast
+from typing import cast
 
-from pyboinc import disk, errors
+from pyboinc import disk
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.local import finding_shared_server, running_progress, trickles
-from pyboinc.backends.local.attempts import attempts_of
-from pyboinc.backends.local.connection import (
-    ServerConnection,
-    ServerOptions,
-    ServerProcess,
-    log_death_or_raise,
-    start_server_process,
-)
+from pyboinc.backends.local import running_progress, trickles
+from pyboinc.backends.local.attempts import attempts_of, live_attempts_of
+from pyboinc.backends.local.records import Tally, sequence_of
 from pyboinc.backends.local.running_progress import SentInstance
-from pyboinc.backends.local.store import Store, sequence_of
+from pyboinc.backends.local.server_discovery import ServerDiscovery
+from pyboinc.backends.local.server_link import Message, ServerLink
+from pyboinc.backends.local.server_process import ServerOptions, ServerProcess, start_server_process
+from pyboinc.backends.local.store import Store
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import format_faults
-from pyboinc.jobdir import JobDirectory, copies, locks, ownership
+from pyboinc.jobdir import JobDirectory, locks, ownership
 from pyboinc.log import say
 from pyboinc.slave.emulated_instance import SEED_RECORDS, VARIABLE_RECORDS
-from pyboinc.worker.channel import open_channel
 from pyboinc.worker.worker import Isolation
-
-_SERVER_POLL_SECONDS = 0.1
-"""The polling interval while a shared server is starting up or shutting down."""
 
 
 class LocalBackend(Backend):
-    """The emulated project of one job directory."""
+    """The emulated project of one job directory; :class:`Backend` documents the public methods."""
 
-    judged = True
-
-    _server_module = "pyboinc.backends.local.server"
-    """The module that the server process runs."""
+    judged = True  # the server validates outputs, so the master need not
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings
+        self._isolation = choose_isolation(settings.isolation)
+        self._local_directory = directory.state / "local"
+        self._slots_directory = f"{self._local_directory}/slots"
+        self._database_path = self._local_directory / "project.sqlite"
+        self._discovery = ServerDiscovery(directory.path)
+        self._link = ServerLink(
+            directory, settings, self.options, self._start_process, self._handle_message
+        )
+        self._batch_ids: dict[str, int] = {}  # by token
+        self._archives: Mapping[str, str] = {}
+        self._counts = Counts()
+        self._has_unseen_news = False
+        """Whether :meth:`counts` has consumed a message that :meth:`wait` should wake up for."""
+        self.first_errors: list[str] = []
         self.workers = settings.workers
         """The number of workers for the next server that this master starts."""
-        self._isolation = choose_isolation(settings.isolation)
-        self._local_folder = directory.state / "local"
-        self._slots_folder = f"{self._local_folder}/slots"
-        self._database_path = self._local_folder / "project.sqlite"
-        self.seeds = self._local_folder / SEED_RECORDS
-        if not self._has_shared_server() and not settings.is_served:  # else clients do the jobs
-            self.variables = self._local_folder / VARIABLE_RECORDS
-        self._batches: dict[str, int] = {}
-        self._archives: Mapping[str, str] = {}
-        self._server: ServerConnection | None = None
-        self._awaits_shared_server = False
-        """Whether the shared server has ended, so that the user has to start a new one."""
-        self._pending_commands: list[dict[str, Any]] = []
-        """Commands that the server has not acknowledged yet."""
-        self._is_started = False
-        self._server_deaths = 0
-        self._has_news = False
-        """Whether a server message was consumed since the last :meth:`wait`."""
-        self._counts = Counts()
-        self.first_errors: list[str] = []
+        # The files in which jobs record their random seeds and module variables, if they run here.
+        self.seeds = self._local_directory / SEED_RECORDS
+        jobs_run_here = not settings.is_served and not self._discovery.has_shared_server()
+        self.variables = self._local_directory / VARIABLE_RECORDS if jobs_run_here else None
 
-    # Beginning a batch and making its jobs.
-
-    def check_settings(self) -> None:
-        self.options()
-        if self._has_shared_server():
-            self.withdraw([])  # a no-op, but a server with different settings refuses it
-
-    def begin_batch(self, token: str) -> str:
-        if token not in self._batches:
-            disk.make_private_directory(self._local_folder)
-            earlier_id = self._directory.batch_number or None
-            taken_ids = () if earlier_id else ownership.batch_numbers_in_names(self._directory.path)
-            with closing(Store(self._database_path)) as store:
-                self._batches[token] = store.begin_batch(token, earlier_id, taken_ids)
-        return str(self._batches[token])
-
-    def submit(self, first: int, last: int) -> None:
-        record = self._directory.run_record
-        self._run_on_server(
-            {
-                "submit": [first, last],
-                "at": self._directory.spool.start_of(first),
-                "limits": record.limits,
-                "in_program": record.limits_in_program,
-                "modules": record.modules,
-            }
-        )
-
-    def platforms(self) -> tuple[list[str], bool]:
-        """Return the platforms that have an app version; none unless clients can connect."""
-        if self._settings.serve is None and not self._has_shared_server():
-            return [], False
-        from pyboinc.app.versions import built_for
-
-        return built_for(self._directory.path, self._settings.app), False
-
-    def start(self) -> None:
-        if not self._is_started:
-            self._is_started = True
-            self._run_on_server({"start": True})
-
-    def start_early(self) -> None:
-        LocalBackend.start(self)  # skip a subclass's override, which also starts BOINC clients
-
-    def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
-        self._run_on_server({"reissue": list(sequences), "unless_there": unless_there})
-
-    def withdraw(self, sequences: Sequence[int]) -> None:
-        self._run_on_server({"withdraw": list(sequences)})
-
-    def cancel(self) -> int:
-        failed_before = self._count_failed()
-        self._run_on_server({"cancel": True})
-        # Hosts may have finished some jobs meanwhile, so count only the newly failed ones.
-        return self._count_failed() - failed_before
-
-    def _count_failed(self) -> int:
-        with self._read_store() as store:
-            return store.tally(self._directory.batch_number).failed
-
-    def use_archives(self, archives: Mapping[str, str]) -> None:
-        """Remember the archives for the next server, and stop the current server, if any."""
-        self._archives = dict(archives)
-        server, self._server = self._server, None
-        if server is not None:
-            server.end()
-        elif self._has_shared_server() and self._stored_archives() != self._archives:
-            self._find_or_start_server()
-
-    def _stored_archives(self) -> dict[str, str]:
-        with closing(Store(self._database_path)) as store:
-            return store.replaced_archives()
-
-    # Queries about the batch.
-
-    def counts(self) -> Counts:
-        """Return the batch's progress, from the server or, if none runs, from the database."""
-        if self._server is not None:  # catch up on messages that piled up during a slow handler
-            for message in self._server.channel.receive() or ():
-                self._has_news = True
-                self._handle_message(message)
-        if self._server or self._awaits_shared_server or not self._database_path.exists():
-            return self._counts
-        # Slaves end with their server, so without one no instance runs.
-        sent = self._sent_instances() if self._has_any_server() else []
-        with self._read_store() as store:
-            tally = store.tally(self._directory.batch_number)
-        return running_progress.counts_of(tally, running_progress.progress_of(sent))
-
-    def describe(self, name: str) -> tuple[Attempt, ...]:
-        with self._read_store() as store:
-            job = store.find_job(name)
-        return attempts_of(job, self._slots_folder) if job else ()
-
-    def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
-        with self._read_store() as store:
-            for workunit in store.retried_workunits(self._directory.batch_number):
-                for job in store.load_jobs([workunit]):
-                    yield job.workunit.name, attempts_of(job)
-
-    def last_trickle(self) -> tuple[str, float, str] | None:
-        if not self._database_path.exists():
-            return None
-        with self._read_store() as store:
-            return trickles.latest(store, self._directory.batch_number)
-
-    def longest_running(self) -> tuple[int, float] | None:
-        running = filter(running_progress.is_running, self._sent_instances())
-        oldest = min(running, key=lambda instance: instance.sent, default=None)
-        return None if oldest is None else (sequence_of(oldest.workunit), oldest.sent)
-
-    def is_at_client(self, sequence: int) -> bool:
-        return sequence in self._jobs_at_clients()
-
-    def left_at_clients(self) -> int:
-        return 0 if self._has_any_server() else len(self._jobs_at_clients())
-
-    def _jobs_at_clients(self) -> set[int]:
-        return {sequence_of(sent.workunit) for sent in self._sent_instances() if sent.slot is None}
-
-    def _sent_instances(self) -> list[SentInstance]:
-        if not self._database_path.exists():
-            return []
-        with self._read_store() as store:
-            batch = self._directory.batch_number
-            return running_progress.sent_instances(store, batch, self._slots_folder)
-
-    def _read_store(self) -> closing[Store]:
-        return closing(Store(self._database_path, read_only=True))
-
-    def _has_any_server(self) -> bool:
-        """Whether a server is running for this directory, no matter who started it."""
-        return locks.lock_holder(self._local_folder / "lock") is not None
-
-    def _has_shared_server(self) -> bool:
-        return finding_shared_server.find_pid(self._local_folder) is not None
-
-    # Messages to and from the server.
-
-    def wait(self, timeout: float) -> None:
-        """Return when there is news from the server, or after *timeout* seconds."""
-        self._find_or_start_server()
-        self._wait_for_messages(0.0 if self._has_news else timeout)
-        self._has_news = False
-
-    def wait_for_news(self, timeout: float) -> bool:
-        server = self._server
-        if server is None:
-            return False
-        server.channel.wait(timeout)
-        return True
-
-    def _run_on_server(self, command: dict[str, Any]) -> None:
-        """Send *command* to the server, and wait until its changes are durable."""
-        self._find_or_start_server()
-        self._pending_commands.append(command)
-        if self._server is not None:
-            self._server.channel.send(command)
-        while self._pending_commands:
-            self._wait_for_messages(1.0)
-
-    def _wait_for_messages(self, timeout: float) -> None:
-        """Handle the messages that arrive within *timeout* seconds; replace a dead server."""
-        if self._server is None:
-            if self._join_shared_server():
-                self._announce_shared_server()
-            else:
-                time.sleep(timeout)
-            return
-        if not self._server.channel.wait(timeout):
-            return
-        messages = self._server.channel.receive()
-        if messages is None:
-            self._replace_server()
-            return
-        for message in messages:
-            self._handle_message(message)
-
-    def _handle_message(self, message: dict[str, Any]) -> None:
-        """Apply a server message; :mod:`~pyboinc.backends.local.server` lists the format."""
-        if "counts" in message:
-            self._counts = Counts(*message["counts"])
-        acknowledged = message.get("ack", 0)
-        del self._pending_commands[:acknowledged]
-        self.first_errors += message.get("errors", ())
-        if "given_up" in message and not self._settings.quiet:
-            say(
-                f"pyboinc: jobs that BOINC clients have ({message['given_up']}) are done again: "
-                "clients reach only a run that is served"
-            )
-        if "refused" in message:
-            self.close()
-            raise getattr(errors, message["kind"])(message["refused"])
-
-    def _replace_server(self) -> None:
-        """Restart a dead server; if it was shared, wait for the user to start a new one."""
-        assert self._server is not None
-        server, self._server = self._server, None
-        status = server.end()
-        if server.is_shared:
-            self._awaits_shared_server = not self._join_shared_server()
-            if self._awaits_shared_server:
-                say(
-                    "pyboinc: the server that stood here has ended; waiting for the next "
-                    "pyboinc serve (^C stops; nothing is lost)"
-                )
-            return
-        self._server_deaths += 1
-        log_death_or_raise(self._server_deaths, status)
-        self._find_or_start_server()
-
-    def _use_server(self, server: ServerConnection) -> None:
-        """Switch to *server*, and resend the commands that its predecessor did not finish."""
-        self._server, self._awaits_shared_server = server, False
-        if self._is_started and {"start": True} not in self._pending_commands:
-            self._pending_commands.insert(0, {"start": True})
-        server.channel.send(*self._pending_commands)
+    # The server.
 
     def options(self) -> ServerOptions:
         """Return the options that the server is started with."""
@@ -322,59 +92,158 @@ class LocalBackend(Backend):
             verbose=settings.verbose,
         )
 
-    def _find_or_start_server(self) -> None:
-        """Ensure a connection: join the shared server, or else start this master's own."""
-        while self._server is None and not self._awaits_shared_server:
-            disk.make_private_directory(self._local_folder)
-            lock = finding_shared_server.lock_for_own_server(self._local_folder)
-            if lock is not None:
-                self._start_own_server(lock)
-            elif self._join_shared_server():
-                self._announce_shared_server()
-            else:
-                time.sleep(_SERVER_POLL_SECONDS)
-
-    def _start_own_server(self, lock: int) -> None:
-        """Start a server that ends with this master; *lock* blocks shared servers until then."""
-        channel, server_end = open_channel()
-        try:
-            with server_end:
-                process = self._start_process(server_end)
-        except BaseException:
-            channel.close()
-            disk.close(lock)
-            raise
-        self._use_server(ServerConnection(channel, process, lock))
-
     def _start_process(self, server_end: socket) -> ServerProcess:
-        """Start the server process, which reads its commands from *server_end*."""
-        return start_server_process(self._server_module, self.options(), server_end)
+        return start_server_process("pyboinc.backends.local.server", self.options(), server_end)
 
-    def _join_shared_server(self) -> bool:
-        """Connect to the shared server; return False if there is none."""
-        first_message = {
-            "master": os.getpid(),
-            "place": copies.inode_of(self._directory.state),
-            "options": asdict(self.options()),
-            "given": finding_shared_server.explicit_settings(self._settings),
-        }
-        server = finding_shared_server.connect(self._local_folder, first_message)
-        if server is None:
-            return False
-        self._use_server(server)
-        return True
+    def _handle_message(self, message: Message) -> None:
+        if "counts" in message:
+            self._counts = Counts(*message["counts"])
+        self.first_errors += message.get("errors", ())
+        if "given_up" in message and not self._settings.quiet:
+            say(
+                f"pyboinc: the jobs that BOINC clients hold ({message['given_up']}) will run again "
+                "here: clients cannot report to a run that is not served"
+            )
 
-    def _announce_shared_server(self) -> None:
-        if not self._settings.quiet:
-            pid = finding_shared_server.find_pid(self._local_folder) or "?"
-            say(f"pyboinc: the server that stands here is used: pyboinc serve, process {pid}")
+    def wait(self, timeout: float) -> None:
+        self._link.connect()
+        self._link.wait(0.0 if self._has_unseen_news else timeout)
+        self._has_unseen_news = False
+
+    def wait_for_news(self, timeout: float) -> bool:
+        """Like :meth:`wait`, but leave the messages unread; return False if there is no server."""
+        channel = self._link.channel
+        if channel is not None:
+            channel.wait(timeout)
+        return channel is not None
 
     def close(self) -> None:
-        server, self._server = self._server, None
-        if server is not None:
-            server.end()
-            self._is_started = False
-            self._pending_commands.clear()
+        self._link.close()
+
+    # Commands.
+
+    def check_settings(self) -> None:
+        self.options()  # raises for invalid settings
+        if self._discovery.has_shared_server():
+            self.withdraw([])  # any command makes that server compare its settings with ours
+
+    def begin_batch(self, token: str) -> str:
+        if token not in self._batch_ids:
+            disk.make_private_directory(self._local_directory)
+            earlier_id = self._directory.batch_number or None
+            taken_ids = () if earlier_id else ownership.batch_numbers_in_names(self._directory.path)
+            with closing(Store(self._database_path)) as store:
+                self._batch_ids[token] = store.begin_batch(token, earlier_id, taken_ids)
+        return str(self._batch_ids[token])
+
+    def submit(self, first: int, last: int) -> None:
+        record = self._directory.run_record
+        self._link.run(
+            {
+                "submit": [first, last],
+                "at": self._directory.spool.start_of(first),
+                "limits": record.limits,
+                "in_program": record.limits_in_program,
+                "modules": record.modules,
+            }
+        )
+
+    def start(self) -> None:
+        self._link.start_hosts()
+
+    def start_early(self) -> None:
+        self._link.start_hosts()
+
+    def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
+        self._link.run({"reissue": list(sequences), "unless_there": unless_there})
+
+    def withdraw(self, sequences: Sequence[int]) -> None:
+        self._link.run({"withdraw": list(sequences)})
+
+    def cancel(self) -> int:
+        failed_before = self._tally().failed
+        self._link.run({"cancel": True})
+        # Hosts may have finished some jobs meanwhile, so count only the newly failed ones.
+        return self._tally().failed - failed_before
+
+    def use_archives(self, archives: Mapping[str, str]) -> None:
+        """Switch to new code archives, which a server reads from its options when it starts."""
+        self._archives = dict(archives)
+        if self._link.channel is not None:
+            self._link.disconnect()
+        elif self._discovery.has_shared_server():
+            with closing(Store(self._database_path)) as store:
+                is_outdated = store.archive_replacements() != self._archives
+            if is_outdated:  # it keeps handing out the old code until a master connects
+                self._link.connect()
+
+    # Queries.
+
+    def counts(self) -> Counts:
+        self._has_unseen_news |= self._link.poll()
+        if self._link.channel or self._link.awaits_shared_server:
+            return self._counts
+        if not self._database_path.exists():
+            return self._counts
+        sent = self._sent_instances() if self._has_any_server() else []  # jobs end with the server
+        return running_progress.counts_of(self._tally(), running_progress.progress_of(sent))
+
+    def describe(self, name: str) -> tuple[Attempt, ...]:
+        with self._read_store() as store:
+            job = store.find_job(name)
+        return live_attempts_of(job, self._slots_directory) if job else ()
+
+    def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
+        with self._read_store() as store:
+            for job_id in store.retried_job_ids(self._directory.batch_number):
+                for job in store.load_jobs([job_id]):
+                    yield job.workunit.name, attempts_of(job)
+
+    def last_trickle(self) -> tuple[str, float, str] | None:
+        if not self._database_path.exists():
+            return None
+        with self._read_store() as store:
+            return trickles.latest_of_batch(store, self._directory.batch_number)
+
+    def longest_running(self) -> tuple[int, float] | None:
+        running = filter(running_progress.is_running, self._sent_instances())
+        oldest = min(running, key=lambda instance: instance.sent_time, default=None)
+        return None if oldest is None else (sequence_of(oldest.job_id), oldest.sent_time)
+
+    def is_at_client(self, sequence: int) -> bool:
+        return sequence in self._sequences_at_clients()
+
+    def left_at_clients(self) -> int:
+        return 0 if self._has_any_server() else len(self._sequences_at_clients())
+
+    def platforms(self) -> tuple[list[str], bool]:
+        """Return the platforms with an app version, and False: a job never mixes platforms here."""
+        if self._settings.serve is None and not self._discovery.has_shared_server():
+            return [], False  # no BOINC client can connect
+        from pyboinc.app.versions import built_for
+
+        return built_for(self._directory.path, self._settings.app), False
+
+    def _sequences_at_clients(self) -> set[int]:
+        return {sequence_of(sent.job_id) for sent in self._sent_instances() if sent.is_at_client}
+
+    def _sent_instances(self) -> list[SentInstance]:
+        if not self._database_path.exists():
+            return []
+        with self._read_store() as store:
+            batch = self._directory.batch_number
+            return running_progress.sent_instances(store, batch, self._slots_directory)
+
+    def _tally(self) -> Tally:
+        with self._read_store() as store:
+            return store.tally(self._directory.batch_number)
+
+    def _read_store(self) -> closing[Store]:
+        return closing(Store(self._database_path, read_only=True))
+
+    def _has_any_server(self) -> bool:
+        """Whether a server is running for this directory, no matter who started it."""
+        return locks.lock_holder(self._local_directory / "lock") is not None
 
 
 def choose_isolation(setting: str) -> Isolation:

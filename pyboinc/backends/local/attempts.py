@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.jobs import mark_uncompared_as_success
-from pyboinc.backends.local.store import Execution, StoredJob
+from pyboinc.backends.local.records import Execution, StoredJob
 from pyboinc.project import Result, ServerState, is_withdrawn
 from pyboinc.project.states import REASONS_OF_ERRORS, describe_outcome
 from pyboinc.worker.slots import has_begun, read_printed, read_stderr
@@ -29,35 +29,43 @@ def failure_of(job: StoredJob) -> Failure:
     )
 
 
-def attempts_of(job: StoredJob, slots_folder: str = "") -> tuple[Attempt, ...]:
-    """Return the instances of a job that were sent to hosts.
-
-    With *slots_folder*, running instances include their stderr so far, and instances still queued
-    at a worker are omitted.
-    """
-    attempts = []
-    for result in job.results:
-        if not result.host:
-            continue
-        execution = job.executions.get(result.instance) or Execution()
-        attempt = _make_attempt(result, execution)
-        if slots_folder and attempt.outcome == "in progress" and execution.slot is not None:
-            slot = find_running_slot(job, result, slots_folder)
-            if slot is None:
-                continue
-            stderr = read_stderr(slot) or read_printed(slot).decode("utf-8", "replace")
-            attempt = replace(attempt, stderr=stderr)
-        attempts.append(attempt)
+def attempts_of(job: StoredJob) -> tuple[Attempt, ...]:
+    """Return the instances of a job that were sent to hosts, as the database has them."""
+    attempts = [
+        _make_attempt(result, job.executions.get(result.instance) or Execution())
+        for result in job.results
+        if result.host
+    ]
+    # BOINC calls an output inconclusive even if it only lacked others to be compared with.
     return mark_uncompared_as_success(attempts, job.workunit.min_quorum)
 
 
-def find_running_slot(job: StoredJob, result: Result, slots_folder: str) -> str | None:
+def live_attempts_of(job: StoredJob, slots_directory: str) -> tuple[Attempt, ...]:
+    """Like :func:`attempts_of`, with the stderr of running instances and without queued ones."""
+    attempts = []
+    for attempt in attempts_of(job):
+        result = job.results[attempt.instance]
+        if slot := find_running_slot(job, result, slots_directory):
+            stderr = read_stderr(slot) or read_printed(slot).decode("utf-8", "replace")
+            attempts.append(replace(attempt, stderr=stderr))
+        elif _reserved_slot(job, result) is None:
+            attempts.append(attempt)
+    return tuple(attempts)
+
+
+def find_running_slot(job: StoredJob, result: Result, slots_directory: str) -> str | None:
     """Return the path of the slot in which an instance is running, or None if it is not."""
-    execution = job.executions.get(result.instance)
-    if result.server_state != ServerState.IN_PROGRESS or not execution or execution.slot is None:
+    slot_number = _reserved_slot(job, result)
+    if slot_number is None:
         return None
-    slot = f"{slots_folder}/{execution.slot}"
+    slot = f"{slots_directory}/{slot_number}"
     return slot if has_begun(slot, result.sent_time or 0.0) else None
+
+
+def _reserved_slot(job: StoredJob, result: Result) -> int | None:
+    """Return the slot number of an instance that is running or queued on this computer."""
+    is_in_progress = result.server_state == ServerState.IN_PROGRESS
+    return job.executions[result.instance].slot if is_in_progress else None
 
 
 def _make_attempt(result: Result, execution: Execution) -> Attempt:

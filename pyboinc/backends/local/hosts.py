@@ -23,6 +23,9 @@ _FAULT_DELAY_SECONDS = 0.25
 The real deadline may be a week away, which is too long to wait for an injected fault.
 """
 
+_HOST_PREFIX = "host-"
+
+# What emulated hosts report about themselves.
 PYTHON_VERSION = platform.python_version()
 PLATFORM_NAME = f"{platform.system()} {platform.machine()}"
 
@@ -56,7 +59,7 @@ def check_quorum(quorum: int, hosts: int) -> None:
 
 def is_emulated(name: str | None) -> bool:
     """Whether the host *name* is an emulated one, and not a real client's computer."""
-    return name is not None and name.startswith("host-")
+    return name is not None and name.startswith(_HOST_PREFIX)
 
 
 class EmulatedHosts:
@@ -67,26 +70,26 @@ class EmulatedHosts:
         self._faults = faults
         self._latency = latency
 
-    def plan(self, sequence: int, instance: int, others: Sequence[Result]) -> InstancePlan:
-        """Draw the host and faults of an instance; *others* are the job's other results."""
+    def plan(self, sequence: int, instance: int, siblings: Sequence[Result]) -> InstancePlan:
+        """Draw the host and faults of an instance; *siblings* are the job's other results."""
         draws = uniforms(self._faults.seed, "host", sequence, instance)
         host_draw, latency_draw, delay_draw = draws[:3]
         return InstancePlan(
-            host=self._choose_host(int(host_draw * self._host_count), others),
+            host=self._choose_host(int(host_draw * self._host_count), siblings),
             latency=self._latency.sample(latency_draw),
             faults=self._faults.draw(sequence, instance),
             fault_delay=_FAULT_DELAY_SECONDS * (0.5 + delay_draw),
         )
 
-    def _choose_host(self, number: int, others: Sequence[Result]) -> str:
-        """Return the first suitable host, searching from the zero-based *number*.
+    def _choose_host(self, start_index: int, siblings: Sequence[Result]) -> str:
+        """Return the first suitable host, searching from *start_index*.
 
-        Prefer a host that ran none of the *others*, then a host with no result that counts towards
-        the quorum, then any host.
+        Prefer a host that ran none of the *siblings*, then a host with no result that counts
+        towards the quorum, then any host.
         """
-        for unsuitable in ({other.host for other in others}, quorum_hosts(others)):
+        for unsuitable in ({result.host for result in siblings}, quorum_hosts(siblings)):
             for step in range(self._host_count):
-                name = f"host-{1 + (number + step) % self._host_count}"
+                name = f"{_HOST_PREFIX}{1 + (start_index + step) % self._host_count}"
                 if name not in unsuitable:
                     return name
-        return f"host-{1 + number}"
+        return f"{_HOST_PREFIX}{1 + start_index}"

@@ -1,7 +1,8 @@
-"""Creates exactly one workunit per call, even across kills of the master or the server.
+"""Creates exactly one job per call, even across kills of the user's program or the server.
 
-The master (the user's program) appends each ``pyboinc_call`` to a log, the *spool*, under a
-*sequence* number.  This module reads the spool, and skips calls that are already in the database.
+The user's program appends each ``pyboinc_call`` to a log, the *spool*, under a *sequence* number,
+and then submits a range of those numbers.  After a restart it submits the same range again, so a
+call may already have its job.  That job is then checked against the call, and given the new limits.
 """
 
 from __future__ import annotations
@@ -10,85 +11,85 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import islice
 
-from pyboinc.backends.local import new_limits
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.instances import InstanceRunner
-from pyboinc.backends.local.store import workunit_id
+from pyboinc.backends.local.new_limits import change_limits, limits_of_unfinished_jobs
+from pyboinc.backends.local.records import WorkunitDetails, workunit_id
 from pyboinc.config.limits import Limits
-from pyboinc.disk import AppendLog
-from pyboinc.jobdir.spool import SpooledCall, read_calls
+from pyboinc.errors import CheckpointMismatch
+from pyboinc.jobdir.spool import SpooledCall
 
-_CALLS_PER_TURN = 250
+_CALLS_PER_CHUNK = 250
 """How many calls are processed before control returns to the server's main loop."""
 
 
 class JobMaker:
-    """Creates the workunits of one batch from the calls in the *spool*, a chunk at a time.
+    """Creates the jobs of one batch, a chunk at a time.
 
     *check_quorum* must raise if it is given an unreachable quorum.
     """
 
     def __init__(
-        self,
-        emulator: Emulator,
-        runner: InstanceRunner,
-        spool: AppendLog,
-        check_quorum: Callable[[int], None],
+        self, emulator: Emulator, runner: InstanceRunner, check_quorum: Callable[[int], None]
     ) -> None:
         self._emulator = emulator
         self._runner = runner
-        self._spool = spool
         self._check_quorum = check_quorum
-        self._submissions: deque[Iterator[None]] = deque()
-        """One generator per pending :meth:`submit`; each step processes one call."""
+        self._submissions: deque[tuple[Iterator[SpooledCall], Limits]] = deque()
 
     @property
     def has_more(self) -> bool:
         """Whether any submitted calls are still unprocessed."""
         return bool(self._submissions)
 
-    def submit(self, start: int, stop: int, position: int, limits: Limits) -> None:
-        """Queue the calls with start <= sequence < stop for :meth:`process_chunk`.
-
-        The calls begin at *position* in the spool.  Unfinished workunits that already exist are
-        updated to the new *limits*.
-        """
-        self._emulator.batch_limits = limits
-        self._submissions.append(self._handle_calls(start, stop, position, limits))
+    def submit(self, calls: Iterator[SpooledCall], batch_limits: Limits) -> None:
+        """Queue consecutive *calls* for :meth:`process_chunk`; each may override *batch_limits*."""
+        self._submissions.append((calls, batch_limits))
 
     def process_chunk(self) -> bool:
         """Process the next chunk of calls; return whether that completed a :meth:`submit`."""
-        if not self._submissions:
-            return False
-        handled = sum(1 for _ in islice(self._submissions[0], _CALLS_PER_TURN))
-        is_complete = handled < _CALLS_PER_TURN
+        calls, batch_limits = self._submissions[0]
+        chunk = list(islice(calls, _CALLS_PER_CHUNK))
+        if chunk:
+            self._create_or_update_jobs(chunk, batch_limits)
+        is_complete = len(chunk) < _CALLS_PER_CHUNK
         if is_complete:
             self._submissions.popleft()
         return is_complete
 
-    def _handle_calls(
-        self, start: int, stop: int, position: int, batch_limits: Limits
-    ) -> Iterator[None]:
-        """Create or verify the workunit of each call, yielding after every call."""
-        store, batch = self._emulator.store, self._emulator.batch
-        stored_calls = store.find_calls(batch, start, stop)
-        with_old_limits: set[int] = set()
-        if stored_calls:
-            with_old_limits = new_limits.find_jobs_with_other_limits(store, batch, batch_limits)
-        for call in read_calls(self._spool, position, start, stop):
+    def _create_or_update_jobs(self, calls: list[SpooledCall], batch_limits: Limits) -> None:
+        emulator = self._emulator
+        first_id = workunit_id(emulator.batch, calls[0].sequence)
+        job_ids = range(first_id, first_id + len(calls))
+        stored_details = emulator.store.load_details(job_ids)
+        stored_limits = limits_of_unfinished_jobs(emulator.store, job_ids) if stored_details else {}
+        for job_id, call in zip(job_ids, calls, strict=True):
             limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
-            if call.sequence not in stored_calls:
+            if job_id not in stored_details:
                 self._check_quorum(limits.quorum)
-                self._emulator.create_job(call, limits)
-            else:
-                self._emulator.check_same_call(call, stored_calls[call.sequence])
-                if call.sequence in with_old_limits:
-                    self._change_limits(call, limits)
-            yield
+                emulator.create_job(call, limits)
+                continue
+            reconcile_job(emulator, call, stored_details[job_id])
+            if job_id in stored_limits and stored_limits[job_id] != limits.asdict():
+                self._check_quorum(limits.quorum)
+                change_limits(emulator, job_id, limits)
+                self._runner.apply_new_limits(job_id)
 
-    def _change_limits(self, call: SpooledCall, limits: Limits) -> None:
-        """Apply *limits* to the existing workunit of *call*, including its running instances."""
-        self._check_quorum(limits.quorum)
-        workunit = workunit_id(self._emulator.batch, call.sequence)
-        new_limits.change_limits(self._emulator, workunit, limits)
-        self._runner.apply_new_limits(workunit)
+
+def reconcile_job(emulator: Emulator, call: SpooledCall, stored: WorkunitDetails) -> None:
+    """Check that the *stored* job was created for *call*, and update where its files are found.
+
+    Raises :class:`CheckpointMismatch` otherwise.  That happens when the spool was restored from an
+    old backup, so that a new call reuses a sequence number.
+    """
+    if (call.slave, call.size, call.crc32) != (stored.slave, stored.size, stored.crc32):
+        raise CheckpointMismatch(
+            f"job {emulator.batch}_{call.sequence} was made before, with another input or slave "
+            "than is called for now: this job directory, or a part of it, is older than the "
+            "project's state. Restore all of it from one backup, or start over with --fresh"
+        )
+    # The call is authoritative: early versions of PyBOINC overwrote the job's archive digest.
+    if (call.offset, call.bundle) != (stored.offset, stored.bundle):
+        job = emulator.job(workunit_id(emulator.batch, call.sequence))
+        job.details.offset, job.details.bundle = call.offset, call.bundle
+        emulator.store.stage_job(job)

@@ -1,53 +1,51 @@
 """Updates unfinished jobs when the user changes their limits between two runs.
 
-A job that was run again has *disregarded* errors and results, which no longer count against its
-limits.  Its stored maxima are the user's limits plus those counts (the table ``again``).
+If a job was rerun, its earlier errors and results are *disregarded*: its stored maxima are the
+user's limits plus those counts.
 """
 
 from __future__ import annotations
 
+from pyboinc import project as rules
 from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.store import IS_UNFINISHED, DisregardedCounts, Store, StoredJob
-from pyboinc.config.limits import Limits
-from pyboinc.project import Outcome, ServerState, limit
+from pyboinc.backends.local.records import DisregardedCounts, StoredJob
+from pyboinc.backends.local.store import IS_UNFINISHED, Store
+from pyboinc.config.limits import Limits, max_instances
+from pyboinc.project import ServerState
 
-_ERROR_OUTCOMES = (Outcome.CLIENT_ERROR, Outcome.VALIDATE_ERROR)
+_SQL_OF_LIMITS = {
+    "delay_bound": "w.delay_bound",
+    "max_errors": "w.max_error_results - coalesce(disregarded.errors, 0)",
+    "quorum": "w.min_quorum",
+    "priority": "w.priority",
+    "memory": "w.memory",
+    "disk": "w.disk",
+    "fpops": "w.fpops",
+}
+"""For each field of :class:`Limits`, the SQL expression for its value in the workunit ``w``."""
 
 
-def find_jobs_with_other_limits(store: Store, batch: int, limits: Limits) -> set[int]:
-    """Return the sequence numbers of the unfinished jobs whose limits differ from *limits*."""
+def limits_of_unfinished_jobs(store: Store, job_ids: range) -> dict[int, dict[str, float]]:
+    """Return the limits of the unfinished jobs among *job_ids*, as in ``Limits.asdict``."""
     rows = store.execute(
-        "select w.sequence from workunit w left join again a on a.workunit = w.id "
-        f"where w.batch = ? and {IS_UNFINISHED} and not ("
-        "w.priority = ? and w.delay_bound = ? and w.min_quorum = ? and w.memory = ? and w.disk = ? "
-        "and w.fpops = ? and w.max_error_results = ? + coalesce(a.errors, 0))",
-        (batch, *_compared_values(limits), limits.max_errors),
+        f"select w.id, {', '.join(_SQL_OF_LIMITS.values())} from workunit w "
+        "left join again as disregarded on disregarded.workunit = w.id "
+        f"where w.id >= ? and w.id < ? and {IS_UNFINISHED}",
+        (job_ids.start, job_ids.stop),
     )
-    return {sequence for (sequence,) in rows}
+    return {job_id: dict(zip(_SQL_OF_LIMITS, values, strict=True)) for job_id, *values in rows}
 
 
-def _compared_values(limits: Limits) -> tuple[float, ...]:
-    scheduling = limits.priority, limits.delay_bound, limits.quorum
-    resources = limits.memory, limits.disk, limits.fpops
-    return scheduling + resources
-
-
-def change_limits(emulator: Emulator, identifier: int, limits: Limits) -> None:
-    """Give a workunit these *limits*, if it is not finished."""
-    job = emulator.job(identifier)
-    disregarded = emulator.store.disregarded_counts(identifier)
-    if job.workunit.finished or _has_limits(job, limits, disregarded):
+def change_limits(emulator: Emulator, job_id: int, limits: Limits) -> None:
+    """Give a job these *limits*, unless it has finished."""
+    job = emulator.job(job_id)
+    if job.workunit.finished:
         return
-    errors = sum(result.outcome in _ERROR_OUTCOMES for result in job.results)
-    if errors > disregarded.errors + limits.max_errors:
-        # Lowering the limit must not fail the job, so disregard its errors so far.  This also
-        # covers jobs rerun by earlier PyBOINC versions, which did not record disregarded errors.
-        disregarded = DisregardedCounts(errors, len(job.results))
-        emulator.write_disregarded(identifier, disregarded)
+    priority_changed = limits.priority != job.workunit.priority
+    disregarded = _disregard_excess_errors(emulator.store, job, limits.max_errors)
     details = job.details
     details.memory, details.disk, details.fpops = limits.memory, limits.disk, limits.fpops
-    has_other_priority = limits.priority != job.workunit.priority
-    workunit, results = limit(
+    workunit, results = rules.limit(
         job.workunit,
         job.results,
         emulator.now(),
@@ -55,18 +53,20 @@ def change_limits(emulator: Emulator, identifier: int, limits: Limits) -> None:
         delay_bound=limits.delay_bound,
         quorum=limits.quorum,
         max_error_results=disregarded.errors + limits.max_errors,
-        max_total_results=int(disregarded.results + limits.workunit()["max_total_results"]),
+        max_total_results=disregarded.results + max_instances(limits.quorum, limits.max_errors),
     )
-    emulator.update_and_settle(job, workunit, results)
-    if has_other_priority:
+    emulator.apply(job, workunit, results)
+    if priority_changed:
         for result in job.results:
             if result.server_state == ServerState.UNSENT:
-                emulator.put_back(job, result)  # the queue ignores its entry at the old priority
+                emulator.unsent.add(job, result)  # the queue skips the entry with the old priority
 
 
-def _has_limits(job: StoredJob, limits: Limits, disregarded: DisregardedCounts) -> bool:
-    workunit, details = job.workunit, job.details
-    scheduling = workunit.priority, workunit.delay_bound, workunit.min_quorum
-    resources = details.memory, details.disk, details.fpops
-    max_errors = workunit.max_error_results - disregarded.errors
-    return scheduling + resources == _compared_values(limits) and max_errors == limits.max_errors
+def _disregard_excess_errors(store: Store, job: StoredJob, max_errors: int) -> DisregardedCounts:
+    """Keep a lowered *max_errors* from failing *job* at once; return its disregarded counts."""
+    disregarded = store.disregarded_counts(job.workunit.id)
+    current = job.count_errors_and_results()
+    if current.errors - disregarded.errors <= max_errors:
+        return disregarded
+    store.stage_disregarded_counts(job.workunit.id, current)
+    return current

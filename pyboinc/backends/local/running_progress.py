@@ -1,20 +1,23 @@
-"""Reads the progress that running jobs report through ``pyboinc_fraction_done``.
+"""Finds out which jobs are running and how far along they are, for progress displays.
 
-Each *instance* (attempt at a job) runs the user's code, the *slave*, in a directory called a
-*slot*.  The slave writes its progress to a file there, which the server, ``pyboinc status`` and
-the web pages all read.
+Each *instance* (attempt at a job) runs in a working directory called a *slot*.  When the user's
+code calls ``pyboinc_fraction_done``, a file there gets the fraction and its growth per second:
+
+    0.250000 0.001000000
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+import time
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.backends import Counts
 from pyboinc.backends.local.hosts import is_emulated
-from pyboinc.backends.local.store import Store, Tally
+from pyboinc.backends.local.records import Tally
+from pyboinc.backends.local.store import Store
 from pyboinc.errors import RejectedResult
 from pyboinc.project import ServerState
 from pyboinc.slave import FRACTION_DONE
@@ -23,70 +26,37 @@ from pyboinc.worker.slots import has_begun
 _MAX_FILE_SIZE = 100
 """The maximum size of a progress file, in bytes."""
 
+_CACHE_SECONDS = 0.5
+
 
 class SentInstance(NamedTuple):
-    """An instance sent to a host: its workunit ID, the time sent (s), and the path of its slot.
+    """An instance that a host holds."""
 
-    *quorum* is the number of instances its job needs.  *slot* is None at a real BOINC client.
-    """
+    job_id: int
+    sent_time: float
+    slot: str | None  # its path; None if a real BOINC client holds the instance
+    quorum: int = 1  # the number of instances that its job needs
 
-    workunit: int
-    sent: float
-    slot: str | None
-    quorum: int = 1
+    @property
+    def is_at_client(self) -> bool:
+        return self.slot is None
 
 
-class SlaveProgress(NamedTuple):
-    """An instance's completed fraction (0 to 1), and its growth per second (0 if unknown)."""
-
-    fraction: float
-    pace: float
+class InstanceProgress(NamedTuple):
+    fraction: float  # from 0 to 1
+    rate: float  # per second; 0 if unknown
 
 
 class RunningProgress(NamedTuple):
-    """The number of running jobs, the sum of their completed fractions, and its rate per second."""
+    """The combined progress of the running jobs."""
 
-    running: int = 0
-    partial: float = 0.0
-    pace: float = 0.0
-
-
-def progress_of(instances: Iterable[SentInstance]) -> RunningProgress:
-    """Sum up the progress of *instances*, ignoring those that are still queued.
-
-    A slave that reports no progress is assumed to be as fast as the average of the others.
-    """
-    running = list(filter(is_running, instances))
-    fractions, paces = [], []
-    for instance in running:
-        progress = read_progress(instance.slot)
-        if progress is None:
-            continue
-        fractions.append(progress.fraction / instance.quorum)
-        if progress.pace:
-            paces.append(progress.pace / instance.quorum)
-    pace = sum(paces) / len(paces) * len(running) if paces else 0.0
-    workunits = {instance.workunit for instance in running}
-    return RunningProgress(len(workunits), sum(fractions), pace)
+    job_count: int = 0
+    fraction_sum: float = 0.0  # two half-done jobs make 1
+    rate: float = 0.0  # the growth of that sum per second
 
 
-def counts_of(tally: Tally, progress: RunningProgress) -> Counts:
-    """Combine a batch's *tally* with the *progress* of its running instances."""
-    running = min(progress.running, tally.unfinished)
-    return Counts(
-        total=tally.total,
-        queued=tally.unfinished - running,
-        running=running,
-        done=tally.done,
-        failed=tally.failed,
-        retries=tally.retries,
-        partial=progress.partial,
-        pace=progress.pace,
-    )
-
-
-def sent_instances(store: Store, batch: int, slots_folder: str) -> list[SentInstance]:
-    """Return the in-progress instances of *batch*, with slot paths under *slots_folder*."""
+def sent_instances(store: Store, batch: int, slots_directory: str) -> list[SentInstance]:
+    """Return the instances of *batch* that are at a BOINC client, or occupy a slot."""
     rows = store.execute(
         "select w.id, r.sent_time, r.host, r.slot, w.min_quorum from result r join workunit w "
         "on w.id = r.workunit where w.batch = ? and r.server_state = ? "
@@ -94,28 +64,79 @@ def sent_instances(store: Store, batch: int, slots_folder: str) -> list[SentInst
         (batch, int(ServerState.IN_PROGRESS)),
     )
     instances = []
-    for workunit, sent_time, host, slot_number, quorum in rows:
-        # An emulated instance whose report is delayed has already released its slot.  Its path then
-        # ends in "None" and does not exist, so the instance counts as not running.
-        slot = f"{slots_folder}/{slot_number}" if is_emulated(host) else None
-        instances.append(SentInstance(workunit, sent_time or 0.0, slot, quorum))
+    for job_id, sent_time, host, slot_number, quorum in rows:
+        if not is_emulated(host):
+            instances.append(SentInstance(job_id, sent_time or 0.0, None, quorum))
+        elif slot_number is not None:  # otherwise it has ended, and its report is delayed
+            slot = f"{slots_directory}/{slot_number}"
+            instances.append(SentInstance(job_id, sent_time or 0.0, slot, quorum))
     return instances
 
 
-def read_progress(slot: str | None) -> SlaveProgress | None:
-    """Return the progress of the slave in *slot*, or None if it has reported none."""
+def is_running(instance: SentInstance) -> bool:
+    """Whether *instance* has started; instances at BOINC clients are assumed to have."""
+    return instance.slot is None or has_begun(instance.slot, instance.sent_time)
+
+
+def read_progress(slot: str | None) -> InstanceProgress | None:
+    """Return the progress of the instance in *slot*, or None if it has reported none."""
     if slot is None:
         return None
     try:
         text = disk.read_bounded(f"{slot}/{FRACTION_DONE}", _MAX_FILE_SIZE)
         fraction, *optional = map(float, text.split())
-    except (OSError, ValueError, RejectedResult):  # a slave may write anything into its slot
+    except (OSError, ValueError, RejectedResult):  # the user's code may write anything there
         return None
-    pace = optional[0] if optional else 0.0  # a slave may not know its pace
-    is_valid = 0.0 <= fraction <= 1.0 and 0.0 <= pace < math.inf
-    return SlaveProgress(fraction, pace) if is_valid else None
+    rate = optional[0] if optional else 0.0
+    is_valid = 0.0 <= fraction <= 1.0 and 0.0 <= rate < math.inf
+    return InstanceProgress(fraction, rate) if is_valid else None
 
 
-def is_running(instance: SentInstance) -> bool:
-    """Whether *instance* has started; instances at real clients are assumed to have."""
-    return instance.slot is None or has_begun(instance.slot, instance.sent)
+def progress_of(instances: Iterable[SentInstance]) -> RunningProgress:
+    """Sum up the progress of the running *instances*; those without a rate count as average."""
+    running = list(filter(is_running, instances))
+    fractions, rates = [], []
+    for instance in running:
+        if progress := read_progress(instance.slot):
+            # With a quorum of 2, each instance is half of its job.
+            fractions.append(progress.fraction / instance.quorum)
+            if progress.rate:
+                rates.append(progress.rate / instance.quorum)
+    mean_rate = sum(rates) / len(rates) if rates else 0.0
+    job_ids = {instance.job_id for instance in running}
+    return RunningProgress(len(job_ids), sum(fractions), mean_rate * len(running))
+
+
+class ProgressCache:
+    """Caches :func:`progress_of` the instances that *list_instances* returns."""
+
+    def __init__(self, list_instances: Callable[[], Iterable[SentInstance]]) -> None:
+        self._list_instances = list_instances
+        self._progress = RunningProgress()
+        self._finished_count = 0
+        self._expiry = 0.0
+
+    def get(self, finished_count: int) -> RunningProgress:
+        """Return recent progress, given the current number of finished jobs."""
+        # A job that has just finished must not count as partly done as well.
+        may_overlap = self._progress.fraction_sum > 0 and finished_count != self._finished_count
+        if may_overlap or time.monotonic() >= self._expiry:
+            self._progress = progress_of(self._list_instances())
+            self._finished_count = finished_count
+            self._expiry = time.monotonic() + _CACHE_SECONDS
+        return self._progress
+
+
+def counts_of(tally: Tally, progress: RunningProgress) -> Counts:
+    """Combine the database's *tally* with the live *progress* into the counts that users see."""
+    running = min(progress.job_count, tally.unfinished)
+    return Counts(
+        total=tally.total,
+        queued=tally.unfinished - running,
+        running=running,
+        done=tally.done,
+        failed=tally.failed,
+        retries=tally.retries,
+        partial=progress.fraction_sum,
+        pace=progress.rate,
+    )

@@ -11,20 +11,17 @@ from __future__ import annotations
 import os
 import re
 from html import unescape
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from pyboinc import disk
+from pyboinc.backends.local.store import Store
 from pyboinc.errors import RejectedResult
 from pyboinc.slave import MAX_TRICKLE_BYTES, TRICKLE_UP
-
-if TYPE_CHECKING:
-    from pyboinc.backends.local.emulator import Emulator
-    from pyboinc.backends.local.store import Store
 
 MAX_TRICKLES = 20
 """How many of an instance's most recent trickles are kept."""
 
-_MAX_FILE_SIZE = 8 * MAX_TRICKLE_BYTES
+_MAX_FILE_SIZE = 8 * MAX_TRICKLE_BYTES  # leaves room for XML escapes
 _UPSERT_TRICKLE = "insert or replace into trickle values (?, ?, ?, ?, ?)"
 _DELETE_OLD_TRICKLES = (
     "delete from trickle where workunit = ? and instance = ? and time not in ("
@@ -35,11 +32,11 @@ _VARIETY_PATTERN = re.compile(r"\s*<variety>([^<]{0,255})</variety>\n?")
 
 
 class Trickle(NamedTuple):
-    """A message of an instance, sent at *time* (s) by its host's clock; *text* has no markup."""
+    """A message of an instance, sent at *time* by its host's clock."""
 
     instance: int
     time: float
-    variety: str
+    variety: str  # BOINC's term for a label that the sender chooses
     text: str
 
 
@@ -51,7 +48,7 @@ def parse(instance: int, time: float, content: str) -> Trickle:
     return Trickle(instance, time, unescape(variety), unescape(text.strip())[:MAX_TRICKLE_BYTES])
 
 
-def read(slot: str, instance: int) -> Trickle | None:
+def read_from_slot(slot: str, instance: int) -> Trickle | None:
     """Return the last trickle of the slave in *slot*; None if it has sent none."""
     path = f"{slot}/{TRICKLE_UP}"
     try:
@@ -62,16 +59,16 @@ def read(slot: str, instance: int) -> Trickle | None:
     return parse(instance, time, content.decode("utf-8", "replace"))
 
 
-def keep(emulator: Emulator, workunit: int, trickle: Trickle) -> None:
+def stage(store: Store, job_id: int, trickle: Trickle) -> None:
     """Store *trickle* at the next commit, and prune its instance's oldest trickles."""
-    instance_key = workunit, trickle.instance
+    instance_key = job_id, trickle.instance
     trickle_key = "trickle", *instance_key, trickle.time
-    emulator.add_to_commit(trickle_key, _UPSERT_TRICKLE, (workunit, *trickle))
+    store.stage_statement(trickle_key, _UPSERT_TRICKLE, (job_id, *trickle))
     values = (*instance_key, *instance_key)
-    emulator.add_to_commit(("old trickles", *instance_key), _DELETE_OLD_TRICKLES, values)
+    store.stage_statement(("old trickles", *instance_key), _DELETE_OLD_TRICKLES, values)
 
 
-def latest(store: Store, batch: int) -> tuple[str, float, str] | None:
+def latest_of_batch(store: Store, batch: int) -> tuple[str, float, str] | None:
     """Return the last trickle of *batch*: its result's name, its time (s) and its text."""
     rows = store.execute(
         "select w.name || '_' || t.instance, t.time, t.text from trickle t "
@@ -81,10 +78,10 @@ def latest(store: Store, batch: int) -> tuple[str, float, str] | None:
     return rows[0] if rows else None
 
 
-def of_workunit(store: Store, workunit: int) -> list[Trickle]:
-    """Return the trickles of *workunit*, the oldest first."""
+def load_for_job(store: Store, job_id: int) -> list[Trickle]:
+    """Return the trickles of a job, the oldest first."""
     query = (
         "select instance, time, variety, text from trickle where workunit = ? "
         "order by time, instance"
     )
-    return [Trickle(*row) for row in store.execute(query, (workunit,))]
+    return [Trickle(*row) for row in store.execute(query, (job_id,))]

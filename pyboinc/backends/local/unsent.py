@@ -1,55 +1,78 @@
-"""The queue of unsent results (attempts at jobs), ordered by priority and then by creation.
+"""The queue of unsent instances (attempts at jobs), ordered by priority and then by creation.
 
 A retry goes behind all jobs that existed when it was created, so every job is sent once before any
-job is sent again, as on a real BOINC project.
+job is sent again, as on a real BOINC project.  An instance is stored as a BOINC ``Result``.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from typing import NamedTuple
 
-from pyboinc.backends.local.store import JobResult, QueueEntry, Store, StoredJob
+from pyboinc.backends.local.records import JobResult, StoredJob
+from pyboinc.backends.local.store import Store
 from pyboinc.project import Result, ServerState
 
 
-class UnsentQueue:
-    """The unsent results of a *batch*, initially loaded from *store*.
+class _Entry(NamedTuple):
+    """A position in the queue; the smallest entry is sent first."""
 
-    *get_job* returns the job whose workunit has the given ID.
+    negated_priority: int
+    jobs_ahead: int
+    job_id: int
+    instance: int
+
+
+class UnsentQueue:
+    """The unsent instances of a *batch*, initially loaded from *store*.
+
+    *get_job* returns the job with the given workunit ID.
     """
 
     def __init__(self, store: Store, batch: int, get_job: Callable[[int], StoredJob]) -> None:
         self._get_job = get_job
-        self._entries = store.unsent_results(batch)
+        self._entries = _load_entries(store, batch)
         heapq.heapify(self._entries)
-        self._calls_before_retry: dict[tuple[int, int], int] = {}
-        """Maps the (workunit ID, instance) of each retry to the number of jobs ahead of it."""
+        self._jobs_ahead_of_retry: dict[tuple[int, int], int] = {}  # by job ID and instance
 
-    def add_retry(self, job: StoredJob, result: Result, job_count: int) -> None:
-        """Add a retry behind the *job_count* jobs that exist now."""
-        self._calls_before_retry[job.workunit.id, result.instance] = job_count
+    def add_new(self, job: StoredJob, result: Result, job_count: int) -> None:
+        """Add a new instance; if it is a retry, it goes behind the *job_count* existing jobs."""
+        if result.instance >= job.workunit.min_quorum:
+            self._jobs_ahead_of_retry[job.workunit.id, result.instance] = job_count
         self.add(job, result)
 
     def add(self, job: StoredJob, result: Result) -> None:
-        """Add a result, or put one back that was taken."""
-        workunit, sequence = job.workunit, job.details.sequence
-        calls_before = self._calls_before_retry.get((workunit.id, result.instance), sequence)
-        entry = QueueEntry(-workunit.priority, calls_before, sequence, result.instance, workunit.id)
-        heapq.heappush(self._entries, entry)
+        """Add an instance at its position, as when it was taken but could not be sent."""
+        job_id, instance = job.workunit.id, result.instance
+        jobs_ahead = self._jobs_ahead_of_retry.get((job_id, instance), job.details.sequence)
+        heapq.heappush(self._entries, _Entry(-job.workunit.priority, jobs_ahead, job_id, instance))
 
     def take(self) -> JobResult | None:
-        """Take the next unsent result out of the queue; None if there is none."""
+        """Remove and return the next instance, skipping outdated entries; None if there is none."""
         while self._entries:
             entry = heapq.heappop(self._entries)
-            job = self._get_job(entry.workunit)
-            if -entry.minus_priority != job.workunit.priority:
-                continue  # the priority was changed, and the result has a new entry
+            job = self._get_job(entry.job_id)
             result = job.results[entry.instance]
-            if result.server_state == ServerState.UNSENT:
+            has_same_priority = entry.negated_priority == -job.workunit.priority
+            if has_same_priority and result.server_state == ServerState.UNSENT:
                 return JobResult(job, result)
         return None
 
-    def forget_retry(self, workunit: int, instance: int) -> None:
-        """Forget the position of a retry that was sent and won't be put back."""
-        self._calls_before_retry.pop((workunit, instance), None)
+    def mark_sent(self, job: StoredJob, instance: int) -> None:
+        """Forget the position of an instance that was taken and will not be added again."""
+        self._jobs_ahead_of_retry.pop((job.workunit.id, instance), None)
+
+
+def _load_entries(store: Store, batch: int) -> list[_Entry]:
+    """Return the entries of the stored unsent instances, with all retries behind all jobs."""
+    ((job_count,),) = store.execute("select count(*) from workunit where batch = ?", (batch,))
+    rows = store.execute(
+        "select w.priority, r.instance >= w.min_quorum, w.sequence, w.id, r.instance from result r "
+        "join workunit w on w.id = r.workunit where r.server_state = ? and w.batch = ?",
+        (int(ServerState.UNSENT), batch),
+    )
+    return [
+        _Entry(-priority, job_count if is_retry else sequence, job_id, instance)
+        for priority, is_retry, sequence, job_id, instance in rows
+    ]

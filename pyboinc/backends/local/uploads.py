@@ -1,8 +1,8 @@
 """Holds uploaded outputs until they are delivered to the user's program.
 
-An output stays in ``upload/``, named after its result, until its workunit is assimilated.  One
-rename then delivers it into the job directory's new/, from where the program moves it to old/.  A
-killed server may leave files in ``upload/``; the database tells whether to deliver them.
+A finished job's *outcome* is its output or a failure report.  Outputs wait in ``upload/``, named
+after their instance (``1_17_0``), until the validator has chosen one and the database says so.  One
+rename then delivers it as ``new/1_17.out``, from where the program moves it to ``old/``.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import os
 import stat
 from collections.abc import Iterable
 from contextlib import suppress
-from hashlib import md5, sha256
+from hashlib import md5
 from pathlib import Path
 
 from pyboinc import disk
@@ -28,21 +28,23 @@ class Uploads:
 
     def __init__(self, directory: Path, new: Path, old: Path) -> None:
         disk.make_directory(directory)
-        self._folder = os.fspath(directory)
-        self._new_folder = os.fspath(new)
-        self._old_folder = os.fspath(old)
+        self._directory = os.fspath(directory)
+        self._new_directory = os.fspath(new)
+        self._old_directory = os.fspath(old)
         self._unsynced_paths: set[str] = set()
+        self._scheduled_deliveries: list[tuple[str, str]] = []
+        self._scheduled_deletions: list[str] = []
 
-    def take_from_slot(self, slot: str, result: str) -> None:
+    def take_from_slot(self, slot: str, name: str) -> None:
         """Move ``out`` from a job's working directory, *slot*, into the upload directory.
 
         Raises ``FileNotFoundError`` if it is missing.  Repairs permissions that the job changed.
         """
-        path = f"{self._folder}/{result}"
+        path = f"{self._directory}/{name}"
         try:
             mode = _move_plain_file(f"{slot}/out", path)
         except NotADirectoryError as error:
-            raise FileNotFoundError(f"{slot} is no directory any more") from error
+            raise FileNotFoundError(f"{slot} is no longer a directory") from error
         except PermissionError:
             os.chmod(slot, 0o700)
             mode = _move_plain_file(f"{slot}/out", path)
@@ -50,14 +52,14 @@ class Uploads:
             os.chmod(path, 0o644)
         self._unsynced_paths.add(path)
 
-    def take_file(self, path: str, result: str) -> None:
+    def take_file(self, path: str, name: str) -> None:
         """Move the regular file *path*, received from a BOINC client, into the upload directory."""
-        os.rename(path, f"{self._folder}/{result}")
-        self._unsynced_paths.add(f"{self._folder}/{result}")
+        os.rename(path, f"{self._directory}/{name}")
+        self._unsynced_paths.add(f"{self._directory}/{name}")
 
     def write(self, name: str, data: bytes) -> None:
         """Create an upload from *data*; it is durable after the next :meth:`sync`."""
-        path = f"{self._folder}/{name}"
+        path = f"{self._directory}/{name}"
         if os.path.lexists(path):  # left by a killed server, or put there by a slave
             self.delete(name)
         try:
@@ -68,73 +70,88 @@ class Uploads:
             raise
         self._unsynced_paths.add(path)
 
-    def read(self, name: str, delivered_name: str, max_size: int) -> bytes | None:
-        """Return the bytes of file *name*; None if it is gone, or has more than *max_size* bytes.
+    def read(self, name: str, max_size: int, delivered_name: str | None = None) -> bytes | None:
+        """Return the upload *name*; None unless it is a regular file of at most *max_size* bytes.
 
-        An already delivered file is looked up as *delivered_name* in new/ and old/.
+        If it may have been delivered already, pass the *delivered_name* to look for as well.
         """
-        places = (
-            f"{self._folder}/{name}",
-            f"{self._new_folder}/{delivered_name}",
-            f"{self._old_folder}/{delivered_name}",
-        )
-        for path in places:
-            try:
+        paths = [f"{self._directory}/{name}"]
+        if delivered_name is not None:
+            paths += self._outcome_paths(delivered_name)
+        for path in paths:
+            with suppress(FileNotFoundError, RejectedResult):  # missing, too large, or irregular
                 return disk.read_bounded(path, max_size)
-            except (FileNotFoundError, RejectedResult):
-                continue
         return None
 
     def has_upload(self, name: str, md5_digest: str, max_size: int) -> bool:
         """Whether the upload *name* exists, with at most *max_size* bytes and this MD5."""
-        return has_md5(f"{self._folder}/{name}", md5_digest, max_size)
+        return has_md5(f"{self._directory}/{name}", md5_digest, max_size)
 
     def sync(self) -> None:
         """Make all files added since the last call durable.
 
         Call this before the database refers to them.  Deliveries need no sync: if a power cut
-        undoes the last ones, :meth:`Emulator.recover` delivers the files again.
+        undoes the last ones, the next server delivers the files again.
         """
         paths, self._unsynced_paths = self._unsynced_paths, set()
         if not paths:
             return
-        disk.crash_point("sync uploads", self._folder)
-        if len(paths) < _MIN_FILES_FOR_SYNCFS or not disk.sync_now(self._folder):
-            for path in paths:
-                _sync_file(path)
-            disk.sync_directory(self._folder)
+        disk.crash_point("sync uploads", self._directory)
+        if len(paths) >= _MIN_FILES_FOR_SYNCFS:
+            is_reliable = disk.sync_now(self._directory)  # some systems hide write errors
+            if is_reliable:
+                return
+        for path in paths:
+            _sync_file(path)
+        disk.sync_directory(self._directory)
+
+    def schedule_delivery(self, name: str, delivered_name: str) -> None:
+        self._scheduled_deliveries.append((name, delivered_name))
+
+    def schedule_deletion(self, name: str) -> None:
+        self._scheduled_deletions.append(name)
+
+    def carry_out_scheduled(self) -> None:
+        """Deliver and delete what was scheduled; call this once the database has committed."""
+        self.deliver(self._scheduled_deliveries)
+        for name in self._scheduled_deletions:
+            self.delete(name)
+        self._scheduled_deliveries, self._scheduled_deletions = [], []
 
     def deliver(self, deliveries: Iterable[tuple[str, str]]) -> None:
         """Move each (upload name, delivered name) into new/, skipping those already moved."""
         for name, delivered_name in deliveries:
             with suppress(FileNotFoundError):
-                target = f"{self._new_folder}/{delivered_name}"
-                disk.move("deliver", f"{self._folder}/{name}", target)
+                target = f"{self._new_directory}/{delivered_name}"
+                disk.move("deliver", f"{self._directory}/{name}", target)
 
     def has_outcome(self, name: str) -> bool:
-        """Whether an outcome is in new/ or old/."""
-        # In this order, because the master may move the file from new/ to old/ meanwhile.
-        paths = f"{self._new_folder}/{name}", f"{self._old_folder}/{name}"
-        return any(map(os.path.exists, paths))
+        """Whether an outcome is scheduled for delivery, or is in new/ or old/."""
+        if any(name == delivered_name for _, delivered_name in self._scheduled_deliveries):
+            return True
+        return any(map(os.path.exists, self._outcome_paths(name)))
+
+    def _outcome_paths(self, name: str) -> list[str]:
+        # In this order, because the program may move the file from new/ to old/ meanwhile.
+        return [f"{self._new_directory}/{name}", f"{self._old_directory}/{name}"]
 
     def outcome_names(self) -> set[str]:
-        """Return the names of the outcomes in new/ and old/."""
-        # List new/ first, for the same reason as in has_outcome.
-        return {*disk.listing(Path(self._new_folder)), *disk.listing(Path(self._old_folder))}
+        """Return the names of the outcomes in new/ and old/, listed in that order."""
+        return {*disk.listing(Path(self._new_directory)), *disk.listing(Path(self._old_directory))}
 
-    def delete(self, result: str) -> None:
-        """Remove the upload of *result*, if it still exists."""
-        self._unsynced_paths.discard(f"{self._folder}/{result}")
-        disk.remove_tree(Path(self._folder, result))
+    def delete(self, name: str) -> None:
+        """Remove the upload *name*, if it still exists."""
+        self._unsynced_paths.discard(f"{self._directory}/{name}")
+        disk.remove_tree(Path(self._directory, name))
 
     def upload_names(self) -> list[str]:
         """Return the names of the uploaded files."""
-        return disk.listing(Path(self._folder))
+        return disk.listing(Path(self._directory))
 
 
-def output_digest(data: bytes) -> bytes:
-    """Return the SHA-256 of an output, which identifies it in the database."""
-    return sha256(data).digest()
+def outcome_name(job_name: str, has_succeeded: bool) -> str:
+    """Return the file name under which a job's outcome is delivered."""
+    return f"{job_name}.out" if has_succeeded else f"{job_name}.error"
 
 
 def has_md5(path: str, md5_digest: str, max_size: int) -> bool:
@@ -150,7 +167,7 @@ def _move_plain_file(source: str, target: str) -> int:
     """Rename a regular file and return its mode; raise ``FileNotFoundError`` for other types."""
     mode = os.lstat(source).st_mode
     if not stat.S_ISREG(mode):
-        raise FileNotFoundError(f"{source} is no plain file")
+        raise FileNotFoundError(f"{source} is not a regular file")
     os.rename(source, target)
     return mode
 

@@ -1,19 +1,22 @@
 """Distributes instances (attempts at jobs) among workers, so that none waits behind a long one.
 
-A worker given one instance at a time would idle while waiting for the next, so each worker gets a
-queue of short instances.  Durations are unknown in advance, though.  If an instance outlasts the
-time planned for the whole queue while another worker is idle, the queued instances are moved to
+A worker process given one instance at a time would idle while waiting for the next, so each worker
+gets a queue of short instances.  Durations are unknown in advance, though.  If an instance outlasts
+the time planned for the whole queue while another worker is idle, the queued instances are moved to
 other workers.  The slow worker is then *held up*: it gets nothing new until that instance ends.
+
+A worker that dies is replaced, and its instances run again.
 """
 
 from __future__ import annotations
 
 import time
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from operator import attrgetter
 
-from pyboinc.backends.local.connection import ServerOptions
+from pyboinc.backends.local.server_process import ServerOptions
 from pyboinc.errors import BackendError
 from pyboinc.log import log
 from pyboinc.worker.run_request import RunRequest
@@ -36,35 +39,37 @@ _MAX_EARLY_DEATHS = 10
 
 
 @dataclass(slots=True, eq=False)
-class Computer:
-    """A place in the pool: a worker process, which is replaced if it dies, and its load.
-
-    *instance_count* includes queued instances; *busy_since* is when the current instance started.
-    """
+class Lane:
+    """A position in the pool, with its current worker process and its load."""
 
     number: int
     worker: Worker
-    instance_count: int = 0
-    busy_since: float = 0.0
+    instance_count: int = 0  # running and queued
+    busy_since: float = 0.0  # when the running instance started
     is_held_up: bool = False
 
     def enqueue(self, request: RunRequest) -> None:
-        """Append an instance to the worker's queue."""
         if not self.instance_count:
             self.busy_since = time.monotonic()
         self.instance_count += 1
         self.worker.start(request)
 
 
+class _Kill(Enum):
+    """Why the pool has asked a worker to kill an instance."""
+
+    TO_RESTART = auto()
+    FOR_GOOD = auto()
+
+
 @dataclass(slots=True)
 class _Assignment:
-    """An instance assigned to a computer; *deaths* counts the workers that died running it."""
+    """An instance that was assigned to a lane."""
 
     request: RunRequest
-    computer: Computer
-    must_restart: bool = False
-    was_killed: bool = False
-    deaths: int = 0
+    lane: Lane
+    kill: _Kill | None = None
+    worker_deaths: int = 0
 
 
 class WorkerPool:
@@ -73,150 +78,135 @@ class WorkerPool:
     def __init__(self, options: ServerOptions) -> None:
         self._make_worker = partial(Worker, options.isolation, options.preload, options.directory)
         self._worker_count = options.workers
-        self.computers: list[Computer] = []
-        self._assignments: dict[str, _Assignment] = {}
+        self.lanes: list[Lane] = []
+        self._assignments: dict[str, _Assignment] = {}  # by the instance's name
         self._mean_seconds = QUEUE_SECONDS / 4
-        self._deaths = 0
-        self._has_slave_ended = False
+        self._worker_deaths = 0
+        self._has_run_an_instance = False
 
     def start(self) -> None:
         """Start the worker processes, unless they are already running."""
-        if not self.computers:
-            self.computers = [Computer(n, self._make_worker()) for n in range(self._worker_count)]
+        if not self.lanes:
+            self.lanes = [Lane(number, self._make_worker()) for number in range(self._worker_count)]
 
-    # Choosing a worker.
+    def close(self) -> None:
+        for lane in self.lanes:
+            lane.worker.close()
 
-    def computer_with_room(self) -> Computer | None:
-        """Return the computer that should get the next instance; None if all queues are full."""
-        computer = self._least_loaded()
-        instances_in_time = int(QUEUE_SECONDS / max(self._mean_seconds, 1e-4))  # never divide by 0
-        queue_length = min(_MAX_QUEUE_LENGTH, max(1, instances_in_time))
-        if computer is None or computer.instance_count >= queue_length:
-            return None
-        return computer
-
-    def _least_loaded(self) -> Computer | None:
-        return min(self._available(), key=attrgetter("instance_count"), default=None)
-
-    def _available(self) -> list[Computer]:
-        return [computer for computer in self.computers if not computer.is_held_up]
+    # Sharing the work.
 
     def has_idle(self) -> bool:
         """Whether a worker has nothing to do."""
-        return any(not computer.instance_count for computer in self.computers)
+        return any(not lane.instance_count for lane in self.lanes)
 
-    def seconds_to_next_check(self, maximum: float) -> float:
-        """Return the seconds until :meth:`rebalance` may have work, but at most *maximum*."""
-        start_times = [computer.busy_since for computer in self._computers_with_waiting()]
-        if not start_times:
-            return maximum
-        return max(0.0, min(maximum, min(start_times) + QUEUE_SECONDS - time.monotonic()))
+    def lane_with_room(self) -> Lane | None:
+        """Return the lane that should get the next instance; None if all queues are full."""
+        lane = self._least_loaded_lane()
+        instances_in_time = int(QUEUE_SECONDS / max(self._mean_seconds, 1e-4))  # never divide by 0
+        queue_length = min(_MAX_QUEUE_LENGTH, max(1, instances_in_time))
+        return lane if lane and lane.instance_count < queue_length else None
 
-    def _computers_with_waiting(self) -> list[Computer]:
-        """Return the computers with queued instances, provided that another computer is idle."""
-        if not self.has_idle():
-            return []
-        return [computer for computer in self._available() if computer.instance_count > 1]
+    def _least_loaded_lane(self) -> Lane | None:
+        available = [lane for lane in self.lanes if not lane.is_held_up]
+        return min(available, key=attrgetter("instance_count"), default=None)
 
-    # Commands to the workers.
-
-    def assign(self, computer: Computer, request: RunRequest) -> None:
-        """Add an instance to the queue of *computer*."""
-        self._assignments[request.name] = _Assignment(request, computer)
-        computer.enqueue(request)
+    def assign(self, lane: Lane, request: RunRequest) -> None:
+        """Add an instance to the queue of *lane*."""
+        self._assignments[request.name] = _Assignment(request, lane)
+        lane.enqueue(request)
 
     def rebalance(self) -> None:
         """Take back the instances that wait behind a long one, if another worker is idle."""
-        cutoff = time.monotonic() - QUEUE_SECONDS
-        for computer in self._computers_with_waiting():
-            if computer.busy_since <= cutoff:
-                computer.is_held_up = True
-                computer.worker.take_back()
+        for lane in self._lanes_with_work_to_share():
+            if time.monotonic() >= lane.busy_since + QUEUE_SECONDS:
+                lane.is_held_up = True
+                lane.worker.take_back()
+
+    def seconds_to_next_check(self, maximum: float) -> float:
+        """Return the seconds until :meth:`rebalance` may have work, but at most *maximum*."""
+        now, lanes = time.monotonic(), self._lanes_with_work_to_share()
+        return max(0.0, min([maximum, *(lane.busy_since + QUEUE_SECONDS - now for lane in lanes)]))
+
+    def _lanes_with_work_to_share(self) -> list[Lane]:
+        """Return the lanes with queued instances that an idle worker could take over."""
+        if not self.has_idle():
+            return []
+        return [lane for lane in self.lanes if lane.instance_count > 1 and not lane.is_held_up]
+
+    # Ending instances.
 
     def kill(self, name: str) -> None:
         """End the instance *name*."""
-        self._assignments[name].was_killed = True
-        self._assignments[name].computer.worker.kill(name)
+        assignment = self._assignments[name]
+        assignment.kill = _Kill.FOR_GOOD
+        assignment.lane.worker.kill(name)
 
     def restart(self, name: str) -> None:
-        """End the instance *name* and start it again in its slot, as if its host restarted."""
-        self._assignments[name].must_restart = True
-        self._assignments[name].computer.worker.kill(name)
+        """End the instance *name* and start it again, as if its host had rebooted."""
+        assignment = self._assignments[name]
+        assignment.kill = assignment.kill or _Kill.TO_RESTART
+        assignment.lane.worker.kill(name)
 
-    # How instances end.
-
-    def take_ended(self, computer: Computer) -> list[EndedInstance]:
-        """Process the reports of *computer*, and return the instances that have ended for good.
-
-        Instances that were taken back, must restart, or lost their worker are started again.
-        """
+    def take_ended(self, lane: Lane) -> list[EndedInstance]:
+        """Process the reports of a lane's worker; return the instances that have ended for good."""
         finished = []
-        for ended in computer.worker.reports():
+        for ended in lane.worker.reports():
             assignment = self._assignments[ended.name]
             if ended.reason == "taken back":
-                self._move_to_other_worker(assignment)
+                self._move_to_least_loaded_lane(assignment)
                 continue
             if ended.reason == "worker died":
-                runs_again = self._replace_dead_worker(assignment)
+                should_rerun = self._handle_worker_death(assignment)
             else:
-                self._has_slave_ended = True
-                runs_again = assignment.must_restart and ended.reason == "killed"
-            assignment.must_restart = False
-            if runs_again and not assignment.was_killed:
-                assignment.computer.worker.start(assignment.request)
+                self._has_run_an_instance = True
+                should_rerun = ended.reason == "killed" and assignment.kill is _Kill.TO_RESTART
+            if should_rerun and assignment.kill is not _Kill.FOR_GOOD:
+                assignment.kill = None
+                lane.worker.start(assignment.request)
             else:
-                self._remove(assignment, ended.elapsed)
+                del self._assignments[ended.name]
+                lane.instance_count -= 1
+                self._mean_seconds += _LAST_INSTANCE_WEIGHT * (ended.elapsed - self._mean_seconds)
                 finished.append(ended)
-            computer.busy_since, computer.is_held_up = time.monotonic(), False
-        self._replace_if_dead(computer)
+            lane.busy_since, lane.is_held_up = time.monotonic(), False
+        self._replace_worker_if_dead(lane)
         return finished
 
-    def _remove(self, assignment: _Assignment, elapsed: float) -> None:
-        """Drop an ended instance, and add its *elapsed* seconds to the moving average."""
-        del self._assignments[assignment.request.name]
-        assignment.computer.instance_count -= 1
-        self._mean_seconds += _LAST_INSTANCE_WEIGHT * (elapsed - self._mean_seconds)
+    def _move_to_least_loaded_lane(self, assignment: _Assignment) -> None:
+        assignment.lane.instance_count -= 1
+        lane = self._least_loaded_lane()
+        assert lane is not None, "the worker that was idle is not held up"
+        assignment.lane = lane
+        lane.enqueue(assignment.request)
+        if assignment.kill:  # the old worker may have missed it
+            lane.worker.kill(assignment.request.name)
 
-    def _replace_if_dead(self, computer: Computer) -> None:
-        if not computer.worker.alive():
-            computer.worker.close()
-            computer.worker = self._make_worker()
+    # Dead workers.
 
-    def _move_to_other_worker(self, assignment: _Assignment) -> None:
-        """Give an instance that has waited behind a long one to another worker."""
-        assignment.computer.instance_count -= 1
-        other = self._least_loaded()
-        assert other is not None, "the worker that was idle is not held up"
-        assignment.computer = other
-        other.enqueue(assignment.request)
-        if assignment.was_killed or assignment.must_restart:  # the old worker may miss the kill
-            other.worker.kill(assignment.request.name)
+    def _handle_worker_death(self, assignment: _Assignment) -> bool:
+        """Replace the worker that died with this instance; return whether to run it again."""
+        lane, dead_worker = assignment.lane, assignment.lane.worker
+        log.warning("worker %d died while it had %s", lane.number, assignment.request.name)
+        assignment.worker_deaths += 1
+        self._worker_deaths += 1
+        self._raise_if_system_is_at_fault(assignment)
+        self._replace_worker_if_dead(lane)  # now, because its queued instances are reassigned next
+        died_on_startup = not dead_worker.is_ready  # which can't be the instance's fault
+        return died_on_startup or assignment.worker_deaths < _MAX_DEATHS_WITH_INSTANCE
 
-    def _replace_dead_worker(self, assignment: _Assignment) -> bool:
-        """Replace the worker that died while it ran an instance.
-
-        Return whether to retry the instance, which is not done if it seems to kill its workers.
-        Raises :class:`BackendError` if this system can't run slaves.
-        """
-        assignment.deaths += 1
-        self._deaths += 1
-        worker = assignment.computer.worker
-        log.warning(
-            "worker %d died while it had %s", assignment.computer.number, assignment.request.name
-        )
+    def _raise_if_system_is_at_fault(self, assignment: _Assignment) -> None:
+        """Raise :class:`BackendError` if workers die because of this system, not of one job."""
         stderr = read_stderr(assignment.request.slot)
-        if assignment.deaths >= _MAX_DEATHS_WITH_INSTANCE:
-            worker.check_system(stderr)
-        if not self._has_slave_ended and self._deaths > _MAX_EARLY_DEATHS:
-            message = f", saying:\n{stderr}" if stderr else "; what they said stands above; "
+        if assignment.worker_deaths >= _MAX_DEATHS_WITH_INSTANCE:
+            assignment.lane.worker.check_system(stderr)  # raises if it died of an OS error
+        if not self._has_run_an_instance and self._worker_deaths > _MAX_EARLY_DEATHS:
+            details = f"They printed:\n{stderr.rstrip()}" if stderr else "See their output above"
             raise BackendError(
-                f"slaves can not be started here: the worker processes end at once{message}pyboinc "
-                "doctor looks for the cause; --isolation spawn may help"
+                "slaves cannot be started here: the worker processes end at once; run pyboinc "
+                f"doctor to find the cause, or try --isolation spawn. {details}"
             )
-        self._replace_if_dead(assignment.computer)  # now, as its queued instances are resubmitted
-        return assignment.deaths < _MAX_DEATHS_WITH_INSTANCE or not worker.is_ready
 
-    def close(self) -> None:
-        """End all processes."""
-        for computer in self.computers:
-            computer.worker.close()
+    def _replace_worker_if_dead(self, lane: Lane) -> None:
+        if not lane.worker.alive():
+            lane.worker.close()
+            lane.worker = self._make_worker()

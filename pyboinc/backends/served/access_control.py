@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
-from enum import Enum
+from enum import Enum, auto
 from urllib.parse import urlsplit
 
 from aiohttp import web
@@ -31,16 +31,16 @@ _MAX_AGE = 10**7  # seconds, almost four months
 class Audience(Enum):
     """The people or programs that may use a route."""
 
-    CLIENTS = "BOINC clients and their tools"
-    ANYBODY = "people who follow a link from anywhere: it tells nothing of the batch"
-    READERS = "people who may see the batch"
+    CLIENTS = auto()  # BOINC clients and their tools; each handler checks their credentials itself
+    ANYBODY = auto()  # even via a link from another site, since the route reveals nothing
+    READERS = auto()  # people who may see the batch
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A URL path with its space-separated HTTP *methods*, its handler and its audience."""
+    """A URL path with its HTTP *methods*, its handler and its audience."""
 
-    methods: str
+    methods: tuple[str, ...]
     path: str
     handler: Handler
     audience: Audience
@@ -49,7 +49,7 @@ class Route:
 def add_routes(app: web.Application, project: ServedProject, routes: Iterable[Route]) -> None:
     """Add *routes* to *app*, each restricted to its audience."""
     for route in routes:
-        for method in route.methods.split():
+        for method in route.methods:
             app.router.add_route(method, route.path, _guard_handler(project, route))
 
 
@@ -74,20 +74,20 @@ def _guard_handler(project: ServedProject, route: Route) -> Handler:
 
     async def guarded_handler(request: web.Request) -> web.StreamResponse:
         if project.is_private:
-            _refuse_web_pages(request, route.audience, project.url)
-        elif needs_key and not project.registry.is_key(key_of(request, COOKIE)):
-            raise web.HTTPUnauthorized(text="the key of an account is wanted\n")
+            _refuse_cross_site_request(request, route.audience, project.url)
+        elif needs_key and not project.registry.is_valid_key(key_of(request, COOKIE)):
+            raise web.HTTPUnauthorized(text="an account key is required\n")
         return await route.handler(request)
 
     return guarded_handler
 
 
-def _refuse_web_pages(request: web.Request, audience: Audience, url: str) -> None:
+def _refuse_cross_site_request(request: web.Request, audience: Audience, url: str) -> None:
     """Raise 403 if *request* comes from a web page other than the project's own at *url*."""
     public_origin = url.removesuffix(urlsplit(url).path)  # a proxy may have rewritten Host
     host = request.headers.get("Host", "")
     if not is_loopback(host):
-        raise web.HTTPForbidden(text="ask for this server by its address\n")
+        raise web.HTTPForbidden(text="use a loopback address to reach this server\n")
     origin = request.headers.get("Origin")
     site = request.headers.get("Sec-Fetch-Site", "none")
     follows_link = (
@@ -99,4 +99,4 @@ def _refuse_web_pages(request: web.Request, audience: Audience, url: str) -> Non
     has_other_origin = origin is not None and origin.lower() not in own_origins
     is_cross_site = site not in ("none", "same-origin") and not follows_link
     if has_other_origin or is_cross_site:
-        raise web.HTTPForbidden(text="other pages may not ask this server\n")
+        raise web.HTTPForbidden(text="cross-site requests are not allowed\n")

@@ -1,10 +1,11 @@
-"""The registry of volunteer accounts and of the hosts (computers) that run BOINC clients.
+"""The registry of accounts and of the hosts (computers) that run BOINC clients.
 
-Both are kept in memory and in the project's database.  A change is written by the next commit,
-before the client gets its reply.
+Both are kept in memory and in the project's database.  There are three kinds of account:
 
-Each client that PyBOINC starts itself has its own account, so that no other client can report its
-results, and the project notices when it restarts with an empty directory.
+* the *volunteer* account, whose key is printed for anybody to attach with;
+* one for each *managed* client, which PyBOINC starts itself, so that no other client can report
+  its results and the project notices when it restarts with an empty directory;
+* *personal* accounts, which people create with an e-mail address and a password.
 
 When a table is full, the registry evicts the oldest personal account without hosts, or the idle
 host that has been silent longest.  An evicted host or person that returns is treated as new.
@@ -15,9 +16,9 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 from dataclasses import astuple, dataclass, fields
+from typing import Any
 
-from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.store import upsert
+from pyboinc.backends.local.store import Store, upsert
 from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.scheduler_request import Request
 
@@ -29,38 +30,38 @@ HOST_PREFIX = "boinc-"
 
 @dataclass(slots=True)
 class Account:
-    """A volunteer's account; BOINC calls its *key* the authenticator.
-
-    *client* is the number of the PyBOINC-started client that owns the account, or 0.  *password* is
-    the MD5 that clients compute from the password and the e-mail address.
-    """
+    """An account.  The field names are database columns."""
 
     id: int
-    key: str
+    key: str  # the secret that BOINC calls the authenticator
     name: str
-    email: str = ""
-    password: str = ""
-    client: int = 0
+    email: str = ""  # only of a personal account
+    password: str = ""  # the MD5 that clients compute from the password and the e-mail address
+    client: int = 0  # the number of the managed client, from 1
     created: float = 0.0
+
+    @property
+    def is_managed(self) -> bool:
+        return self.client > 0
+
+    @property
+    def is_personal(self) -> bool:
+        return bool(self.email)
 
 
 @dataclass(slots=True)
 class Host:
-    """A client's computer, as it describes itself.
-
-    *cpid* is BOINC's cross-project ID, *rpc_seqno* the client's request counter, and *last_rpc* the
-    time of its latest request (seconds since the epoch).
-    """
+    """A client's computer, as it describes itself.  The field names are database columns."""
 
     id: int
     account: int
-    cpid: str = ""
-    rpc_seqno: int = 0
-    last_rpc: float = 0.0
+    cpid: str = ""  # BOINC's cross-project ID
+    rpc_seqno: int = 0  # the client's request counter
+    last_rpc: float = 0.0  # the time of its latest request
     cpus: int = 1
     system: str = ""
     platform: str = ""
-    version: str = ""
+    version: str = ""  # of the client
 
     @property
     def name(self) -> str:
@@ -75,75 +76,65 @@ class Host:
 
 _ACCOUNT_COLUMNS = [field.name for field in fields(Account)]
 _HOST_COLUMNS = [field.name for field in fields(Host)]
-_SCHEMA = (
-    f"""
-    create table if not exists account (
-        id integer primary key, {", ".join(_ACCOUNT_COLUMNS[1:])}
-    )
-    """,
-    f"create table if not exists host (id integer primary key, {', '.join(_HOST_COLUMNS[1:])})",
-    "create table if not exists served (name text primary key, value)",
-)
-
 _UPSERT_ACCOUNT = upsert("account", _ACCOUNT_COLUMNS)
 _UPSERT_HOST = upsert("host", _HOST_COLUMNS)
-_UPSERT_VALUE = upsert("served", ["name", "value"])
 
 
 class Registry:
-    """The accounts and hosts of one project, read from its database."""
+    """The accounts and hosts in *store*; changes are written by its next commit."""
 
-    def __init__(self, emulator: Emulator) -> None:
-        self._emulator = emulator
-        store = emulator.store
-        for statement in _SCHEMA:
-            store.execute(statement)
-        accounts = store.execute(f"select {', '.join(_ACCOUNT_COLUMNS)} from account")
-        hosts = store.execute(f"select {', '.join(_HOST_COLUMNS)} from host")
-        self._values = dict(store.execute("select name, value from served"))
-        self.accounts = {row[0]: Account(*row) for row in accounts}
-        self.hosts = {row[0]: Host(*row) for row in hosts}
+    def __init__(self, store: Store, clock: Callable[[], float]) -> None:
+        self._store = store
+        self._clock = clock
+        self.accounts = {row[0]: Account(*row) for row in self._load("account", _ACCOUNT_COLUMNS)}
+        self.hosts = {row[0]: Host(*row) for row in self._load("host", _HOST_COLUMNS)}
         self._accounts_by_key = {account.key: account for account in self.accounts.values()}
 
-    # A key-value store for the project's own state.
+    def _load(self, table: str, columns: list[str]) -> list[Any]:
+        """Return the rows of *table*, creating it if necessary; its first column is the ID."""
+        others = ", ".join(columns[1:])
+        self._store.execute(
+            f"create table if not exists {table} (id integer primary key, {others})"
+        )
+        return self._store.execute(f"select id, {others} from {table}")
 
-    def load_or_store(self, name: str, default: str) -> str:
-        """Return the value stored under *name*, first storing *default* if there is none."""
-        if name not in self._values:
-            self.store_value(name, default)
-        return str(self._values[name])
-
-    def store_value(self, name: str, value: str) -> None:
-        self._values[name] = value
-        self._emulator.add_to_commit(("served", name), _UPSERT_VALUE, (name, value))
+    def _delete_row(self, table: str, row_id: int) -> None:
+        self._store.stage_statement((table, row_id), f"delete from {table} where id = ?", (row_id,))
 
     # Accounts.
 
     def account_with_key(self, key: str) -> Account | None:
         return self._accounts_by_key.get(key)
 
-    def is_key(self, text: str) -> bool:
-        """Whether *text* is an account key; compares in constant time."""
+    def is_valid_key(self, text: str) -> bool:
+        """Whether *text* is an account key, compared in constant time; safe in any thread."""
         return any(same_secret(text, key) for key in list(self._accounts_by_key))
 
     def account_with_email(self, email: str) -> Account | None:
         for account in self.accounts.values():
-            if account.email and account.email == email.lower():
+            if account.is_personal and account.email == email.lower():
                 return account
         return None
 
-    def find_or_add_client_account(self, client: int) -> Account:
-        """Return the account for client number *client*; volunteers' clients share number 0."""
+    def volunteer_account(self) -> Account:
+        """Return the account that volunteers share, creating it if necessary."""
         for account in self.accounts.values():
-            if account.client == client and not account.email:
+            if not account.is_managed and not account.is_personal:
                 return account
-        return self._add_account(f"client {client}" if client else "volunteer", client=client)
+        return self._add_account("volunteer")
 
-    def add_account_of_person(self, name: str, email: str, password: str) -> Account | None:
+    def client_account(self, client: int) -> Account:
+        """Return the account of the managed client with this number, creating it if necessary."""
+        for account in self.accounts.values():
+            if account.client == client:
+                return account
+        return self._add_account(f"client {client}", client=client)
+
+    def add_personal_account(self, name: str, email: str, password_hash: str) -> Account | None:
         """Create a personal account; return None if the table is full and all are in use."""
         if len(self.accounts) >= MAX_ACCOUNTS and not self._evict_account():
             return None
-        return self._add_account(name, email=email.lower(), password=password)
+        return self._add_account(name, email=email.lower(), password=password_hash)
 
     def _add_account(
         self, name: str, email: str = "", password: str = "", client: int = 0
@@ -155,30 +146,26 @@ class Registry:
             email=email,
             password=password,
             client=client,
-            created=self._emulator.now(),
+            created=self._clock(),
         )
         self.accounts[account.id] = self._accounts_by_key[account.key] = account
-        self._emulator.add_to_commit(("account", account.id), _UPSERT_ACCOUNT, astuple(account))
+        self._store.stage_statement(("account", account.id), _UPSERT_ACCOUNT, astuple(account))
         return account
 
     def _evict_account(self) -> bool:
         """Evict the oldest personal account without hosts; return False if there is none."""
         in_use = {host.account for host in self.hosts.values()}
         for account in self.accounts.values():
-            if account.email and account.id not in in_use:
+            if account.is_personal and account.id not in in_use:
                 del self.accounts[account.id], self._accounts_by_key[account.key]
                 self._delete_row("account", account.id)
                 return True
         return False
 
-    def _delete_row(self, table: str, row_id: int) -> None:
-        statement = f"delete from {table} where id = ?"
-        self._emulator.add_to_commit((table, row_id), statement, (row_id,))
-
     # Hosts.
 
     def find_or_add_host(
-        self, account: Account, request: Request, has_work: Callable[[Host], bool]
+        self, account: Account, request: Request, has_work: Callable[[Host], object]
     ) -> Host | None:
         """Return the host that sent *request*, after updating its description.
 
@@ -186,7 +173,7 @@ class Registry:
         """
         host = self._find_known_host(account, request) or self._add_host(account, has_work)
         if host is not None:
-            self._store_description(host, request)
+            self._update_host(host, request)
         return host
 
     def _find_known_host(self, account: Account, request: Request) -> Host | None:
@@ -207,14 +194,14 @@ class Registry:
                     return host
         return None
 
-    def _add_host(self, account: Account, has_work: Callable[[Host], bool]) -> Host | None:
+    def _add_host(self, account: Account, has_work: Callable[[Host], object]) -> Host | None:
         if len(self.hosts) >= MAX_HOSTS and not self._evict_host(has_work):
             return None
         host = Host(max(self.hosts, default=0) + 1, account.id)
         self.hosts[host.id] = host
         return host
 
-    def _evict_host(self, has_work: Callable[[Host], bool]) -> bool:
+    def _evict_host(self, has_work: Callable[[Host], object]) -> bool:
         """Evict the idle host that has been silent longest; return False if there is none."""
         newest_id = max(self.hosts)  # never evicted, so that its ID is not reused
         idle = [host for host in self.hosts.values() if host.id != newest_id and not has_work(host)]
@@ -229,13 +216,17 @@ class Registry:
         """Return the hosts of *account*, the oldest first."""
         return [host for host in self.hosts.values() if host.account == account.id]
 
-    def _store_description(self, host: Host, request: Request) -> None:
+    def hosts_of_clients_above(self, count: int) -> list[Host]:
+        """Return the hosts of the managed clients whose numbers are greater than *count*."""
+        return [host for host in self.hosts.values() if self.accounts[host.account].client > count]
+
+    def _update_host(self, host: Host, request: Request) -> None:
         host.cpid, host.rpc_seqno = request.cpid, request.rpc_seqno
-        host.last_rpc = self._emulator.now()
+        host.last_rpc = self._clock()
         host.cpus, host.system = request.cpus, request.system
         host.platform = request.platforms[0] if request.platforms else ""
         host.version = request.version
-        self._emulator.add_to_commit(("host", host.id), _UPSERT_HOST, astuple(host))
+        self._store.stage_statement(("host", host.id), _UPSERT_HOST, astuple(host))
 
     def host_named(self, name: str | None) -> Host | None:
         """Return the host with this *name*; None if there is none."""

@@ -91,9 +91,9 @@ def listen_for_clients(path: Path, host: str, port: int) -> socket.socket:
         shown_host = f"[{host}]" if ":" in host else host
         say(
             f"pyboinc: clients know this project at port {wanted_port}, which is taken, so it is "
-            f"served at port {bound_port} this time. To have them back, end what listens there, "
-            f"and serve again; to stay here, give --serve {shown_host}:{bound_port}, and attach "
-            "them anew"
+            f"served at port {bound_port} this time, where they won't find it. Either free the "
+            f"old port and serve again, or give --serve {shown_host}:{bound_port} and attach the "
+            "clients again"
         )
     return sock
 
@@ -131,7 +131,7 @@ def listen_at(host: str, port: int) -> socket.socket:
     except OSError as error:
         sock.close()
         raise BackendError(
-            f"the project can not be served at {host}:{port}: {error.strerror}; give another "
+            f"the project cannot be served at {host}:{port}: {error.strerror}; give another "
             "address, or port 0 for one that is free"
         ) from error
     return sock

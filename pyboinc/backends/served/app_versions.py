@@ -15,6 +15,7 @@ import re
 import shlex
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc.app.versions import Version, key_in, slave_half, versions_in
 from pyboinc.app.zip_writer import uncompressed_zip
@@ -25,73 +26,87 @@ _PLATFORM_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 FILE_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_.+-]{0,199}", re.ASCII)
 """The file names allowed in an app version."""
 
+_DEFAULT_API_VERSION = "7.0.0"
+"""The version of BOINC's API that a program is assumed to use if it names none."""
+
 _MAX_KEY_OFFSET = 4096
 """How many bytes at the start of a file are searched for the trusted key."""
 
 
-def make_script(public_key: str, python: str) -> bytes:
+class BuiltVersion(NamedTuple):
+    directory: Path
+    version: AppVersion
+
+
+def make_script(public_key: str, python: str | None) -> bytes:
     """Return a program that runs only code archives whose signature matches *public_key*.
 
-    The program is a shell script with a zip file appended.  It runs the zip file with *python*, and
-    falls back to ``python3``: Debian's client, for example, can't enter home directories.
+    The program is a shell script with a zip file appended, so that Python can run the same file.
+    It prefers the interpreter *python*, if given and accessible to the client, to ``python3``.
     """
-    arguments = '-I "$0" "$@"\n'
-    quoted = shlex.quote(python)
-    try_python = f"test -x {quoted} && exec {quoted} {arguments}" if python else ""
-    lines = f"#!/bin/sh\n{try_python}exec python3 {arguments}"
-    return lines.encode() + uncompressed_zip(slave_half.program(public_key))
+    lines = ["#!/bin/sh"]
+    if python:
+        quoted = shlex.quote(python)
+        lines.append(f'test -x {quoted} && exec {quoted} -I "$0" "$@"')
+    lines.append('exec python3 -I "$0" "$@"')
+    script = "".join(f"{line}\n" for line in lines)
+    return script.encode() + uncompressed_zip(slave_half.program(public_key))
 
 
-def built_versions(directory: Path, app: str) -> dict[Path, AppVersion]:
-    """Return the newest version of *app* for each platform, keyed by its directory.
+def built_versions(job_directory: Path, app: str) -> list[BuiltVersion]:
+    """Return the newest version of *app* for each platform; its files are not signed yet.
 
-    The files are not signed yet.  Raises ``ConfigurationError`` if any version is invalid.
+    Raises ``ConfigurationError`` if any version is invalid.
     """
-    newest_versions: dict[str, tuple[Path, AppVersion]] = {}
-    for version in sorted(versions_in(directory / "apps" / app), key=lambda built: built.number):
-        folder = directory / "apps" / app / str(version)
-        newest_versions[version.platform] = folder, _read_version(app, version, folder)
-    return dict(newest_versions.values())
+    app_directory = job_directory / "apps" / app
+    newest: dict[str, BuiltVersion] = {}  # by platform
+    for version in sorted(versions_in(app_directory), key=lambda built: built.number):
+        directory = app_directory / str(version)  # such as 1.0/x86_64-pc-linux-gnu
+        newest[version.platform] = BuiltVersion(directory, _read_version(app, version, directory))
+    return list(newest.values())
 
 
-def _read_version(app: str, version: Version, folder: Path) -> AppVersion:
-    if not _PLATFORM_PATTERN.fullmatch(version.platform) or "__" in version.platform:
+def _read_version(app: str, version: Version, directory: Path) -> AppVersion:
+    has_plan_class = "__" in version.platform  # BOINC's variants, as in x86_64-pc-linux-gnu__cuda
+    if has_plan_class or not _PLATFORM_PATTERN.fullmatch(version.platform):
         raise ConfigurationError(
-            f"{folder} is not named after a platform; plan classes are not served: move it out "
+            f"{directory} is not named after a platform (plan classes are not served); move it out "
             "of apps/"
         )
-    root = _read_version_xml(folder)
+    root = _read_version_xml(directory)
     file_elements = root.findall("file")
-    files = [_read_file_element(folder, element) for element in file_elements]
+    files = [_read_file_element(directory, element) for element in file_elements]
     main_flags = [element.find("main_program") is not None for element in file_elements]
     if main_flags.count(True) != 1:
-        raise ConfigurationError(f"{folder}/version.xml must name one main_program: build it anew")
+        raise ConfigurationError(f"{directory}/version.xml must name one main_program: rebuild it")
     program = files.pop(main_flags.index(True))
     return AppVersion(
         app=app,
         number=version.number,
         platform=version.platform,
         files=(program, *files),
-        trusted_key=_find_trusted_key(folder, program.name),
-        api_version=root.findtext("api_version", "").strip() or "7.0.0",
+        trusted_key=_find_trusted_key(directory, program.name),
+        api_version=root.findtext("api_version", "").strip() or _DEFAULT_API_VERSION,
     )
 
 
-def _read_version_xml(folder: Path) -> ElementTree.Element:
+def _read_version_xml(directory: Path) -> ElementTree.Element:
     try:
-        return ElementTree.fromstring((folder / "version.xml").read_bytes())
+        return ElementTree.fromstring((directory / "version.xml").read_bytes())
     except (OSError, ElementTree.ParseError) as error:
         raise ConfigurationError(
-            f"{folder}/version.xml can not be read ({error}); build the version anew, or move it "
-            "out of apps/"
+            f"{directory}/version.xml cannot be read ({error}); rebuild the version, or move "
+            "it out of apps/"
         ) from None
 
 
-def _read_file_element(folder: Path, element: ElementTree.Element) -> DownloadFile:
+def _read_file_element(directory: Path, element: ElementTree.Element) -> DownloadFile:
     name = element.findtext("physical_name", "").strip()
-    path = folder / name
+    path = directory / name
     if not FILE_NAME_PATTERN.fullmatch(name) or not path.is_file():
-        raise ConfigurationError(f"{folder}/version.xml names {name!r}, which is no file beside it")
+        raise ConfigurationError(
+            f"{directory}/version.xml names {name!r}, which is not a file in that directory"
+        )
     return DownloadFile(
         name,
         f"download/{name}",
@@ -101,13 +116,13 @@ def _read_file_element(folder: Path, element: ElementTree.Element) -> DownloadFi
     )
 
 
-def _find_trusted_key(folder: Path, program: str) -> str:
+def _find_trusted_key(directory: Path, program: str) -> str:
     """Return the ID of the trusted key named in ``version.xml`` or *program*; raise if absent."""
     for name in ("version.xml", program):
-        with open(folder / name, "rb") as file:
+        with open(directory / name, "rb") as file:
             if key := key_in(file.read(_MAX_KEY_OFFSET)):
                 return key
     raise ConfigurationError(
-        f"{folder / program} does not say which key it trusts: it was not made by this pyboinc "
-        "build; build it anew with the next --version, or move it out of apps/"
+        f"{directory / program} does not say which key it trusts: it was not made by this "
+        "pyboinc build; rebuild it with the next --version, or move it out of apps/"
     )

@@ -1,16 +1,18 @@
 """Signs code archives with the key that the app version on the client trusts.
 
-An archive, or *bundle*, is a zip file of a *slave* (the user's worker program), named by its
-digest.  The project's generated script trusts the project's own key.  An app version from
-``pyboinc build`` trusts the key it was built with: the project's key, the key in the
-``signing_key`` setting, or another key, in which case ``pyboinc sign`` must sign the archive first.
+An *archive* is a zip file of the user's code, named by its digest.  An *app version*, the program
+that clients start, runs only archives signed by one key.  That may be
+
+* the project's own key, which is generated on first use;
+* the user's key, from the ``signing_key`` setting;
+* a key that is kept elsewhere, in which case ``pyboinc sign`` must sign the archive first.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from pyboinc import disk
 from pyboinc.app import signing
@@ -20,51 +22,72 @@ from pyboinc.jobdir.archives import read_signed
 from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import FORMAT, key_id, signed_part
 
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
+
 
 class ArchiveSigner:
-    """Signs the archives in the directory *bundles*.
+    """Signs the archives in *archives_directory*; the project's keys are in *keys_directory*."""
 
-    The project's key pair is in the directory *keys*, and is generated on first use.  *signing_key*
-    is the path of the user's private key, if any.
-    """
+    def __init__(
+        self, archives_directory: Path, keys_directory: Path, user_key_path: Path | None
+    ) -> None:
+        self._archives_directory = archives_directory
+        self._project_key_path = keys_directory / "archive.pem"
+        self._user_key_path = user_key_path
+        public_key_path = keys_directory / "archive.public"
+        if not public_key_path.exists():
+            _generate_key_pair(self._project_key_path, public_key_path)
+        self.public_key = public_key_path.read_text("ascii", "replace")
 
-    def __init__(self, bundles: Path, keys: Path, signing_key: Path | None) -> None:
-        self._archives_folder = bundles
-        self._private_key_path = keys / "archive.pem"
-        self._users_key_path = signing_key
-        public = keys / "archive.public"
-        if not public.exists():
-            disk.make_private_directory(keys)
-            temporary = keys / f".archive.pem.{os.getpid()}.tmp"
-            key = signing.generate()
-            signing.save(key, temporary)
-            os.rename(temporary, self._private_key_path)
-            disk.publish(public, signing.public_key(key).encode())
-        self.public_key = public.read_text("ascii", "replace")
+    def signed_archive(self, digest: str, program: str, trusted_key_id: str) -> bytes:
+        """Return the archive with this *digest*, signed by the trusted key for running *program*.
 
-    def signed_archive(self, bundle: str, slave: str, trusted_key: str) -> bytes:
-        """Return the archive *bundle* of *slave*, signed by the key with the ID *trusted_key*.
-
-        Raises :class:`~pyboinc.errors.RejectedArchive` if the private key is unavailable and
-        ``pyboinc sign`` has not already signed the archive with it.
+        Raises :class:`~pyboinc.errors.RejectedArchive` if that is impossible.
         """
-        path = self._archives_folder / f"{bundle}.zip"
-        check_archive(path, bundle)
-        zipped = path.read_bytes()
-        if trusted_key == key_id(self.public_key):
-            return signing.sign_archive(zipped, slave, signing.load(self._private_key_path))
-        if self._users_key_path is not None:
-            private = signing.load(self._users_key_path)
-            if key_id(signing.public_key(private)) == trusted_key:
-                return signing.sign_archive(zipped, slave, private)
-        with suppress(FileNotFoundError, RejectedResult):
-            signed = read_signed(path)
-            # The signature itself need not be verified here, because volunteers verify it.
-            has_key = signed.startswith(f"{FORMAT}\nkey {trusted_key}\n".encode())
-            if has_key and signed.endswith(signed_part(zipped, slave)):
-                return signed
-        sign = shell_quote("pyboinc", "sign", "--key", "FILE", self._archives_folder.parents[1])
+        path = self._archives_directory / f"{digest}.zip"
+        check_archive(path, digest)
+        archive = path.read_bytes()
+        if private_key := self._find_private_key(trusted_key_id):
+            return signing.sign_archive(archive, program, private_key)
+        if signed := _signed_earlier(path, signed_part(archive, program), trusted_key_id):
+            return signed
+        job_directory = self._archives_directory.parent.parent
+        command = shell_quote("pyboinc", "sign", "--key", "FILE", job_directory)
         raise RejectedArchive(
-            f"the app versions in apps/ run what the key {trusted_key} has signed, and the archive "
-            f"of {slave} is not: {sign}, or run again with --signing-key FILE"
+            f"the app versions in apps/ only run code signed by the key {trusted_key_id}, which "
+            f"has not signed the archive of {program}; run {command}, or run again with "
+            "--signing-key FILE"
         )
+
+    def _find_private_key(self, wanted_id: str) -> RSAPrivateKey | None:
+        if wanted_id == key_id(self.public_key):
+            return signing.load(self._project_key_path)
+        if self._user_key_path is not None:
+            user_key = signing.load(self._user_key_path)
+            if wanted_id == key_id(signing.public_key(user_key)):
+                return user_key
+        return None
+
+
+def _signed_earlier(archive_path: Path, content: bytes, wanted_id: str) -> bytes | None:
+    """Return what ``pyboinc sign`` has saved for an archive, if it has this key and *content*.
+
+    The signature between those two is not verified here, because volunteers verify it.
+    """
+    try:
+        signed = read_signed(archive_path)
+    except (FileNotFoundError, RejectedResult):  # missing, too large, or not a regular file
+        return None
+    header = f"{FORMAT}\nkey {wanted_id}\n".encode()
+    return signed if signed.startswith(header) and signed.endswith(content) else None
+
+
+def _generate_key_pair(private_path: Path, public_path: Path) -> None:
+    """Save a new key pair; the public key comes last, and so marks the pair as complete."""
+    disk.make_private_directory(private_path.parent)
+    key = signing.generate()
+    temporary = private_path.with_name(f".{private_path.name}.{os.getpid()}.tmp")
+    signing.save(key, temporary)  # which would refuse to overwrite half of an earlier pair
+    os.rename(temporary, private_path)
+    disk.publish(public_path, signing.public_key(key).encode())

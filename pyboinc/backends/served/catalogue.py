@@ -1,8 +1,9 @@
 """The files that BOINC clients download: app versions, and signed archives of the user's code.
 
-A client never downloads a file name twice, so generated programs and archives have their digest in
-their name.  The project's URL contains a random word, so that clients don't confuse it with an
-earlier project in the same directory.
+An *app version* is the program that a client starts for each job, and that runs the archive.  It is
+either made by ``pyboinc build`` for one platform or, if there is none, a generated shell script.
+A client never downloads a file name twice, so a file must never change: generated files have their
+digest in their name, and built files are served from immutable copies.
 """
 
 from __future__ import annotations
@@ -15,15 +16,15 @@ from hashlib import md5, sha256
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.served.accounts_and_hosts import Registry
 from pyboinc.backends.served.app_versions import FILE_NAME_PATTERN, built_versions, make_script
 from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.backends.served.keys import load_or_make_key
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
+from pyboinc.backends.served.stored_values import StoredValues
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id
 
-OWN_APP = "pyboinc_script"
+SCRIPT_APP = "pyboinc_script"
 """The application name used for the generated script.
 
 It differs from the name used by ``pyboinc build``; otherwise a client holding version N of one
@@ -31,99 +32,94 @@ would never download version N of the other.
 """
 
 _FIRST_VERSION = 100
-_BUILT_FOLDER = "built"
-"""Holds immutable copies of the files from ``pyboinc build``, which clients may have cached."""
+_BUILT_DIRECTORY = "built"
 
 _SYSTEMS_WITHOUT_SHELL = ("windows", "android")
 """Systems whose clients can't run the generated shell script."""
 
-_OWN_FILE_NAME_PATTERN = re.compile(
+_GENERATED_NAME_PATTERN = re.compile(
     "(pyb_slave_[0-9a-f]{32}[.]zip|pyboinc_[0-9a-f]{32}([.][a-z0-9_-]{1,64})?)"
 )
 """Matches the names of code archives and of generated programs, including older ones."""
 
 
 class Catalogue:
-    """The names, URLs, sizes and signatures of the files in ``local/apps``.
+    """The names, URLs (relative to the project's), sizes and signatures of the downloads.
 
-    URLs are relative to the project's URL.
+    *signing_key* is the path of the user's key for code archives, if any.
     """
 
-    def __init__(self, state_folder: Path, signing_key: Path | None) -> None:
-        keys = state_folder / "local" / "keys"
-        self.code_sign = load_or_make_key(keys / "code_sign")
-        self._apps_folder = state_folder / "local" / "apps"
-        self._signer = ArchiveSigner(state_folder / "bundles", keys, signing_key)
+    def __init__(self, directory: Path, signing_key: Path | None) -> None:
+        state = directory / ".pyboinc"
+        keys = state / "local" / "keys"
+        self.code_sign_key = load_or_make_key(keys / "code_sign")  # signs app versions
+        self._archive_signer = ArchiveSigner(state / "bundles", keys, signing_key)
+        self._job_directory = directory
+        self._apps_directory = state / "local" / "apps"
         self._built_versions: dict[str, AppVersion] = {}  # by platform
         self._script_version: AppVersion | None = None
         self._archive_files: dict[tuple[str, str, str], DownloadFile] = {}
-
-    # Adding files.
 
     @property
     def platforms(self) -> tuple[str, ...]:
         """The platforms with a built app version; empty if the script serves all platforms."""
         return tuple(sorted(self._built_versions))
 
-    def add_script(self, python: str, registry: Registry) -> None:
-        """Offer a shell script, which starts *python*, to clients of all platforms.
+    # Adding files.
 
-        A changed script gets a new version number, or clients would keep using the old one.
-        """
-        data = make_script(self._signer.public_key, python)
-        digest = sha256(data).hexdigest()
-        last_digest = registry.load_or_store("program", "")
-        version = int(registry.load_or_store("version", str(_FIRST_VERSION)))
-        if digest != last_digest:
-            if last_digest:
-                version += 1
-            registry.store_value("program", digest)
-            registry.store_value("version", str(version))
-        file = self._store_file(f"pyboinc_{_digest(data)}", data)
-        signature = self.code_sign.sign(data)
+    def add_app_versions(self, app: str, python: str | None, stored: StoredValues) -> None:
+        """Offer the built versions of *app*, or else a script that prefers this *python*."""
+        for directory, version in built_versions(self._job_directory, app):
+            files = tuple(self._add_built_file(directory, file) for file in version.files)
+            self._built_versions[version.platform] = replace(version, files=files)
+        if not self._built_versions:
+            self._add_script(python, stored)
+
+    def _add_script(self, python: str | None, stored: StoredValues) -> None:
+        public_key = self._archive_signer.public_key
+        script = make_script(public_key, python)
+        file = self._store_file(f"pyboinc_{_short_digest(script)}", script)
+        signature = self.code_sign_key.sign(script)  # which clients check in place of the MD5
         program = replace(file, md5="", signature=signature, executable=True)
-        trusted_key = key_id(self._signer.public_key)
-        self._script_version = AppVersion(OWN_APP, version, "", (program,), trusted_key)
+        number = _script_version_number(script, stored)
+        self._script_version = AppVersion(SCRIPT_APP, number, "", (program,), key_id(public_key))
 
-    def add_built_version(self, folder: Path, version: AppVersion) -> None:
-        """Offer *version*, whose files are in *folder*, to clients of its platform."""
-        files = tuple(self._copy_and_sign(folder / file.name, file) for file in version.files)
-        self._built_versions[version.platform] = replace(version, files=files)
-
-    def _copy_and_sign(self, path: Path, file: DownloadFile) -> DownloadFile:
-        """Make an immutable copy of the built file at *path*; return *file* with its signature.
+    def _add_built_file(self, directory: Path, file: DownloadFile) -> DownloadFile:
+        """Make an immutable copy of a built *file* in *directory*; return it with its signature.
 
         The signature is cached beside the copy, because reading and signing a whole Python
-        distribution per platform would add seconds to every start.
+        distribution per platform would add seconds to every start.  The first line of the cache
+        identifies the file and the key that it is valid for.
         """
-        copy = self._apps_folder / _BUILT_FOLDER / file.name
-        signature_path = copy.with_name(f"{file.name}.signature")
-        signer = _digest(self.code_sign.public.encode())
-        cache_key = f"{file.size} {path.stat().st_mtime_ns} {signer}\n"
-        cached = ""
-        if signature_path.is_file() and copy.is_file():
-            cached = signature_path.read_text("ascii", "replace")
-        if not cached.startswith(cache_key):  # the file or the signing key has changed
-            cached = cache_key + self.code_sign.sign(_copy_once(path, copy))
-            disk.publish(signature_path, cached.encode())
-        return replace(file, signature=cached.removeprefix(cache_key))
+        source = directory / file.name
+        copy = self._apps_directory / _BUILT_DIRECTORY / file.name
+        cache = copy.with_name(f"{file.name}.signature")
+        key_digest = _short_digest(self.code_sign_key.public.encode())
+        stamp = f"{file.size} {source.stat().st_mtime_ns} {key_digest}"
+        if cache.is_file() and copy.is_file():
+            cached_stamp, _, signature = cache.read_text("ascii", "replace").partition("\n")
+            if cached_stamp == stamp:
+                return replace(file, signature=signature)
+        signature = self.code_sign_key.sign(_copy_once(source, copy))
+        disk.publish(cache, f"{stamp}\n{signature}".encode())
+        return replace(file, signature=signature)
 
-    def archive_file(self, bundle: str, slave: str, key: str) -> DownloadFile:
-        """Return the archive with digest *bundle* of the program *slave*, signed by *key*.
+    def archive_file(self, digest: str, program: str, trusted_key_id: str) -> DownloadFile:
+        """Return the code archive with this *digest*, signed for running its *program*.
 
-        Raises :class:`~pyboinc.errors.RejectedArchive` if it can't be signed.
+        Raises :class:`~pyboinc.errors.RejectedArchive` if it can't be signed with that key.
         """
-        archive = bundle, slave, key
+        archive = digest, program, trusted_key_id
         if archive not in self._archive_files:
-            data = self._signer.signed_archive(*archive)
-            file = self._store_file(f"pyb_slave_{_digest(data)}.zip", data)
+            data = self._archive_signer.signed_archive(*archive)
+            file = self._store_file(f"pyb_slave_{_short_digest(data)}.zip", data)
             self._archive_files[archive] = replace(file, sticky=True, open_name="slave.zip")
         return self._archive_files[archive]
 
     def _store_file(self, name: str, data: bytes) -> DownloadFile:
-        path = self._apps_folder / name
+        path = self._apps_directory / name
         if not path.exists():
-            disk.make_directory(self._apps_folder)
+            disk.make_directory(self._apps_directory)
             disk.publish(path, data)
         digest = md5(data, usedforsecurity=False).hexdigest()
         return DownloadFile(name, f"download/{name}", len(data), digest)
@@ -150,24 +146,35 @@ class Catalogue:
 
         Files from earlier runs remain available, because a client may still be downloading them.
         """
-        built = self._apps_folder / _BUILT_FOLDER / name
+        built = self._apps_directory / _BUILT_DIRECTORY / name
         if FILE_NAME_PATTERN.fullmatch(name) and built.is_file():
             return built
-        path = self._apps_folder / name
-        return path if _OWN_FILE_NAME_PATTERN.fullmatch(name) and path.is_file() else None
+        path = self._apps_directory / name
+        return path if _GENERATED_NAME_PATTERN.fullmatch(name) and path.is_file() else None
 
 
-def link_built_files(state_folder: Path, app: str) -> None:
-    """Make hard links in place of the copies of built files, for a caller who never changes them.
+def link_built_files(directory: Path, app: str) -> None:
+    """Save disk space by hard-linking built files before :class:`Catalogue` would copy them.
 
-    A file that can't be linked, as on another file system, is copied later as usual.
+    This is safe only if the originals in the job *directory* are never modified.
     """
-    copies = state_folder / "local" / "apps" / _BUILT_FOLDER
-    for folder, version in built_versions(state_folder.parent, app).items():
+    copies = directory / ".pyboinc" / "local" / "apps" / _BUILT_DIRECTORY
+    for version_directory, version in built_versions(directory, app):
         disk.make_directory(copies)
         for file in version.files:
-            with suppress(OSError):
-                os.link(folder / file.name, copies / file.name)
+            with suppress(OSError):  # as on another file system; the file is then copied as usual
+                os.link(version_directory / file.name, copies / file.name)
+
+
+def _script_version_number(script: bytes, stored: StoredValues) -> int:
+    """Return the script's version, which must grow when it changes, or clients keep the old one."""
+    digest = sha256(script).hexdigest()
+    number = int(stored.setdefault(StoredValues.SCRIPT_VERSION, str(_FIRST_VERSION)))
+    if stored.setdefault(StoredValues.SCRIPT_DIGEST, digest) != digest:
+        number += 1
+        stored.set(StoredValues.SCRIPT_DIGEST, digest)
+        stored.set(StoredValues.SCRIPT_VERSION, str(number))
+    return number
 
 
 def _copy_once(source: Path, copy: Path) -> bytes:
@@ -178,11 +185,11 @@ def _copy_once(source: Path, copy: Path) -> bytes:
         disk.publish(copy, data)
     elif copy.read_bytes() != data:
         raise ConfigurationError(
-            f"{source} has changed: clients may have it as it was, and would never fetch this one; "
-            "build it with the next --version"
+            f"{source} has changed, but clients that have the old file would never download it "
+            "again; build it with the next --version"
         )
     return data
 
 
-def _digest(data: bytes) -> str:
+def _short_digest(data: bytes) -> str:
     return sha256(data).hexdigest()[:32]

@@ -24,6 +24,8 @@ def certificate_files(certificate: Path | None, key: Path | None) -> tuple[Path,
 class Certificate:
     """A certificate file and its private *key* file, reloaded whenever they change."""
 
+    _context: ssl.SSLContext  # set by _load_if_changed()
+
     def __init__(self, path: Path, key: Path) -> None:
         self._paths = path, key
         self._contents: list[bytes] = []
@@ -31,8 +33,8 @@ class Certificate:
             self._load_if_changed()
         except OSError as error:  # includes ssl.SSLError
             raise ConfigurationError(
-                f"{path} and {key} are no certificate and private key for HTTPS "
-                f"({error.strerror or error}); both are PEM files, and the key has no passphrase"
+                f"{path} and {key} are not a valid certificate and private key for HTTPS "
+                f"({error.strerror or error}); both must be PEM files, without a passphrase"
             ) from None
 
     def context(self) -> ssl.SSLContext:
@@ -40,7 +42,7 @@ class Certificate:
         try:
             self._load_if_changed()
         except ssl.SSLError as error:  # a renewal may have replaced only one file so far
-            log.warning("the renewed certificate can not be used yet: %s", error)
+            log.warning("the renewed certificate cannot be used yet: %s", error)
         except OSError:
             pass  # a file is being replaced
         return self._context

@@ -27,8 +27,9 @@ from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.project_thread import RunInProject
 from pyboinc.backends.served.scheduler import Scheduler
 from pyboinc.backends.served.scheduler_reply import Reply, write_reply
-from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, clean_line, parse_request
+from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, parse_request
 from pyboinc.backends.served.served_project import ServedProject
+from pyboinc.backends.served.tag_scanner import clean_line
 from pyboinc.backends.served.transfers import FilePart, Transfers
 from pyboinc.backends.served.upload_handler import UploadHandler
 from pyboinc.errors import RejectedRequest
@@ -68,15 +69,15 @@ class ClientRoutes:
 
     def routes(self, path: str) -> list[Route]:
         """Return the routes, with *path* as their URL prefix."""
-        clients = Audience.CLIENTS
+        get, post, clients = ("GET",), ("POST",), Audience.CLIENTS
         return [
-            Route("POST", f"{path}cgi", self._answer_scheduler_request, clients),
-            Route("POST", f"{path}file_upload_handler", self._take_upload, clients),
-            Route("GET", path + "download/{name}", self._download, clients),
-            Route("GET", path + "download/{secret}/{name}", self._download_input, clients),
-            Route("GET", f"{path}get_project_config.php", self._send_configuration, clients),
-            Route("GET", f"{path}lookup_account.php", self._look_up_account, clients),
-            Route("GET", f"{path}create_account.php", self._create_account, clients),
+            Route(post, f"{path}cgi", self._answer_scheduler_request, clients),
+            Route(post, f"{path}file_upload_handler", self._take_upload, clients),
+            Route(get, path + "download/{name}", self._download, clients),
+            Route(get, path + "download/{secret}/{name}", self._download_input, clients),
+            Route(get, f"{path}get_project_config.php", self._send_configuration, clients),
+            Route(get, f"{path}lookup_account.php", self._look_up_account, clients),
+            Route(get, f"{path}create_account.php", self._create_account, clients),
         ]
 
     async def _answer_scheduler_request(self, request: web.Request) -> web.StreamResponse:
@@ -91,25 +92,25 @@ class ClientRoutes:
         return web.Response(body=write_reply(reply), content_type="text/xml")
 
     async def _take_upload(self, request: web.Request) -> web.StreamResponse:
-        answer = await self._uploads.receive(self._transfers.read_pieces(request))
+        answer = await self._uploads.receive(self._transfers.read_chunks(request))
         return web.Response(body=answer, content_type="text/plain")
 
     async def _download(self, request: web.Request) -> web.StreamResponse:
         name = request.match_info["name"]
         path = self._project.catalogue.find_file(name)
-        if path is None:
+        if path is None:  # older versions gave inputs a URL of this form, without a secret
             return await self._download_input(request)
-        return await self._transfers.send(request, FilePart(path, 0, path.stat().st_size))
+        return await self._transfers.send_file(request, FilePart(path, 0, path.stat().st_size))
 
     async def _download_input(self, request: web.Request) -> web.StreamResponse:
         name, secret = request.match_info["name"], request.match_info.get("secret", "")
         part = await self._run_in_project(lambda: self._project.find_input(name, secret))
         if part is None:
             raise web.HTTPNotFound
-        return await self._transfers.send(request, part)
+        return await self._transfers.send_file(request, part)
 
     async def _send_configuration(self, request: web.Request) -> web.StreamResponse:
-        return _xml_response(configuration(self._project))
+        return _xml_response(configuration_xml(self._project))
 
     async def _look_up_account(self, request: web.Request) -> web.StreamResponse:
         action = partial(look_up_account, self._project.registry, request.query)
@@ -124,7 +125,7 @@ def _xml_response(text: str) -> web.Response:
     return web.Response(text=text, content_type="text/xml")
 
 
-def configuration(project: ServedProject) -> str:
+def configuration_xml(project: ServedProject) -> str:
     """Return the project's configuration, which clients read before they attach."""
     name, url = escape(project.name), escape(project.url)
     platforms = "".join(
@@ -161,15 +162,15 @@ def create_account(project: ServedProject, query: Mapping[str, str]) -> str:
     if registry.account_with_email(email) is not None:
         return look_up_account(registry, query)
     if not project.is_private:
-        return _error_xml(_NO_NEW_ACCOUNTS, "accounts are not made here; ask for the account key")
+        return _error_xml(_NO_NEW_ACCOUNTS, "account creation is disabled; ask for the account key")
     if "@" not in email:
-        return _error_xml(_BAD_EMAIL, "no e-mail address")
+        return _error_xml(_BAD_EMAIL, "invalid e-mail address")
     if not _PASSWORD_HASH_PATTERN.fullmatch(password):
-        return _error_xml(_BAD_PASSWORD, "no hash of a password")
+        return _error_xml(_BAD_PASSWORD, "invalid password hash")
     name = clean_line(query.get("user_name")) or email.partition("@")[0]
-    account = registry.add_account_of_person(name, email, password)
+    account = registry.add_personal_account(name, email, password)
     if account is None:
-        return _error_xml(_NO_NEW_ACCOUNTS, "there are too many accounts; come again later")
+        return _error_xml(_NO_NEW_ACCOUNTS, "there are too many accounts; try again later")
     return _account_xml(account.key)
 
 

@@ -194,7 +194,7 @@ class Connections:
                     del self._silent[connection]
 
     @contextmanager
-    def waits_for_client(self, request: web.Request) -> Iterator[None]:
+    def waiting_for_client(self, request: web.Request) -> Iterator[None]:
         """Mark the connection of *request* as silent for the duration of the context."""
         self._silent[request.protocol] = asyncio.get_running_loop().time()
         try:
@@ -215,7 +215,7 @@ class Connections:
         try:
             async with asyncio.timeout(MAX_REQUEST_SECONDS):
                 response = await handler(request)
-                with self.waits_for_client(request):
+                with self.waiting_for_client(request):
                     await response.prepare(request)
                     await response.write_eof()
                 return response

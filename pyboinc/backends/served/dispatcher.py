@@ -1,26 +1,26 @@
-"""Chooses which results to send to each BOINC client, and tracks the results each host holds.
+"""Decides how much work each BOINC client gets, and which jobs it may be given.
 
-As in BOINC, a *result* is one attempt at a job, and a *host* is a client's computer.  A *slave* is
-the user's worker program.  *Managed* clients are those that PyBOINC starts itself.
+As in BOINC, a *result* is one attempt at a job, and a *host* is a client's computer.  A host gets
+enough short jobs that it never has to wait for the server.  It gets a long job only when it can
+start it, because a job queued at one host can't move to an idle or newly attached one.
 
-A host gets enough short jobs that it never has to wait for the server.  It gets a long job only
-when it can start it, because a job queued at one host can't move to an idle or newly attached one.
+*Managed* clients are those that PyBOINC starts itself.  They are known in advance and don't vanish,
+so if there are any, work is simply divided among the hosts from the start.
 """
 
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from typing import NamedTuple
 
 from pyboinc.app.versions import system_of
-from pyboinc.backends.local.hosts import is_emulated
-from pyboinc.backends.local.store import Execution, JobResult, StoredJob
+from pyboinc.backends.local.records import Execution, JobResult, StoredJob
 from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.backends.served.scheduler_reply import FLOPS, AppVersion
 from pyboinc.backends.served.served_project import ServedProject, estimated_fpops
 from pyboinc.errors import RejectedArchive
-from pyboinc.project import Outcome, Result, ServerState, may_send, quorum_hosts
+from pyboinc.project import Outcome, may_send, quorum_hosts
 
 _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's feeder has a similar limit."""
@@ -33,238 +33,190 @@ _MAX_COUNTED_CPUS = 64
 _ACTIVE_SECONDS = 600.0
 """How long a host counts as active after its last request."""
 
-_GRACE_SECONDS = 15.0
-"""The grace period after a host's next request was due."""
-
 _LAST_JOB_WEIGHT = 0.1
-"""The weight of the latest job in the moving average of its slave's job durations."""
+"""The weight of the latest job in the moving average of job durations."""
+
+_REQUEST_SECONDS = 5.0
+"""The interval between routine requests of a client that works only for this project."""
+
+_REQUEST_SECONDS_OF_SHARED_HOST = 10.0
+"""The base interval for a client with other projects; divided by our resource share."""
+
+_MAX_REQUEST_SECONDS = 600.0
+
+_GRACE_SECONDS = 15.0
+"""How long a host's next request is still expected after it was due."""
+
+
+class Pacing(NamedTuple):
+    """How much work hosts keep in reserve, and how often they ask for more."""
+
+    seconds_per_cpu: float = 300.0
+    request_seconds: float | None = None  # None to adapt it to each host
 
 
 class Dispatcher:
-    """Tracks the results held by hosts, and decides which ones they get next.
+    """Sends the project's unsent results to hosts.
 
-    *clients* is the number of managed clients, which get a share of the work from the start.
     *tolerates_rounding* returns whether outputs can agree without being bit-identical.
     """
 
-    seconds_per_cpu = 300.0
-    """The amount of queued work, in seconds, that a host should have per CPU."""
-
-    request_seconds = 0.0
-    """A fixed interval between a client's requests; with 0, the scheduler chooses one."""
-
     def __init__(
-        self, project: ServedProject, clients: int, tolerates_rounding: Callable[[], bool]
+        self,
+        project: ServedProject,
+        managed_client_count: int,
+        tolerates_rounding: Callable[[], bool],
+        pacing: Pacing,
     ) -> None:
         self.tolerates_rounding = tolerates_rounding
         self._project = project
         self._emulator = project.emulator
-        self._managed_clients = clients
-        self._mean_seconds: dict[str, float] = {}
-        """The mean job duration of each slave, capped at :attr:`seconds_per_cpu`."""
-        self._request_expected_until: dict[str, float] = {}
-        """The latest time at which each host should send its next request."""
-        self._results_at: defaultdict[str, dict[str, Result]] = defaultdict(dict)
-        for _, result in self._emulator.results_in_progress():
-            if not is_emulated(result.host):
-                self._results_at[result.host or ""][result.name] = result
-
-    def results_at(self, host: Host) -> dict[str, Result]:
-        """Return the results that *host* holds, keyed by name."""
-        return self._results_at[host.name]
-
-    @property
-    def number_in_progress(self) -> int:
-        """The number of results at hosts; overdue ones count until :meth:`pass_deadlines` runs."""
-        return sum(
-            result.server_state == ServerState.IN_PROGRESS
-            for results in self._results_at.values()
-            for result in results.values()
-        )
-
-    # Results that leave a host.
-
-    def remove_reported(self, result: Result) -> None:
-        """Stop tracking *result*, which its host has reported."""
-        self._results_at[result.host or ""].pop(result.name, None)
-
-    def note_duration(self, slave: str, seconds: float) -> None:
-        """Add a job's duration to the moving average for *slave*."""
-        seconds = min(self.seconds_per_cpu, seconds)
-        mean = self._mean_seconds.get(slave, seconds)
-        self._mean_seconds[slave] = mean + _LAST_JOB_WEIGHT * (seconds - mean)
-
-    def detach(self, host: Host) -> None:
-        """Give up all results of *host*, which has lost them or will not return."""
-        for result in self._results_at.pop(host.name, {}).values():
-            self._emulator.detach(result.workunit, host.name)
-
-    def pass_deadlines(self) -> None:
-        """Run the transitioner on the workunits of all results whose deadlines have passed."""
-        now = self._emulator.now()
-        for results in self._results_at.values():
-            for name, result in results.items():
-                if result.server_state != ServerState.IN_PROGRESS:
-                    continue
-                job = self._emulator.job(result.workunit)
-                if job.results[result.instance].report_deadline <= now:
-                    self._emulator.settle(job)
-                results[name] = job.results[result.instance]
-
-    # Sending results.
-
-    def expect_request(self, host: Host, seconds: float, wants_work: bool) -> None:
-        """Expect the next request of *host* in *seconds*, unless it neither has nor wants work."""
-        if wants_work or self.results_at(host):
-            latest = self._emulator.now() + seconds + _GRACE_SECONDS
-            self._request_expected_until[host.name] = latest
-        else:
-            self._request_expected_until.pop(host.name, None)
+        self._registry = project.registry
+        self._held_results = project.held_results
+        self._managed_client_count = managed_client_count
+        self._pacing = pacing
+        self._mean_seconds: dict[str, float] = {}  # of a job, by the program that it runs
+        self._expected_until: dict[int, float] = {}  # the time of a host's next request, by its ID
 
     def send(self, host: Host, version: AppVersion, limit: int) -> list[JobResult]:
         """Send *host* as many unsent results as it may get, but at most *limit*; return them."""
-        limit = min(limit, self._results_to_add(host))
-        seconds_to_add = self._seconds_to_add(host)
+        held_jobs = [self._emulator.job(result.workunit) for result in self._held_results.at(host)]
+        limit = min(limit, self._fair_result_count(host) - len(held_jobs))
+        wanted_seconds = _counted_cpus(host) * self._pacing.seconds_per_cpu
+        held_seconds = sum(map(self._assumed_seconds, held_jobs))
         sent: list[JobResult] = []
         skipped: list[JobResult] = []
-        while len(sent) < limit and seconds_to_add > 0 and len(skipped) < _MAX_SKIPPED:
-            unsent = self._emulator.take_unsent()
+        while len(sent) < limit and held_seconds < wanted_seconds and len(skipped) < _MAX_SKIPPED:
+            unsent = self._emulator.unsent.take()
             if unsent is None:
                 break
-            if self._may_go_to(host, version, unsent):
+            if self.check_sendable(unsent, version) and self._suits(host, version, unsent.job):
                 sent.append(self._send_result(host, unsent))
-                seconds_to_add -= self._expected_duration(unsent.job)
+                held_seconds += self._assumed_seconds(unsent.job)
             else:
                 skipped.append(unsent)
         for job, result in skipped:
-            self._emulator.put_back(job, result)
+            self._emulator.unsent.add(job, result)
         return sent
 
     def _send_result(self, host: Host, unsent: JobResult) -> JobResult:
         """Send one result to *host*, and return its updated state."""
         job, instance = unsent.job, unsent.result.instance
         self._emulator.send(job, instance, host.name, Execution(platform=host.description))
-        result = job.results[instance]
-        self.results_at(host)[result.name] = result
-        return JobResult(job, result)
+        self._held_results.add(job.results[instance])
+        return JobResult(job, job.results[instance])
 
-    def _results_to_add(self, host: Host) -> int:
-        """Return how many more results the host may have now.
+    def schedule_request(self, host: Host, resource_share: float, wants_work: bool) -> float:
+        """Return the seconds until *host* should ask again, and expect it unless it is idle."""
+        seconds = self._pacing.request_seconds or _request_interval(resource_share)
+        if wants_work or self._held_results.at(host):
+            self._expected_until[host.id] = self._emulator.now() + seconds + _GRACE_SECONDS
+        else:
+            self._expected_until.pop(host.id, None)
+        return seconds
 
-        When few jobs are left, they are shared among the hosts by their numbers of CPUs.
-        """
+    # How much work a host gets.
+
+    def record_duration(self, job: StoredJob, seconds: float) -> None:
+        """Add the duration of a finished *job* to the moving average for its program."""
+        seconds = min(self._pacing.seconds_per_cpu, seconds)
+        mean = self._mean_seconds.get(job.details.slave, seconds)
+        self._mean_seconds[job.details.slave] = mean + _LAST_JOB_WEIGHT * (seconds - mean)
+
+    def _assumed_seconds(self, job: StoredJob) -> float:
+        """Return how much of a host's reserve of work *job* takes up."""
+        # Until a job has finished, managed clients get their whole share; others one per CPU.
+        default = 0.0 if self._managed_client_count else self._pacing.seconds_per_cpu
+        return self._mean_seconds.get(job.details.slave, default)
+
+    def _fair_result_count(self, host: Host) -> int:
+        """Return how many results *host* may hold: its share of the remaining jobs, by CPUs."""
         cpus = _counted_cpus(host)
-        active_cpus = sum(map(_counted_cpus, self._active_hosts()))
-        # Some managed clients may not have sent their first request yet.
-        all_cpus = max(active_cpus, cpus * self._managed_clients)
-        share = math.ceil(self._emulator.tally.unfinished * cpus / all_cpus)
-        # Volunteers' hosts may vanish without notice, so a host gets one result per CPU even if
-        # that exceeds its share.  Managed clients don't vanish, so they need no such minimum.
-        minimum = 1 if self._managed_clients else cpus
-        allowed = min(_MAX_RESULTS_PER_CPU * cpus, max(minimum, share))
-        return allowed - len(self.results_at(host))
-
-    def _seconds_to_add(self, host: Host) -> float:
-        """Return how many more seconds of work the host should be given."""
-        jobs = [self._emulator.job(result.workunit) for result in self.results_at(host).values()]
-        wanted = _counted_cpus(host) * self.seconds_per_cpu
-        return wanted - sum(map(self._expected_duration, jobs))
-
-    def _expected_duration(self, job: StoredJob) -> float:
-        """Return how many seconds a job will take, at most :attr:`seconds_per_cpu`."""
-        mean = self._mean_seconds.get(job.details.slave)
-        if mean is not None:
-            return mean
-        # No job of this slave has finished yet.  Managed clients get their whole share at once;
-        # other hosts get one job per CPU.
-        return 0.0 if self._managed_clients else self.seconds_per_cpu
-
-    def _active_hosts(self) -> Iterator[Host]:
         since = self._emulator.now() - _ACTIVE_SECONDS
-        return (host for host in self._project.registry.hosts.values() if host.last_rpc >= since)
+        active = (other for other in self._registry.hosts.values() if other.last_rpc >= since)
+        # Some managed clients may not have sent their first request yet.
+        all_cpus = max(sum(map(_counted_cpus, active)), cpus * self._managed_client_count)
+        share = math.ceil(self._emulator.tally.unfinished * cpus / all_cpus)
+        minimum = 1 if self._managed_client_count else cpus  # in case other hosts have vanished
+        return min(_MAX_RESULTS_PER_CPU * cpus, max(minimum, share))
 
     # Which host may get which result (BOINC's ``sched_check.cpp``).
 
-    def _may_go_to(self, host: Host, version: AppVersion, unsent: JobResult) -> bool:
-        """Whether *host*, which uses the app *version*, may get an unsent result."""
-        job, result = unsent
-        return (
-            self._can_meet_deadline(job, result)
-            and self.is_signed(job, result, version)
-            and self._matches_quorum_os(version.platform, job)
-            and (
-                may_send(host.name, job.workunit, job.results, one_result_per_host=True)
-                or self._may_have_another_result(host, job)
+    def check_sendable(self, job_result: JobResult, version: AppVersion) -> bool:
+        """Return whether any host with *version* could run a result; if not, tell the user why."""
+        obstacle = self._find_obstacle(job_result.job, version)
+        if obstacle:
+            self._emulator.first_errors.note(job_result.result.name, f"cannot be sent: {obstacle}")
+        return not obstacle
+
+    def _find_obstacle(self, job: StoredJob, version: AppVersion) -> str | None:
+        seconds, delay_bound = estimated_fpops(job) / FLOPS, job.workunit.delay_bound
+        if seconds > delay_bound:
+            return (
+                f"it is estimated to take {seconds:.0f} s, longer than its delay_bound of "
+                f"{delay_bound:.0f} s; raise that, or lower fpops"
             )
-        )
-
-    def _can_meet_deadline(self, job: StoredJob, result: Result) -> bool:
-        """Whether a job's estimated time fits its delay bound; if not, record an error."""
-        estimated = estimated_fpops(job) / FLOPS
-        delay_bound = job.workunit.delay_bound
-        if estimated <= delay_bound:
-            return True
-        self._project.first_errors.note(
-            result.name,
-            f"can not be sent: it is estimated to take {estimated:.0f} s, longer than its "
-            f"delay_bound of {delay_bound:.0f} s; give fpops",
-        )
-        return False
-
-    def is_signed(self, job: StoredJob, result: Result, version: AppVersion) -> bool:
-        """Whether the archive can be signed with the key *version* trusts; if not, record why."""
         try:
             self._project.archive_file(job, version.trusted_key)
-        except RejectedArchive as refusal:
-            self._project.first_errors.note(result.name, f"can not be sent: {refusal}")
+        except RejectedArchive as error:
+            return str(error)
+        return None
+
+    def _suits(self, host: Host, version: AppVersion, job: StoredJob) -> bool:
+        """Whether *host*, which uses the app *version*, may get a result of *job*."""
+        if not self._can_agree_with_quorum(version.platform, job):
             return False
-        return True
+        if may_send(host.name, job.workunit, job.results, one_result_per_host=True):
+            return True
+        # BOINC never gives a host the same job twice, but a small project would run out of hosts.
+        if job.workunit.error_mask or host.name in quorum_hosts(job.results):
+            return False
+        tried = self._hosts_that_tried(job)
+        return host.name not in tried or not self._expects_other_host(job, tried)
 
-    def _matches_quorum_os(self, platform: str, job: StoredJob) -> bool:
-        """Whether *platform* has the same operating system as the hosts in the job's quorum.
+    def _can_agree_with_quorum(self, platform: str, job: StoredJob) -> bool:
+        """Whether an output computed on *platform* can agree with those of the job's other hosts.
 
-        BOINC calls this homogeneous redundancy: on another system the last bits of numbers may
-        differ.  The rule is waived if the comparison of outputs tolerates rounding.
+        On another operating system the last bits of numbers may differ.  BOINC calls this rule
+        homogeneous redundancy.
         """
         if job.workunit.min_quorum < 2:
             return True
         system = system_of(platform)
-        hosts = map(self._project.registry.host_named, quorum_hosts(job.results))
+        hosts = map(self._registry.host_named, quorum_hosts(job.results))
         is_same_os = all(host is None or system_of(host.platform) == system for host in hosts)
         return is_same_os or self.tolerates_rounding()
 
-    def _may_have_another_result(self, host: Host, job: StoredJob) -> bool:
-        """Whether *host* may get a second result of the same job.
-
-        This is allowed if no suitable host that has not tried the job is expected to ask for work.
-        A host never gets two results that count towards the same quorum.
-        """
-        if job.workunit.error_mask or host.name in quorum_hosts(job.results):
-            return False
-        tried = self._hosts_that_tried(job)
-        if host.name not in tried:
-            return True
-        now = self._emulator.now()
-        for other in self._project.registry.hosts.values():
-            is_expected = self._request_expected_until.get(other.name, 0.0) >= now
-            is_candidate = is_expected and other.name not in tried
-            if is_candidate and self._matches_quorum_os(other.platform, job):
-                return False
-        return True
-
     def _hosts_that_tried(self, job: StoredJob) -> set[str | None]:
-        """Return the hosts that have computed a job, or are computing it.
-
-        Withdrawn results don't count.  Neither do results from before the job was rerun or its
-        slave was changed, because they say nothing about how the host would do now.
-        """
+        """Return the hosts that have computed a job, or are computing it, since its last rerun."""
         first_counted = self._emulator.store.disregarded_counts(job.workunit.id).results
         return {
             result.host
             for result in job.results[first_counted:]
-            if result.outcome != Outcome.CLIENT_DETACHED
+            if result.outcome != Outcome.CLIENT_DETACHED  # the outcome of a withdrawn result, too
         }
+
+    def _expects_other_host(self, job: StoredJob, tried: set[str | None]) -> bool:
+        """Whether a suitable host that has not *tried* the job is about to ask for work."""
+        now = self._emulator.now()
+        return any(
+            self._expected_until.get(host.id, 0.0) >= now
+            and host.name not in tried
+            and self._can_agree_with_quorum(host.platform, job)
+            for host in self._registry.hosts.values()
+        )
 
 
 def _counted_cpus(host: Host) -> int:
     return min(host.cpus, _MAX_COUNTED_CPUS)
+
+
+def _request_interval(resource_share: float) -> float:
+    """Return the seconds between a client's requests, given this project's share of its time.
+
+    A client waits five seconds between any two requests, across all its projects, and gives
+    priority to requests that a project scheduled.  Scheduling too many would starve the others.
+    """
+    if resource_share == 1:
+        return _REQUEST_SECONDS
+    return min(_REQUEST_SECONDS_OF_SHARED_HOST / max(resource_share, 0.001), _MAX_REQUEST_SECONDS)

@@ -1,4 +1,4 @@
-"""The project's keys: an RSA key that signs programs for BOINC clients, and an upload secret.
+"""The project's keys: an RSA key that signs programs for BOINC clients, and a transfer secret.
 
 Keys and signatures use BOINC's own formats (``lib/crypt.cpp``):
 
@@ -50,7 +50,7 @@ class Key:
         return to_hex_lines(signature.to_bytes(_KEY_BYTES, "big"))
 
 
-def has_signed(public: str, data: bytes, signature: str) -> bool:
+def verify_signature(public: str, data: bytes, signature: str) -> bool:
     """Verify *signature* over *data* with the *public* key; both are in BOINC's text form."""
     numbers, signature_bytes = _parse_key(public), from_hex_lines(signature)
     if numbers is None or len(signature_bytes) != _KEY_BYTES:
@@ -66,7 +66,7 @@ def _key_text(modulus: int, exponent: int) -> str:
 
 
 def _parse_key(text: str) -> tuple[int, int] | None:
-    """Return the modulus and the exponent of a key in text form; None if *text* is no key."""
+    """Return the modulus and the exponent of a key in text form; None if *text* is malformed."""
     bits, _, digits = text.partition("\n")
     data = from_hex_lines(digits)
     if bits.strip() != str(KEY_BITS) or len(data) != 2 * _KEY_BYTES:
@@ -94,24 +94,24 @@ def from_hex_lines(text: str) -> bytes:
     return bytes.fromhex(digits)
 
 
-class UploadCertificates:
-    """Derives upload certificates and secret input URLs from a single *secret*."""
+class TransferSecret:
+    """The secret from which the project derives the permission for each upload and download."""
 
     def __init__(self, secret: bytes) -> None:
         self._secret = secret
 
-    def make(self, name: str, max_size: int) -> str:
-        """Return the certificate for the upload of a file, in the text form of a signature."""
+    def input_token(self, name: str) -> str:
+        """Return the secret part of the URL of the input file *name*."""
+        return hmac.digest(self._secret, f"<input>{name}</input>".encode(), "sha256").hex()[:32]
+
+    def upload_certificate(self, name: str, max_size: int) -> str:
+        """Return the permission to upload a file, in the text form of a signature."""
         text = f"<name>{name}</name><max_nbytes>{max_size}</max_nbytes>"
         return to_hex_lines(hmac.digest(self._secret, text.encode(), "sha256"))
 
-    def secret_for_input(self, name: str) -> str:
-        """Return the secret part of the URL of the input *name*."""
-        return hmac.digest(self._secret, f"<input>{name}</input>".encode(), "sha256").hex()[:32]
-
-    def is_valid(self, name: str, max_size: int, certificate: str) -> bool:
+    def authorises_upload(self, name: str, max_size: int, certificate: str) -> bool:
         """Whether *certificate* was issued for this file name and size limit."""
-        expected = from_hex_lines(self.make(name, max_size))
+        expected = from_hex_lines(self.upload_certificate(name, max_size))
         return hmac.compare_digest(from_hex_lines(certificate), expected)
 
 
@@ -142,27 +142,27 @@ def load_or_make_key(path: Path) -> Key:
         return key
 
 
-def load_or_make_upload_certificates(path: Path) -> UploadCertificates:
-    """Load the upload secret from *path*, generating and saving one if it is missing."""
+def load_or_make_transfer_secret(path: Path) -> TransferSecret:
+    """Load the secret from *path*, generating and saving one if it is missing."""
     try:
-        return UploadCertificates(path.read_bytes())
+        return TransferSecret(path.read_bytes())
     except FileNotFoundError:
         secret = secrets.token_bytes(32)
         _write_private_file(path, secret)
-        return UploadCertificates(secret)
+        return TransferSecret(secret)
 
 
 def _write_private_file(path: Path, data: bytes) -> None:
     disk.make_private_directory(path.parent)
     disk.publish(path, data)
-    path.chmod(0o600)
+    path.chmod(0o600)  # until now, the private directory has protected it
 
 
 def _read_key(path: Path) -> Key:
     numbers = _parse_key(path.read_text("ascii", "replace"))
     if numbers is None:
         raise DirectoryDamaged(
-            f"{path} is no key of this project; restore it from a backup, or remove it and the "
-            "clients' directories beside it: a client that knows another key takes no new program"
+            f"{path} is not a valid key; restore it from a backup, or delete it along with the "
+            "clients' directories beside it, since clients reject programs signed by a new key"
         )
     return Key(*numbers)

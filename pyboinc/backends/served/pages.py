@@ -24,7 +24,8 @@ from urllib.parse import parse_qs
 from aiohttp import web
 
 from pyboinc.backends.served.access_control import COOKIE, Audience, Route, set_key_cookie
-from pyboinc.backends.served.page_data import STATES, BatchQueries
+from pyboinc.backends.served.page_jobs import JobQueries, JobState
+from pyboinc.backends.served.page_overview import Overview
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
 
@@ -50,31 +51,32 @@ class Pages:
     """The request handlers for browsers."""
 
     def __init__(self, project: ServedProject, transfers: Transfers) -> None:
-        self.queries = BatchQueries(project.emulator.store.path, project.emulator.batch)
+        self.jobs = JobQueries(project.directory, project.emulator.batch)
+        self.overview = Overview(self.jobs)
         self._project = project
         self._transfers = transfers
         self._query_lock = asyncio.Lock()
-        folder = files("pyboinc.backends.served") / "static"
-        self._files = {name: (folder / name).read_text("utf-8") for name in _CONTENT_TYPES}
-        self._template = (folder / "index.html").read_text("utf-8")
+        static = files("pyboinc.backends.served") / "static"
+        self._files = {name: (static / name).read_text("utf-8") for name in _CONTENT_TYPES}
+        self._template = (static / "index.html").read_text("utf-8")
 
     def routes(self, path: str) -> list[Route]:
         """Return the routes, with *path* as their URL prefix."""
-        methods, anybody, readers = "GET HEAD", Audience.ANYBODY, Audience.READERS
-        number = "{number:[0-9]{1,12}}"
+        methods, anybody, readers = ("GET", "HEAD"), Audience.ANYBODY, Audience.READERS
+        sequence = "{sequence:[0-9]{1,12}}"
         return [
-            Route(methods, path, self._send_page, anybody),
-            Route(methods, f"{path}jobs/{number}", self._send_page, anybody),
-            *(Route(methods, f"{path}{name}", self._send_file, anybody) for name in _CONTENT_TYPES),
-            Route("POST", f"{path}login", self._log_in, anybody),
-            Route(methods, f"{path}api/batch", self._send_batch, readers),
-            Route(methods, f"{path}api/jobs", self._send_jobs, readers),
-            Route(methods, f"{path}api/jobs/{number}", self._send_job, readers),
+            Route(methods, path, self._get_page, anybody),
+            Route(methods, f"{path}jobs/{sequence}", self._get_page, anybody),
+            *(Route(methods, f"{path}{name}", self._get_file, anybody) for name in _CONTENT_TYPES),
+            Route(("POST",), f"{path}login", self._log_in, anybody),
+            Route(methods, f"{path}api/batch", self._get_batch, readers),
+            Route(methods, f"{path}api/jobs", self._get_jobs, readers),
+            Route(methods, f"{path}api/jobs/{sequence}", self._get_job, readers),
         ]
 
     # The HTML holds no secrets.  BOINC clients read it too, to find the scheduler's URL.
 
-    async def _send_page(self, request: web.Request) -> web.Response:
+    async def _get_page(self, request: web.Request) -> web.Response:
         path = escape(self._project.public_path)
         assets = (
             f'<link rel="stylesheet" href="{path}page.css">\n'
@@ -85,8 +87,11 @@ class Pages:
 
     def render_snapshot(self) -> str:
         """Return the page as a self-contained file, with style, script and data inlined."""
-        lists = {state: self.queries.jobs(state, 0, _JOBS_PER_PAGE) for state in ("", *STATES)}
-        data = json.dumps({"batch": self.queries.overview(), "lists": lists})
+        lists = {
+            state or "": self.jobs.list_jobs(state, 0, _JOBS_PER_PAGE)
+            for state in (None, *JobState)
+        }
+        data = json.dumps({"batch": self.overview.compute(), "lists": lists})
         data = data.replace("<", "\\u003c")  # so that a job's text can't close the script element
         return self._render(
             f"<style>{self._files['page.css']}</style>\n"
@@ -103,7 +108,7 @@ class Pages:
             assets=assets,
         )
 
-    async def _send_file(self, request: web.Request) -> web.Response:
+    async def _get_file(self, request: web.Request) -> web.Response:
         name = request.path.rpartition("/")[2]
         return web.Response(
             text=self._files[name], content_type=_CONTENT_TYPES[name], headers=SECURITY_HEADERS
@@ -113,8 +118,8 @@ class Pages:
         async with self._transfers.read_body(request, _MAX_FORM_SIZE) as body:
             form = parse_qs(body.decode(errors="replace"))
         key = form.get("key", [""])[0]
-        if not self._project.registry.is_key(key):
-            raise web.HTTPForbidden(text="this is no account key of the project\n")
+        if not self._project.registry.is_valid_key(key):
+            raise web.HTTPForbidden(text="this is not an account key of the project\n")
         response = web.json_response({}, headers=SECURITY_HEADERS)
         set_key_cookie(request, response, COOKIE, key, self._project.public_path)
         return response
@@ -128,20 +133,21 @@ class Pages:
             raise web.HTTPNotFound(text="there is no such job\n")
         return web.json_response(data, headers=SECURITY_HEADERS)
 
-    async def _send_batch(self, request: web.Request) -> web.Response:
-        return await self._answer_query(self.queries.cached_overview)
+    async def _get_batch(self, request: web.Request) -> web.Response:
+        return await self._answer_query(self.overview.cached)
 
-    async def _send_jobs(self, request: web.Request) -> web.Response:
-        state = request.query.get("state", "")
-        if state and state not in STATES:
-            raise web.HTTPBadRequest(text=f"state is one of {', '.join(STATES)}\n")
+    async def _get_jobs(self, request: web.Request) -> web.Response:
+        try:
+            state = JobState(request.query["state"]) if request.query.get("state") else None
+        except ValueError:
+            raise web.HTTPBadRequest(text=f"state is one of {', '.join(JobState)}\n") from None
         first = _integer_parameter(request, "first", 0)
         limit = _integer_parameter(request, "most", _JOBS_PER_PAGE)
-        return await self._answer_query(lambda: self.queries.jobs(state, first, limit))
+        return await self._answer_query(lambda: self.jobs.list_jobs(state, first, limit))
 
-    async def _send_job(self, request: web.Request) -> web.Response:
-        number = int(request.match_info["number"])
-        return await self._answer_query(lambda: self.queries.job(number))
+    async def _get_job(self, request: web.Request) -> web.Response:
+        sequence = int(request.match_info["sequence"])
+        return await self._answer_query(lambda: self.jobs.describe_job(sequence))
 
 
 def _integer_parameter(request: web.Request, name: str, default: int) -> int:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import select
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -20,6 +21,8 @@ from pyboinc.errors import PyboincError
 from pyboinc.worker import processes
 
 _T = TypeVar("_T")
+
+_POLL_SECONDS = 0.05
 
 _MAX_CALLS_PER_TURN = 500
 """How many queued calls are run before the main loop attends to its other work."""
@@ -63,12 +66,12 @@ class ProjectThreadCalls:
         return self._reader
 
     @property
-    def has_results(self) -> bool:
+    def has_held_results(self) -> bool:
         """Whether any results are waiting for a commit."""
         return bool(self._completions)
 
-    def run_waiting(self) -> None:
-        """Run the queued calls, and hold their results until :meth:`return_results`."""
+    def run_queued(self) -> None:
+        """Run the queued calls, and hold their results until :meth:`release_results`."""
         with suppress(BlockingIOError):
             os.read(self._reader, 1 << 16)
         for _ in range(min(len(self._waiting), _MAX_CALLS_PER_TURN)):
@@ -84,8 +87,16 @@ class ProjectThreadCalls:
         if self._waiting:
             self._wake()
 
-    def return_results(self) -> None:
+    def release_results(self) -> None:
         """Hand the held results to their callers; call this only after a commit."""
         completions, self._completions = self._completions, []
         for complete in completions:
             complete()
+
+    def serve_until(self, is_done: Callable[[], bool], commit: Callable[[], object]) -> None:
+        """Keep answering calls after the project's main loop has ended, until *is_done*."""
+        while not is_done():
+            select.select([self], [], [], _POLL_SECONDS)
+            self.run_queued()
+            commit()
+            self.release_results()

@@ -2,6 +2,8 @@
 
 A reply looks like XML, but clients parse it line by line, so the line breaks matter.  A *result*
 is one attempt at a job.  Source: BOINC ``sched/sched_types.cpp``, ``client/scheduler_op.cpp``.
+
+Values that come from users or clients are escaped; the rest are generated or validated names.
 """
 
 from __future__ import annotations
@@ -11,9 +13,13 @@ from dataclasses import dataclass, field
 from xml.sax.saxutils import escape
 
 from pyboinc.config.limits import Limits
+from pyboinc.project import AbortRequest
 
 FLOPS = 1e9
 """The CPU speed assumed in estimates; also BOINC's default for a CPU without benchmarks."""
+
+_SCHEDULER_VERSION = 721
+"""The BOINC release (7.21) whose scheduler this one imitates."""
 
 _APP_TITLE = "Python on BOINC"
 """The application name that clients display."""
@@ -41,7 +47,7 @@ class DownloadFile:
 class OutputFile:
     """A file of at most *max_size* bytes that a task writes and the client uploads.
 
-    *certificate* authorises the upload (:class:`.keys.UploadCertificates`).
+    *certificate* authorises the upload.
     """
 
     name: str
@@ -98,8 +104,7 @@ class Reply:
     assignments: list[Assignment] = field(default_factory=list)
     received_results: list[str] = field(default_factory=list)
     """Acknowledges reported results by name, so that the client can forget them."""
-    results_to_abort: list[str] = field(default_factory=list)
-    results_to_abort_if_not_started: list[str] = field(default_factory=list)
+    aborts: dict[str, AbortRequest] = field(default_factory=dict)  # by the result's name
     messages: list[tuple[str, str]] = field(default_factory=list)
     """Messages for the client to display, as (priority, text); priority is "low" or "notice"."""
     has_received_trickles: bool = False
@@ -107,10 +112,15 @@ class Reply:
     min_delay: float = 0.0
     max_delay: float = 0.0
 
+    def refuse(self, reason: str, seconds: float) -> None:
+        """Show *reason* to the volunteer, and keep the client away for so many *seconds*."""
+        self.messages.append(("notice", reason))
+        self.min_delay = seconds
+
 
 def write_reply(reply: Reply) -> bytes:
     """Serialise *reply*; clients require each file's description before any reference to it."""
-    lines = ["<scheduler_reply>", "<scheduler_version>721</scheduler_version>"]
+    lines = ["<scheduler_reply>", f"<scheduler_version>{_SCHEDULER_VERSION}</scheduler_version>"]
     lines += [
         f"<master_url>{escape(reply.project_url)}</master_url>",
         f"<project_name>{escape(reply.project_name)}</project_name>",
@@ -136,23 +146,27 @@ def _host_and_account(reply: Reply) -> Iterator[str]:
     if reply.host_id:
         yield f"<hostid>{reply.host_id}</hostid>"
     if reply.account_name:
-        yield "<userid>1</userid>"
+        yield "<userid>1</userid>"  # clients expect an ID, but don't use it
         yield f"<user_name>{escape(reply.account_name)}</user_name>"
         yield f"<user_create_time>{reply.account_created:.0f}</user_create_time>"
         for owner in ("user", "host"):
             yield f"<{owner}_total_credit>0</{owner}_total_credit>"
             yield f"<{owner}_expavg_credit>0</{owner}_expavg_credit>"
-        yield "<dont_use_dcf/>"
+        yield "<dont_use_dcf/>"  # don't rescale our estimates of durations
 
 
 def _result_lists(reply: Reply) -> Iterator[str]:
-    for element, names in (
-        ("result_ack", reply.received_results),
-        ("result_abort", reply.results_to_abort),
-        ("result_abort_if_not_started", reply.results_to_abort_if_not_started),
-    ):
-        for name in names:
-            yield f"<{element}>\n    <name>{escape(name)}</name>\n</{element}>"
+    for name in reply.received_results:
+        yield _result_reference("result_ack", name)
+    for name, abort in reply.aborts.items():
+        if abort is AbortRequest.NOW:
+            yield _result_reference("result_abort", name)
+        elif abort is AbortRequest.IF_NOT_STARTED:
+            yield _result_reference("result_abort_if_not_started", name)
+
+
+def _result_reference(element: str, name: str) -> str:
+    return f"<{element}>\n    <name>{escape(name)}</name>\n</{element}>"
 
 
 def _assigned_work(reply: Reply) -> Iterator[str]:
@@ -218,7 +232,7 @@ def _app_version(version: AppVersion) -> Iterator[str]:
 def _workunit(assignment: Assignment, app: str) -> Iterator[str]:
     yield f"<workunit>\n    <name>{assignment.result_name}</name>\n    <app_name>{app}</app_name>"
     for name, limit in assignment.limits.workunit().items():
-        if name.startswith("rsc_"):
+        if name.startswith("rsc_"):  # the limits on resources; the others are for the server
             yield f"    <{name}>{limit:.1f}</{name}>"
     for file in assignment.inputs:
         yield from _file_reference(file)

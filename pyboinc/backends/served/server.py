@@ -1,34 +1,25 @@
 """The emulated project's server process, extended with a web server thread for BOINC clients.
 
-Real clients and emulated hosts take work from the same queue, and one loop makes and commits all
-changes.  The master (the user's program) receives one additional message:
-
-    {"serving": {"url": "https://boinc.example.org/pyboinc_1a2b3c4d/", "keys": ["...", ...],
-                 "near": "http://127.0.0.1:8080/pyboinc_1a2b3c4d/"}}
-
-The first account key in ``keys`` is for volunteers' clients.  The rest are for the clients that
-PyBOINC starts itself, which use the local URL ``near``.
-
-Under ``pyboinc serve`` (:mod:`pyboinc.backends.served.shared_server`) the server outlives its
-master.  It then holds a *lifeline*, a connection whose closing tells it to exit.
+The base class (:mod:`pyboinc.backends.local.server`) runs a single-threaded loop that takes the
+commands of the *master*, the user's program, and commits all changes to the database.  The web
+server's thread queues its work for that loop, and answers a client only after the next commit.
+Real clients and emulated hosts thus take jobs from the same queue.
 """
 
 from __future__ import annotations
 
 import os
-import select
 import socket
 import sys
-from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.local.connection import ServerOptions
-from pyboinc.backends.local.server import Server, main
-from pyboinc.backends.served import SNAPSHOT, ServedOptions
+from pyboinc.backends.local.server import Server, run_server
+from pyboinc.backends.served import ServedOptions
 from pyboinc.backends.served.addresses import Address, listen_for_clients
+from pyboinc.backends.served.attaching import SNAPSHOT, ProjectAccess
 from pyboinc.backends.served.certificate import Certificate
-from pyboinc.backends.served.dispatcher import Dispatcher
+from pyboinc.backends.served.dispatcher import Dispatcher, Pacing
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.web_server import WebServer
@@ -37,157 +28,151 @@ from pyboinc.log import log, say
 from pyboinc.project import Result
 from pyboinc.worker.channel import Channel
 
-_STOP_POLL_SECONDS = 0.05
-"""The polling interval while the web server shuts down."""
-
 
 class ServedServer(Server):
-    """The loop of the emulated project, which also answers real clients."""
+    """A server that belongs to one master, and also answers BOINC clients."""
 
-    # Made by _start_services(), once the project has recovered.
-    _dispatcher: Dispatcher
+    _pacing = Pacing()
+
+    _options: ServedOptions
+    # Created by _start_services(), once the project has recovered from any earlier crash.
+    _project: ServedProject
     _web: WebServer
 
-    def __init__(self, options: ServerOptions, master: Channel) -> None:
+    def __init__(self, options: ServedOptions, master: Channel) -> None:
         super().__init__(options, master)
-        assert isinstance(options, ServedOptions)
-        self._served_options = options
         self._calls = ProjectThreadCalls()
-        self._is_lifeline_closed = False
+        self._readers[self._calls.fileno()] = self._calls.run_queued
         self._warned_quorums: set[int] = set()
-        """The quorums for which the user was already told that more hosts are needed."""
+
+    # Starting and stopping the web server.
 
     def _start_services(self) -> None:
-        options = self._served_options
-        local = self._directory / ".pyboinc" / "local"
-        for directory in ("", "apps", "apps/built", "keys"):
-            disk.remove_temporaries(local / directory)  # left behind by killed servers
-        if options.listener is not None:
-            sock = socket.socket(fileno=options.listener)
-        else:
-            sock = listen_for_clients(local / "address", options.host, options.port)
+        options = self._options
+        listener = self._listen()
         certificate = Certificate(*map(Path, options.tls_files)) if options.tls_files else None
-        project = self._open_project(sock.getsockname()[1])
-        self._dispatcher = Dispatcher(project, options.clients, self._validator.tolerates_rounding)
-        for host in project.registry.hosts.values():
-            if project.registry.accounts[host.account].client > options.clients:
-                self._dispatcher.detach(host)  # this run starts fewer clients, and not this one
-        keys = [
-            project.registry.find_or_add_client_account(client).key
-            for client in range(options.clients + 1)
-        ]
-        self._pass_deadlines()
-        self._commit()
-        self._web = WebServer(project, self._dispatcher, self._calls.run, certificate)
-        self._web.start(sock)
-        log.info("serves real clients at %s", project.url)
-        if self._master is not None:
-            serving = {"url": project.url, "near": project.local_url, "keys": keys}
-            self._master.send({"serving": serving})
-
-    def _open_project(self, port: int) -> ServedProject:
-        options = self._served_options
-        return ServedProject(
-            self._emulator,
-            self._runner.first_errors,
-            self._directory / ".pyboinc",
-            self._spool,
-            Address(options.host, port, options.public_url, bool(options.tls_files)),
-            options.max_output,
-            options.app,
-            Path(options.signing_key) if options.signing_key else None,
+        _, port, *_ = listener.getsockname()
+        address = Address(options.host, port, options.public_url, certificate is not None)
+        signing_key = Path(options.signing_key) if options.signing_key else None
+        self._project = project = ServedProject(
+            self._emulator, self._directory, self._spool, address, options.app, signing_key
         )
+        access = self._open_accounts()
+        self._expire_overdue()
+        self._commit()
+        dispatcher = Dispatcher(
+            project, options.clients, self._validator.tolerates_rounding, self._pacing
+        )
+        self._web = WebServer(project, dispatcher, self._calls.run, certificate)
+        self._web.start(listener)
+        log.info("serving BOINC clients at %s", project.url)
+        if self._master is not None:
+            self._master.send({"serving": access.to_message()})
+
+    def _listen(self) -> socket.socket:
+        port_file = self._directory / ".pyboinc" / "local" / "address"
+        return listen_for_clients(port_file, self._options.host, self._options.port)
+
+    def _open_accounts(self) -> ProjectAccess:
+        """Provide accounts for volunteers, and for the clients that PyBOINC starts itself."""
+        project, client_count = self._project, self._options.clients
+        for host in project.registry.hosts_of_clients_above(client_count):
+            project.held_results.detach(host)  # an earlier run started more clients than this one
+        volunteer_key = project.registry.volunteer_account().key
+        client_keys = [project.registry.client_account(n + 1).key for n in range(client_count)]
+        return ProjectAccess(project.url, volunteer_key, project.local_url, client_keys)
+
+    def _expire_overdue(self) -> None:
+        """Enforce the deadlines of clients, now and then once a second."""
+        self._project.held_results.expire_overdue()
+        self._timers.call_later(1.0, self._expire_overdue)
+
+    def _stop_services(self) -> None:
+        """Let the web server finish its open requests, and save a snapshot of its page."""
+        self._web.request_stop()
+        self._calls.serve_until(self._web.has_ended, self._commit)
+        try:
+            disk.publish(self._directory / SNAPSHOT, self._web.pages.render_snapshot().encode())
+        except Exception as error:  # noqa: BLE001  # the page renders untrusted values
+            log.warning("the page was not saved: %s", error)
+
+    # How clients change the behaviour of the loop.
+
+    def _is_commit_awaited(self) -> bool:
+        return super()._is_commit_awaited() or self._calls.has_held_results
+
+    def _commit(self) -> bool:
+        had_changes = super()._commit()
+        self._calls.release_results()
+        return had_changes
 
     def _resume_at_client(self, result: Result) -> None:
         """Do nothing: the client keeps running the task, and can report it to this server."""
 
-    def _pass_deadlines(self) -> None:
-        """Expire overdue results at clients, now and then once a second."""
-        self._dispatcher.pass_deadlines()
-        self._runner.call_later(1.0, self._pass_deadlines)
-
-    def _stop_services(self) -> None:
-        self._stop_web_server()
-        self._save_snapshot()
-
-    def _save_snapshot(self) -> None:
-        """Save a snapshot of the web page; a failure must not prevent the shutdown."""
-        try:
-            html = self._web.pages.render_snapshot()
-            disk.publish(self._directory / ".pyboinc" / SNAPSHOT, html.encode())
-        except Exception as error:  # noqa: BLE001  # the page renders untrusted values
-            log.warning("the page was not saved: %s", error)
-
-    def _stop_web_server(self) -> None:
-        """Stop the web server, and keep running its queued calls until it has exited."""
-        self._web.stop()
-        while not self._web.has_ended:
-            has_calls, _, _ = select.select([self._calls], [], [], _STOP_POLL_SECONDS)
-            if has_calls:
-                self._calls.run_waiting()
-            self._commit()
-            self._calls.return_results()
-
-    def _other_sources(self) -> Mapping[int, Callable[[], None]]:
-        sources: dict[int, Callable[[], None]] = {self._calls.fileno(): self._calls.run_waiting}
-        if self._served_options.lifeline is not None:
-            sources[self._served_options.lifeline] = self._handle_closed_lifeline
-        return sources
-
-    @property
-    def _outlives_masters(self) -> bool:
-        return self._served_options.lifeline is not None
-
-    def _handle_closed_lifeline(self) -> None:
-        self._is_lifeline_closed = True
-
-    def _handle_next(self) -> bool:
-        has_master = super()._handle_next()
-        if not has_master and self._outlives_masters:
-            self._master = None
-            self._let_hosts_work()  # finish the submitted jobs without the master
-        if self._is_lifeline_closed:
-            return False
-        return has_master or self._outlives_masters
-
-    def _is_needed(self) -> bool:
-        if self._outlives_masters:
-            return os.getppid() == self._parent_pid
-        return super()._is_needed()
-
-    def _is_commit_awaited(self) -> bool:
-        return super()._is_commit_awaited() or self._calls.has_results
-
-    def _after_commit(self) -> None:
-        self._calls.return_results()
-
-    def _count_running(self) -> int:
-        return super()._count_running() + self._dispatcher.number_in_progress
+    def _count_running_elsewhere(self) -> int:
+        return self._project.held_results.count_in_progress()
 
     def _check_quorum(self, quorum: int) -> None:
-        """Refuse a quorum that needs more hosts than there will ever be.
-
-        If more clients can still attach, only print how many are missing.  The known hosts are the
-        emulated ones, if they have workers, and the clients that PyBOINC starts itself.
-        """
-        options = self._served_options
-        hosts = options.clients + (options.hosts if options.workers else 0)
-        if not hosts or quorum <= hosts or quorum in self._warned_quorums:
+        """Refuse a quorum that needs more hosts than exist; only warn if more can attach."""
+        options = self._options
+        host_count = options.clients + (options.hosts if options.workers else 0)
+        if not host_count or quorum <= host_count or quorum in self._warned_quorums:
             return
-        if options.is_open or self._outlives_masters:
+        if self._expects_volunteers():
             self._warned_quorums.add(quorum)
             say(
-                f"pyboinc: a quorum of {quorum} needs as many hosts, and there are {hosts}; "
-                f"its jobs wait for {quorum - hosts} more to attach"
+                f"pyboinc: a quorum of {quorum} needs as many hosts, and there are {host_count}; "
+                f"its jobs wait for {quorum - host_count} more to attach"
             )
         elif options.workers:
             super()._check_quorum(quorum)
         else:
             raise ConfigurationError(
-                f"a quorum of {quorum} needs as many hosts, and there are {hosts} clients; "
+                f"a quorum of {quorum} needs as many hosts, and there are {host_count} clients; "
                 f"give --boinc-clients {quorum} or more"
             )
 
+    def _expects_volunteers(self) -> bool:
+        return self._options.is_open
+
+
+class SupervisedServer(ServedServer):
+    """A server started by ``pyboinc serve``, which goes on working when its master has ended.
+
+    It ends when its supervisor closes the *lifeline* connection.
+    """
+
+    def __init__(self, options: ServedOptions, master: Channel) -> None:
+        super().__init__(options, master)
+        assert options.lifeline is not None
+        self._readers[options.lifeline] = self._handle_closed_lifeline
+        self._is_lifeline_open = True
+
+    def _handle_closed_lifeline(self) -> None:
+        self._is_lifeline_open = False
+
+    def _should_run(self) -> bool:
+        return self._is_lifeline_open
+
+    def _drop_master(self) -> None:
+        super()._drop_master()
+        self._start_hosts()  # in case the master had not got that far
+
+    def _listen(self) -> socket.socket:
+        return socket.socket(fileno=self._options.listener)
+
+    def _is_owner_alive(self) -> bool:
+        return os.getppid() == self._parent_pid
+
+    def _expects_volunteers(self) -> bool:
+        return True
+
+
+def main(arguments: list[str]) -> int:
+    """Run the server whose options, as JSON, are the only argument."""
+    options = ServedOptions.from_json(arguments[0])
+    return run_server(ServedServer if options.lifeline is None else SupervisedServer, options)
+
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:], ServedServer, ServedOptions))
+    sys.exit(main(sys.argv[1:]))

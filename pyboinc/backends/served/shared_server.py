@@ -1,7 +1,7 @@
-"""Implements ``pyboinc serve DIR``: a server that keeps running between masters (user programs).
+"""Implements ``pyboinc serve DIR``: a server that keeps running between *masters* (user programs).
 
-This supervisor owns only the lock, the HTTP socket and the socket for masters.  A child, the
-*project process* (:mod:`pyboinc.backends.served.server`), does everything else.  Each master that
+This process is only a supervisor.  It holds the lock, the HTTP socket for BOINC clients and the
+Unix socket for masters.  A child, the *project process*, does all the work.  Each master that
 connects gets a fresh project process, so that no code or batch of an earlier master lingers in it.
 
     a master ends                 the project process continues without a master
@@ -19,33 +19,34 @@ import select
 import signal
 import socket
 import subprocess
-import sys
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyboinc import disk, errors
-from pyboinc.backends.local import finding_shared_server
-from pyboinc.backends.local.connection import log_death_or_raise, start_server_process
 from pyboinc.backends.local.server import wait_for_lock
-from pyboinc.backends.served import ServedBackend, ServedOptions
+from pyboinc.backends.local.server_discovery import ServerDiscovery
+from pyboinc.backends.local.server_link import Introduction
+from pyboinc.backends.local.server_process import RestartLimit, start_server_process
+from pyboinc.backends.served import SERVER_MODULE, ServedBackend, ServedOptions
 from pyboinc.backends.served.addresses import listen_for_clients
+from pyboinc.backends.served.attaching import Announcer, ManagedClients, ProjectAccess
 from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME
-from pyboinc.errors import ConfigurationError
+from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.jobdir import JobDirectory, copies, locks, ownership
 from pyboinc.jobdir.master_lock import directory_moved_error
+from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.log import log, start_log
 from pyboinc.printed import shell_quote
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc.worker.framing import Receiver, pack
 
-_FIRST_MESSAGE_SECONDS = 1.0
+_INTRODUCTION_SECONDS = 1.0
 """How long a master may take to send its first message after it has connected."""
 
 _RECONNECT_SECONDS = 0.5
@@ -58,79 +59,58 @@ _MASTER_OPTIONS = ("batch", "seed", "preload", "modules", "archives")
 """The options that each master chooses; all others belong to the server."""
 
 
+class _ProjectProcess(NamedTuple):
+    process: subprocess.Popen[bytes]
+    lifeline: socket.socket
+    channel: Channel | None  # None if a master has it
+
+
 class SharedServer:
-    """The supervisor process of ``pyboinc serve DIR``."""
+    """The supervisor process for the job directory *path*."""
 
     # Opened by serve().
     _lock: int
-    _listener: socket.socket
+    _http_listener: socket.socket
     _master_listener: socket.socket
 
     def __init__(self, path: Path, settings: Settings) -> None:
         self._path = path
         self._settings = settings
-        self._local_folder = path / ".pyboinc" / "local"
-        self._backend = ServedBackend(JobDirectory(path, read_only=True), settings)
-        self._options = self._backend.options()
-        self._stopped = False
-        self._process: subprocess.Popen[bytes] | None = None
-        self._lifeline: socket.socket | None = None
-        self._project_channel: Channel | None = None
-        """The channel to the project process, if that process was started without a master."""
-        self._restart_time = 0.0
-        """The earliest time at which to start a project process without a master."""
-        self._last_master_pid = 0
-        self._deaths = 0
-        """How often the project process has died since the latest master connected."""
+        # The options that a master with these settings would use, before it has a batch.
+        self._options = ServedBackend(JobDirectory(path, read_only=True), settings).options()
+        self._discovery = ServerDiscovery(path)
+        self._clients = ManagedClients(path, settings.boinc_clients)
+        self._announcer = Announcer(path, settings.quiet)
+        self._is_stopping = False
+        self._project: _ProjectProcess | None = None
+        self._restart_time = 0.0  # when to start a project process, if no master has come by then
+        self._restart_limit = RestartLimit()
+        self._last_master_pid: int | None = None
 
     def serve(self) -> None:
         """Serve until SIGINT, SIGTERM or SIGHUP."""
-        self._options_without_master()  # validates the directory before anything is written
+        _load_batch(self._path, self._settings)  # refuse a foreign one before anything is written
         ownership.check_outcome_directories(self._path)
-        disk.make_private_directory(self._local_folder)
-        ownership.claim_job_directory(self._path)
-        self._lock = finding_shared_server.lock_for_shared_server(self._local_folder)
-        # Wait until the project process of an earlier server has exited.
-        os.close(wait_for_lock(self._local_folder / "lock"))
-        options, address = self._options, self._local_folder / "address"
-        self._listener = listen_for_clients(address, options.host, options.port)
-        self._master_listener = finding_shared_server.listen(self._local_folder)
-        with self._signal_wakeup() as wakeup:
-            try:
-                while not self._stopped:
-                    self._handle_next(wakeup)
-            finally:
-                self._close()
-
-    def _options_without_master(self) -> ServedOptions:
-        """Return the options for continuing the batch on disk, if there is one."""
-        directory = JobDirectory(self._path, read_only=True)
-        directory.load()
-        record = directory.record
-        if record is None or record.batch is None or record.abandoned:
-            return self._options
-        if record.backend != "local":
-            raise ConfigurationError(
-                f"the batch in {self._path} was begun with the backend {record.backend!r}, which "
-                "has clients of its own; serve the emulated project in another directory"
-            )
-        if not self._settings.accept_copy:
-            accept_command = shell_quote("pyboinc", "serve", "--accept-copy", self._path)
-            program = os.path.normpath(self._path / record.program)
-            is_file = os.path.isfile(program)  # false for a notebook
-            start_anew = shell_quote("python", program) if is_file else "the master's command, with"
-            copies.refuse_copy(directory, accept_command, f"{start_anew} --fresh")
-        return replace(
-            self._options,
-            batch=int(record.batch),
-            seed=record.seed,
-            preload=tuple(record.preload),
-            modules=tuple(record.modules),
-            archives=record.replacement_archives(),
-        )
+        local = self._path / ".pyboinc" / "local"
+        with ExitStack() as cleanup:  # which runs in reverse order
+            self._lock = self._discovery.lock_for_shared_server()
+            cleanup.callback(os.close, self._lock)
+            ownership.claim_job_directory(self._path)
+            os.close(wait_for_lock(local / "lock"))  # until an earlier project process has exited
+            host, port = self._options.host, self._options.port
+            self._http_listener = listen_for_clients(local / "address", host, port)
+            cleanup.enter_context(self._http_listener)
+            wakeup = cleanup.enter_context(self._handling_signals())
+            cleanup.callback(self._announcer.announce_end)
+            cleanup.callback(self._stop_project)
+            cleanup.callback(self._clients.stop)
+            self._master_listener = cleanup.enter_context(self._discovery.listen())
+            cleanup.callback(disk.remove, self._discovery.socket_path)
+            while not self._is_stopping:
+                self._wait_and_handle_events(wakeup)
 
     @contextmanager
-    def _signal_wakeup(self) -> Iterator[int]:
+    def _handling_signals(self) -> Iterator[int]:
         """Handle stop signals and SIGCHLD, and yield a descriptor that they make readable."""
         reader, writer = processes.wakeup_pipe()
         earlier_handlers = {
@@ -150,173 +130,171 @@ class SharedServer:
 
     def _handle_signal(self, number: int, frame: object) -> None:
         if number != signal.SIGCHLD:
-            self._stopped = True
+            self._is_stopping = True
 
-    # The loop.
-
-    def _handle_next(self, wakeup: int) -> None:
+    def _wait_and_handle_events(self, wakeup: int) -> None:
         """Wait for a signal, a new master or a message from the project process, and handle it."""
-        sources: list[Any] = [wakeup, self._master_listener]
-        if self._project_channel is not None:
-            sources.append(self._project_channel)
-        timeout = None
-        if self._process is None:
-            timeout = max(0.0, self._restart_time - time.monotonic())
+        channel = self._project.channel if self._project else None
+        sources: list[Any] = [wakeup, self._master_listener, *([channel] if channel else [])]
+        timeout = None if self._project else max(0.0, self._restart_time - time.monotonic())
         ready, _, _ = select.select(sources, [], [], timeout)
         if wakeup in ready:
             os.read(wakeup, 1000)
-        if self._project_channel in ready:
-            self._read_messages()
+        if channel and channel in ready:
+            self._read_messages(channel)
         if self._master_listener in ready:
             self._accept_master()
-        if not self._stopped:
-            self._replace_dead_process()
+        if not self._is_stopping:
+            self._keep_project_running()
+
+    # Masters.
 
     def _accept_master(self) -> None:
-        """Accept the connection of a master, read its first message, and serve it.
+        """Hand a new master's connection to a fresh project process, or refuse it."""
+        connection, _ = self._master_listener.accept()
+        with connection:
+            master = _read_introduction(connection)
+            if master is None:
+                return
+            try:
+                self._check_master(master)
+            except PyboincError as error:
+                Channel(connection).send({"refused": str(error), "kind": type(error).__name__})
+                return
+            if master.pid != self._last_master_pid:
+                self._last_master_pid, self._restart_limit = master.pid, RestartLimit()
+            log.info("master %d has connected", master.pid)
+            self._stop_project()
+            master_options = {name: master.options[name] for name in _MASTER_OPTIONS}
+            self._start_project(replace(self._options, **master_options), connection)
 
-        Later messages stay unread in the socket for the project process.
-        """
-        master, _ = self._master_listener.accept()
-        receiver = Receiver()
-        messages: list[Any] = []
-        with master:
-            master.settimeout(_FIRST_MESSAGE_SECONDS)
-            with suppress(OSError):  # the master exited, or was suspended before it could send
-                while not messages:
-                    data = master.recv(min(receiver.missing, 1 << 16))
-                    if not data:
-                        break
-                    messages = receiver.unpack(data)
-            master.settimeout(None)
-            if messages:
-                self._serve_master(master, messages[0])
-
-    def _serve_master(self, master: socket.socket, first_message: Mapping[str, Any]) -> None:
-        """Start a project process for the master that sent *first_message*, or refuse it."""
-        refusal = self._find_refusal(first_message)
-        if refusal is not None:
-            message = {"refused": str(refusal), "kind": type(refusal).__name__}
-            master.sendall(pack(message))
-            return
-        if first_message["master"] != self._last_master_pid:
-            self._last_master_pid, self._deaths = first_message["master"], 0
-        options_of_master = {name: first_message["options"][name] for name in _MASTER_OPTIONS}
-        log.info("master %d comes", self._last_master_pid)
-        self._stop_process()
-        self._start_process(replace(self._options, **options_of_master), master)
-
-    def _find_refusal(self, first_message: Mapping[str, Any]) -> errors.PyboincError | None:
-        """Return the error that bars this master from the server, or None if it may connect."""
-        if first_message["place"] != copies.inode_of(self._local_folder.parent):
-            return errors.DirectoryBusy(
-                f"the socket leads to the server of {self._path}, which is another directory; "
-                "remove .pyboinc/local/channel and standing where the master is"
+    def _check_master(self, master: Introduction) -> None:
+        """Raise if *master* works in another directory, or asks for different server settings."""
+        if master.directory_id != copies.inode_of(self._path / ".pyboinc"):
+            raise DirectoryBusy(
+                f"this directory's socket leads to the server of another one, {self._path}; "
+                "delete the files channel and standing in .pyboinc/local here"
             )
-        for name, masters_value in first_message["given"].items():
-            own_value = self._setting_of_server(name)
-            takes_any_port = name == "serve" and masters_value.endswith(":0")
-            if masters_value != own_value and not takes_any_port:
-                return ConfigurationError(
-                    f"{BY_NAME[name].flag} is {masters_value} for this master and "
-                    f"{own_value or 'not given'} for the server that stands here (pyboinc serve, "
-                    f"process {os.getpid()}); the server decides this setting: give it there, or "
-                    "leave it out here"
+        for name, wanted in master.explicit_settings.items():
+            actual = format_value(getattr(self._settings, name))
+            if name == "workers":  # its default is different for a server
+                actual = str(self._options.workers)
+            takes_any_port = name == "serve" and wanted.endswith(":0")
+            if wanted != actual and not takes_any_port:
+                raise ConfigurationError(
+                    f"{BY_NAME[name].flag} is {wanted} for this master and {actual or 'not given'} "
+                    f"for the running server (pyboinc serve, process {os.getpid()}); the server "
+                    "decides this setting: give it there, or leave it out here"
                 )
-        return None
-
-    def _setting_of_server(self, name: str) -> str:
-        if name == "workers":
-            return str(self._options.workers)
-        return format_value(getattr(self._settings, name))
 
     # The project process.
 
-    def _start_process(self, options: ServedOptions, channel_end: socket.socket) -> None:
-        """Start the project process, which reads its commands from *channel_end*."""
-        if not locks.is_open_file_at(self._lock, self._local_folder / "standing"):
-            raise directory_moved_error(self._path)
-        self._lifeline, lifeline_end = socket.socketpair()
-        listener, lifeline = self._listener.fileno(), lifeline_end.fileno()
-        with lifeline_end:
-            self._process = start_server_process(
-                "pyboinc.backends.served.server",
-                replace(options, listener=listener, lifeline=lifeline),
-                channel_end,
-                pass_fds=(listener, lifeline),
+    def _keep_project_running(self) -> None:
+        project = self._project
+        if project is None:
+            if time.monotonic() >= self._restart_time:
+                self._start_project_without_master()
+        elif project.process.poll() is not None:
+            self._stop_project()
+            self._restart_limit.record_death(project.process.returncode)
+            # Its master, if it had one, is about to reconnect and get a new process anyway.
+            self._restart_time = time.monotonic() + (0 if project.channel else _RECONNECT_SECONDS)
+
+    def _start_project_without_master(self) -> None:
+        """Start a project process that continues the batch on disk, if there is one."""
+        options = self._options
+        if (record := _load_batch(self._path, self._settings)) and record.batch is not None:
+            options = replace(
+                options,
+                batch=int(record.batch),
+                seed=record.seed,
+                preload=tuple(record.preload),
+                modules=tuple(record.modules),
+                archives=record.replacement_archives(),
             )
-
-    def _start_process_without_master(self) -> None:
-        """Start a project process that works on the existing jobs without a master."""
-        self._project_channel, channel_end = open_channel()
+        channel, channel_end = open_channel()
         with channel_end:
-            self._start_process(self._options_without_master(), channel_end)
-        self._project_channel.send({"start": True})
+            self._start_project(options, channel_end, channel)
+        channel.send({"start": True})
 
-    def _read_messages(self) -> None:
-        """Read the messages of a project process that has no master."""
-        assert self._project_channel is not None
-        for message in self._project_channel.receive() or ():
+    def _start_project(
+        self, options: ServedOptions, channel_end: socket.socket, channel: Channel | None = None
+    ) -> None:
+        """Start the project process on *channel_end*; *channel* is the other end, if we keep it."""
+        if not locks.is_open_file_at(self._lock, self._discovery.lock_path):
+            raise directory_moved_error(self._path)
+        lifeline, lifeline_end = socket.socketpair()
+        with lifeline_end:
+            inherited = self._http_listener.fileno(), lifeline_end.fileno()
+            options = replace(options, listener=inherited[0], lifeline=inherited[1])
+            process = start_server_process(SERVER_MODULE, options, channel_end, pass_fds=inherited)
+        self._project = _ProjectProcess(process, lifeline, channel)
+
+    def _read_messages(self, channel: Channel) -> None:
+        """Handle the messages of a project process that has no master."""
+        for message in channel.receive() or ():
             if "serving" in message:
-                self._backend.set_address(message["serving"])
-                self._backend.print_address()
-                self._backend.start_clients()
+                access = ProjectAccess.from_message(message["serving"])
+                self._announcer.announce(access, self._options.has_local_hosts)
+                if not self._is_stopping:
+                    self._clients.attach(access)
             if "refused" in message:
                 raise getattr(errors, message["kind"])(message["refused"])
 
-    def _replace_dead_process(self) -> None:
-        """Restart the project process if it has died.
-
-        If it had a master, wait briefly first: the master will reconnect and get a new one anyway.
-        """
-        if self._process is None:
-            if time.monotonic() >= self._restart_time:
-                self._start_process_without_master()
-        elif self._process.poll() is not None:
-            had_master = self._project_channel is None
-            status = self._stop_process()
-            self._deaths += 1
-            log_death_or_raise(self._deaths, status)
-            self._restart_time = time.monotonic()
-            if had_master:
-                self._restart_time += _RECONNECT_SECONDS
-
-    def _stop_process(self) -> int | None:
-        """Stop the project process, read its last messages, and return its exit status."""
-        process, self._process = self._process, None
-        if self._lifeline is not None:
-            self._lifeline.close()
-        if process is None:
-            return None
+    def _stop_project(self) -> None:
+        """Stop the project process, if any, and handle its last messages."""
+        project, self._project = self._project, None
+        if project is None:
+            return
+        project.lifeline.close()
         try:
-            status = process.wait(_SHUTDOWN_SECONDS)
+            project.process.wait(_SHUTDOWN_SECONDS)
         except subprocess.TimeoutExpired:
-            process.kill()
-            status = process.wait()
-        if self._project_channel is not None:
-            with closing(self._project_channel):
-                self._read_messages()
-            self._project_channel = None
-        return status
+            project.process.kill()
+            project.process.wait()
+        if project.channel is not None:
+            with closing(project.channel):
+                self._read_messages(project.channel)
 
-    def _close(self) -> None:
-        """Stop listening, the clients, and the project."""
-        disk.remove(self._local_folder / "channel")
-        self._master_listener.close()
-        self._backend.stop_clients()
-        try:
-            self._stop_process()
-            self._backend.print_snapshot_path()
-        finally:
-            self._listener.close()
-            os.close(self._lock)
+
+def _read_introduction(connection: socket.socket) -> Introduction | None:
+    """Read a master's first message, and leave later ones in the socket; None if none comes."""
+    connection.settimeout(_INTRODUCTION_SECONDS)
+    message = None
+    with suppress(OSError):  # the master has exited, or was suspended before it could send
+        message = Channel(connection).wait_for_message()
+    connection.settimeout(None)
+    return Introduction.from_message(message) if message else None
+
+
+def _load_batch(path: Path, settings: Settings) -> RunRecord | None:
+    """Return the record of the batch in *path*, if any; raise if it must not be served here."""
+    directory = JobDirectory(path, read_only=True)
+    directory.load()
+    record = directory.record
+    if record is None or record.batch is None or record.abandoned:
+        return None
+    if record.backend != "local":
+        raise ConfigurationError(
+            f"the batch in {path} was begun with the backend {record.backend!r}, which has clients "
+            "of its own; serve the emulated project in another directory"
+        )
+    if not settings.accept_copy:
+        program = os.path.normpath(path / record.program)
+        is_script = os.path.isfile(program)  # and not a notebook
+        fresh_command = "your program, with --fresh"
+        if is_script:
+            fresh_command = shell_quote("python", program, "--fresh")
+        accept_command = shell_quote("pyboinc", "serve", "--accept-copy", path)
+        copies.refuse_copy(directory, accept_command, fresh_command)
+    return record
 
 
 def serve(path: Path, settings: Settings) -> None:
     """Serve the project in the job directory *path* until a stop signal arrives."""
     if settings.backend != "local":
         raise ConfigurationError(
-            f"what is served is the emulated project, and the backend is {settings.backend!r}; "
+            f"only the emulated project can be served, but the backend is {settings.backend!r}; "
             "leave that out, or give --backend local"
         )
     if not path.is_dir():
@@ -325,6 +303,7 @@ def serve(path: Path, settings: Settings) -> None:
     log.info("begins")
     try:
         SharedServer(path, settings).serve()
-    finally:
-        error = sys.exc_info()[1]
-        log.info("ends%s", f" by {error!r}" if error else "")
+    except BaseException as error:
+        log.info("ends by %r", error)
+        raise
+    log.info("ends")

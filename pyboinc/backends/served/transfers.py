@@ -1,4 +1,4 @@
-"""Streams the web server's uploads and downloads in pieces, to bound memory use."""
+"""Streams the web server's uploads and downloads in chunks, to bound memory use."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MAX_HELD_BYTES = 100_000_000
 ALWAYS_ACCEPTED_BYTES = 100_000
 """Requests up to this size, which most are, are exempt from :data:`MAX_HELD_BYTES`."""
 
-_PIECE_SIZE = 1 << 18
+_CHUNK_SIZE = 1 << 18
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,19 +34,19 @@ class FilePart:
 class Transfers:
     """Reads request bodies and sends files, within a shared memory budget."""
 
-    def __init__(self, connections: Connections) -> None:
-        self._connections = connections
+    def __init__(self, open_connections: Connections) -> None:
+        self._connections = open_connections
         self._bytes_in_memory = 0
 
-    async def read_pieces(self, request: web.Request) -> AsyncIterator[bytes]:
-        """Yield the pieces of the body; raises ``TimeoutError`` if the client falls silent."""
+    async def read_chunks(self, request: web.Request) -> AsyncIterator[bytes]:
+        """Yield the chunks of the body; raises ``TimeoutError`` if the client falls silent."""
         while True:
-            with self._connections.waits_for_client(request):
+            with self._connections.waiting_for_client(request):
                 async with asyncio.timeout(connections.MAX_SILENCE_SECONDS):
-                    piece = await request.content.readany()
-            if not piece:
+                    chunk = await request.content.readany()
+            if not chunk:
                 return
-            yield piece
+            yield chunk
 
     @asynccontextmanager
     async def read_body(self, request: web.Request, max_size: int) -> AsyncIterator[bytes]:
@@ -54,22 +54,22 @@ class Transfers:
 
         Responds with 413 above *max_size* bytes, and with 503 if a large body exceeds the budget.
         """
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         size = 0
         try:
-            async for piece in self.read_pieces(request):
-                size += len(piece)
-                self._bytes_in_memory += len(piece)
+            async for chunk in self.read_chunks(request):
+                size += len(chunk)
+                self._bytes_in_memory += len(chunk)
                 if size > max_size:
                     raise web.HTTPRequestEntityTooLarge(max_size, size)
                 if self._bytes_in_memory > MAX_HELD_BYTES and size > ALWAYS_ACCEPTED_BYTES:
                     raise service_unavailable()
-                pieces.append(piece)
-            yield b"".join(pieces)
+                chunks.append(chunk)
+            yield b"".join(chunks)
         finally:
             self._bytes_in_memory -= size
 
-    async def send(self, request: web.Request, part: FilePart) -> web.StreamResponse:
+    async def send_file(self, request: web.Request, part: FilePart) -> web.StreamResponse:
         """Send *part*, honouring the request's Range header."""
         try:
             byte_range = request.http_range
@@ -89,11 +89,11 @@ class Transfers:
             await response.prepare(request)
             file.seek(part.start + start)
             while remaining > 0:
-                piece = file.read(min(_PIECE_SIZE, remaining))
-                if not piece:
+                chunk = file.read(min(_CHUNK_SIZE, remaining))
+                if not chunk:
                     response.force_close()  # the file was truncated, so Content-Length can't be met
                     break
-                with self._connections.waits_for_client(request):
-                    await response.write(piece)
-                remaining -= len(piece)
+                with self._connections.waiting_for_client(request):
+                    await response.write(chunk)
+                remaining -= len(chunk)
         return response

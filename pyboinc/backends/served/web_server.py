@@ -52,20 +52,19 @@ class WebServer:
         add_routes(self.app, project, self._routes())
         self._stopping = asyncio.Event()
         self._loop = asyncio.new_event_loop()
+        self._thread: threading.Thread | None = None
 
     def start(self, listener: socket) -> None:
         """Start serving on the socket *listener* in a background thread."""
         self._thread = threading.Thread(target=self._run, args=(listener,), daemon=True)
         self._thread.start()
 
-    def stop(self) -> None:
-        """Begin shutting down; open requests may finish or time out (see :attr:`has_ended`)."""
+    def request_stop(self) -> None:
+        """Begin shutting down; open requests may finish or time out (see :meth:`has_ended`)."""
         self._loop.call_soon_threadsafe(self._stopping.set)
 
-    @property
     def has_ended(self) -> bool:
-        """Whether the thread has ended."""
-        return not self._thread.is_alive()
+        return self._thread is None or not self._thread.is_alive()
 
     def _run(self, listener: socket) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
@@ -76,7 +75,7 @@ class WebServer:
             await self._stopping.wait()
 
     def _routes(self) -> list[Route]:
-        routes = [Route("GET", "/", self._redirect_to_project, Audience.ANYBODY)]
+        routes = [Route(("GET",), "/", self._redirect_to_project, Audience.ANYBODY)]
         # A proxy may forward the full path, or strip its own prefix.
         for path in sorted({self._project.path, self._project.public_path}):
             routes += self._client_routes.routes(path) + self.pages.routes(path)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from pyboinc.backends.causes import FirstErrors, last_line
 from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION
-from pyboinc.backends.local.store import Execution, StoredJob, WorkunitDetails
+from pyboinc.backends.local.records import Execution, StoredJob, WorkunitDetails
 from pyboinc.config.limits import Limits
 from pyboinc.faults import ACCOMPANYING_KINDS, FaultKind, FaultPlan
 from pyboinc.faults.garbage import choose_variant

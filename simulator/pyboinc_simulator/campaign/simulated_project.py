@@ -23,7 +23,7 @@ from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import failure_to_bytes
 from pyboinc.backends.local.attempts import attempts_of, failure_of
 from pyboinc.backends.local.hosts import check_quorum
-from pyboinc.backends.local.store import Tally
+from pyboinc.backends.local.records import Tally
 from pyboinc.config.limits import Limits
 from pyboinc.disk import ReadOnlyLog
 from pyboinc.errors import BackendError, PyboincError

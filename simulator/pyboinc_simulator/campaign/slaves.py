@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc import disk, removal
-from pyboinc.backends.local.stored_stderr import exit_status, stderr_to_store
+from pyboinc.backends.local.end_report import exit_status, stderr_to_store
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.jobdir import check_archive
 from pyboinc.worker.run_request import RunRequest

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from pyboinc.backends.boinc.app_versions import VersionId, VersionRow, query_versions
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import DatabaseLogin
-from pyboinc.backends.served.keys import has_signed
+from pyboinc.backends.served.keys import verify_signature
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.project.states import AssimilateState
 
@@ -71,6 +71,8 @@ def files_match(row: VersionRow, directory: Path, code_sign_key: str) -> bool:
         if name is None:
             return False  # a signed file that can't be found
         path = directory / name[1].strip()
-        if not path.is_file() or not has_signed(code_sign_key, path.read_bytes(), signature[1]):
+        if not path.is_file() or not verify_signature(
+            code_sign_key, path.read_bytes(), signature[1]
+        ):
             return False
     return True

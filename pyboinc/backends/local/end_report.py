@@ -1,0 +1,88 @@
+"""Builds what an emulated host reports when an instance (attempt at a job) ends.
+
+That is the exit status and the stderr.  If the instance was stopped at a limit, the stderr gets a
+last line that tells the user how to raise it, such as
+
+    memory limit 500 MB reached (it used 612 MB); give --memory 1GB
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from pyboinc.config.limit_message import limit_message
+from pyboinc.worker.run_request import RunRequest
+from pyboinc.worker.slots import read_stderr
+from pyboinc.worker.worker import EndedInstance
+
+# BOINC's exit statuses (lib/error_numbers.h).
+_EXIT_DISK_LIMIT_EXCEEDED = 196
+_EXIT_MEMORY_LIMIT_EXCEEDED = 198
+_EXIT_ABORTED_VIA_GUI = 203
+
+_EXIT_STATUSES = {
+    "memory limit": _EXIT_MEMORY_LIMIT_EXCEEDED,
+    "disk limit": _EXIT_DISK_LIMIT_EXCEEDED,
+    "stderr flood": _EXIT_DISK_LIMIT_EXCEEDED,
+    "killed": _EXIT_ABORTED_VIA_GUI,
+}
+"""The exit status for each ``EndedInstance.reason`` for which a worker stops an instance."""
+
+_HEAD_LENGTH = 2_000
+_TAIL_LENGTH = 6_000
+"""How much of a successful instance's stderr is kept.  Failures are rare, so they keep it all."""
+
+
+class BatchLimits(NamedTuple):
+    """The limits of a whole batch by name, and the names of those set in the program's code."""
+
+    values: Mapping[str, float]
+    set_in_code: Collection[str] = ()
+
+    def exceeded_line(self, name: str, limit: float, used: float = 0.0) -> str:
+        """Return the stderr line for a job that has exceeded its *limit* called *name*."""
+        is_set_for_this_job = name in self.values and self.values[name] != limit
+        is_in_code = is_set_for_this_job or name in self.set_in_code  # so a flag would not help
+        return f"{limit_message(name, limit, used, is_in_code)}\n"
+
+
+def exit_status(reason: str) -> int:
+    """Return the exit status that a BOINC client reports when it aborts a task for *reason*."""
+    return _EXIT_STATUSES.get(reason, 1)
+
+
+def stderr_to_store(
+    request: RunRequest, ended: EndedInstance, batch_limits: BatchLimits | None = None
+) -> str:
+    """Return an instance's stderr, plus a line naming the limit or signal that ended it, if any."""
+    text = read_stderr(request.slot)
+    if not ended.reason and not ended.exit_status:
+        text = _shorten(text)
+    if text and not text.endswith("\n"):
+        text += "\n"
+    return text + _last_line(request, ended, batch_limits or BatchLimits({}))
+
+
+def _last_line(request: RunRequest, ended: EndedInstance, limits: BatchLimits) -> str:
+    match ended.reason:
+        case None:
+            return f"ended by signal {ended.exit_status}\n" if ended.signal else ""
+        case "memory limit":
+            return limits.exceeded_line("memory", request.memory, ended.used)
+        case "disk limit":
+            return limits.exceeded_line("disk", request.disk, ended.used)
+        case "time limit":
+            return limits.exceeded_line("delay_bound", request.time_limit, ended.used)
+        case "output too big":
+            return limits.exceeded_line("max_output", request.max_output, ended.used)
+        case reason:
+            return f"ended by the emulated client: {reason}\n"
+
+
+def _shorten(text: str) -> str:
+    omitted = len(text) - _HEAD_LENGTH - _TAIL_LENGTH
+    if omitted <= 0:
+        return text
+    head, tail = text[:_HEAD_LENGTH], text[-_TAIL_LENGTH:]
+    return f"{head}\n[... {omitted} characters left out ...]\n{tail}"

@@ -1,0 +1,114 @@
+"""The emulated project's records of a job, as it holds them in memory.
+
+BOINC stores a job as a *workunit* row, and each *instance* (attempt at the job) as a *result* row.
+:mod:`pyboinc.project` defines those two rows; the records here add what only the emulator needs.
+A job is identified by its batch and its *sequence* number: job 17 of batch 1 is named ``1_17``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from pyboinc.config.limits import Limits
+from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.project import Outcome, Result, Results, Workunit
+from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
+
+_SEQUENCE_BITS = 40
+
+
+@dataclass(slots=True)
+class WorkunitDetails:
+    """What a job runs, and with which resources.  The field names are database columns."""
+
+    sequence: int
+    slave: str  # the file name of the user's worker program
+    bundle: str  # the digest of the code archive that the job was created with
+    offset: int  # where the input begins in the spool, the file that holds all inputs
+    size: int  # of the input, in bytes
+    crc32: str  # of the input
+    memory: float  # limit in bytes
+    disk: float  # limit in bytes
+    fpops: float  # estimated floating-point operations
+
+    @classmethod
+    def from_call(cls, call: SpooledCall, limits: Limits) -> WorkunitDetails:
+        return cls(
+            *(call.sequence, call.slave, call.bundle, call.offset, call.size, call.crc32),
+            *(limits.memory, limits.disk, limits.fpops),
+        )
+
+
+@dataclass(slots=True)
+class Execution:
+    """How an instance ran.  The field names are database columns."""
+
+    slot: int | None = None  # the number of its working directory, while it occupies one
+    signal: int = 0  # 1 if its exit status is a signal number
+    elapsed: float = 0.0
+    stderr: str = ""
+    python: str = ""
+    platform: str = ""
+
+
+@dataclass(slots=True)
+class StoredJob:
+    """A job with all its instances; the instance number indexes *results* and *executions*."""
+
+    workunit: Workunit
+    results: Results
+    details: WorkunitDetails
+    executions: dict[int, Execution]
+
+    def count_errors_and_results(self) -> DisregardedCounts:
+        """Return what would be disregarded if the job were rerun now."""
+        return DisregardedCounts(sum(result.is_error for result in self.results), len(self.results))
+
+    def count_retries(self) -> int:
+        """Return how many instances were created beyond the quorum, ignoring withdrawn ones."""
+        if len(self.results) <= self.workunit.min_quorum:
+            return 0
+        instance_count = sum(
+            result.outcome != Outcome.DIDNT_NEED and result.exit_status != EXIT_ABORTED_BY_PROJECT
+            for result in self.results
+        )
+        return max(0, instance_count - self.workunit.min_quorum)
+
+
+class JobResult(NamedTuple):
+    """A result, and the job that it belongs to."""
+
+    job: StoredJob
+    result: Result
+
+
+class DisregardedCounts(NamedTuple):
+    """How many of a job's errors and results predate its latest rerun, and so no longer count."""
+
+    errors: int = 0
+    results: int = 0
+
+
+@dataclass(slots=True)
+class Tally:
+    """The numbers of all, successful and failed jobs of a batch, and of their retries."""
+
+    total: int = 0
+    done: int = 0
+    failed: int = 0
+    retries: int = 0
+
+    @property
+    def unfinished(self) -> int:
+        return self.total - self.done - self.failed
+
+
+def workunit_id(batch: int, sequence: int) -> int:
+    """Return a job's workunit ID; the IDs of one batch are adjacent and in sequence order."""
+    return (batch << _SEQUENCE_BITS) | sequence
+
+
+def sequence_of(job_id: int) -> int:
+    """Return the sequence number encoded in a workunit ID."""
+    return job_id % (1 << _SEQUENCE_BITS)

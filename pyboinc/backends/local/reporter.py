@@ -1,0 +1,161 @@
+"""Reports ended instances (attempts at jobs) to the emulator, the way their hosts would.
+
+A healthy host uploads the output and reports after its latency.  Injected faults change that:
+
+    HANG            no report; the instance expires at once, after its shortened time limit
+    VANISH          no report; the instance expires a little later
+    LATE            the instance expires, and is reported afterwards
+    GARBAGE         the output is corrupted
+    LOST_UPLOAD     success is reported without an output
+    DUPLICATE       the report arrives twice
+    SERVER_OUTAGE   after the report, no work is handed out for a moment
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from functools import partial
+
+from pyboinc import disk
+from pyboinc.backends.causes import cause_of_end, last_line
+from pyboinc.backends.local import trickles
+from pyboinc.backends.local.emulator import Emulator
+from pyboinc.backends.local.end_report import exit_status, stderr_to_store
+from pyboinc.backends.local.hosts import InstancePlan
+from pyboinc.backends.local.records import sequence_of
+from pyboinc.backends.local.timers import Timers
+from pyboinc.errors import RejectedResult
+from pyboinc.faults import FaultKind, FaultPlan
+from pyboinc.faults.garbage import make_garbage
+from pyboinc.project import ClientState, Output, Report
+from pyboinc.worker.run_request import RunRequest
+from pyboinc.worker.worker import EndedInstance
+
+_OUTAGE_SECONDS = 0.5
+
+
+@dataclass(slots=True)
+class StartedInstance:
+    """An instance that was given to a worker, with the host and faults drawn for it."""
+
+    job_id: int
+    instance: int
+    plan: InstancePlan
+    slot_number: int
+    request: RunRequest
+
+
+class Reporter:
+    """Acts as the emulated hosts once their instances have ended."""
+
+    def __init__(self, emulator: Emulator, timers: Timers, faults: FaultPlan) -> None:
+        self._emulator = emulator
+        self._timers = timers
+        self._faults = faults
+        self._report_count = 0
+        self._outage_until = 0.0
+
+    @property
+    def is_server_down(self) -> bool:
+        """Whether an injected server outage is in progress."""
+        return time.monotonic() < self._outage_until
+
+    def report_end(self, started: StartedInstance, ended: EndedInstance) -> None:
+        """Report how an instance ended, unless a fault or its time limit prevents that."""
+        plan = started.plan
+        expire = partial(self._emulator.expire, started.job_id, started.instance)
+        if FaultKind.HANG in plan.faults:
+            expire()
+            return
+        self._store_execution(started, ended)
+        if FaultKind.VANISH in plan.faults:
+            self._timers.call_later(plan.fault_delay, expire)
+        elif ended.reason == "time limit":
+            expire()
+        elif FaultKind.LATE in plan.faults:
+            self._timers.call_later(plan.fault_delay, expire)
+            self._upload_and_report(started, ended, delay=2 * plan.fault_delay)
+        else:
+            self._upload_and_report(started, ended, delay=plan.latency)
+
+    def _store_execution(self, started: StartedInstance, ended: EndedInstance) -> None:
+        """Store an instance's duration, signal, stderr and last trickle (progress message)."""
+        emulator = self._emulator
+        job = emulator.job(started.job_id)
+        execution = job.executions[started.instance]
+        execution.elapsed = ended.elapsed
+        execution.signal = int(ended.signal and ended.reason is None)
+        execution.stderr = stderr_to_store(started.request, ended, emulator.batch_limits)
+        # The working directory is free for reuse now.  If the server is killed before the report
+        # arrives, this instance runs again and must get a different one.
+        execution.slot = None
+        emulator.store.stage_result(job, started.instance)
+        if ended.exit_status or ended.reason:
+            cause = cause_of_end(execution.stderr, ended.exit_status, ended.signal)
+            self._record_error(started, cause)
+        if trickle := trickles.read_from_slot(started.request.slot, started.instance):
+            trickles.stage(emulator.store, started.job_id, trickle)
+
+    def _record_error(self, started: StartedInstance, cause: str) -> None:
+        """Record an error for the progress display, unless it was injected."""
+        if started.plan.slave_fault is None:
+            message = cause or "failed without a message"
+            self._emulator.first_errors.note(started.request.name, message)
+
+    def _upload_and_report(
+        self, started: StartedInstance, ended: EndedInstance, delay: float
+    ) -> None:
+        report = self._upload(started, ended)
+        if delay:
+            self._timers.call_later(delay, partial(self._send_report, started, report))
+        else:
+            self._send_report(started, report)
+
+    def _send_report(self, started: StartedInstance, report: Report) -> None:
+        self._emulator.report(started.job_id, report)
+        if FaultKind.DUPLICATE in started.plan.faults:
+            self._emulator.report(started.job_id, report)
+        self._report_count += 1
+        if self._faults.strikes(FaultKind.SERVER_OUTAGE, "report", self._report_count):
+            self._outage_until = time.monotonic() + _OUTAGE_SECONDS
+
+    def _upload(self, started: StartedInstance, ended: EndedInstance) -> Report:
+        """Upload the instance's output, if any, and return the host's report."""
+        instance, faults = started.instance, started.plan.faults
+        if ended.reason == "output too big":
+            return Report.error(instance, 0, ClientState.UPLOAD_FAILED)
+        if ended.reason is not None:
+            return Report.error(instance, exit_status(ended.reason))
+        if ended.exit_status:
+            return Report.error(instance, ended.exit_status)
+        if FaultKind.GARBAGE in faults:
+            return self._upload_garbage(started)
+        if FaultKind.LOST_UPLOAD in faults:
+            return Report.success(instance, None)
+        digest = self._emulator.upload(started.request.slot, started.request.name)
+        return self._success_report(started, digest)
+
+    def _upload_garbage(self, started: StartedInstance) -> Report:
+        """Upload garbage in place of the output, and return the host's report."""
+        request = started.request
+        try:
+            output = disk.read_bounded(f"{request.slot}/out", request.max_output)
+        except (FileNotFoundError, RejectedResult):
+            output = b""
+        seed, sequence = self._faults.seed, sequence_of(started.job_id)
+        garbage = make_garbage(seed, sequence, started.instance, output, request.max_output)
+        if len(garbage) > request.max_output:
+            return Report.error(started.instance, 0, ClientState.UPLOAD_FAILED)
+        self._emulator.uploads.write(request.name, garbage)
+        return self._success_report(started, self._emulator.outputs.register(request.name))
+
+    def _success_report(self, started: StartedInstance, digest: Output) -> Report:
+        """Return the report of an uploaded output; if it is invalid, add the reason to stderr."""
+        job = self._emulator.job(started.job_id)
+        if digest and (error := self._emulator.outputs.validation_error(job, digest)):
+            execution = job.executions[started.instance]
+            execution.stderr += f"its output is not valid: {error}\n"
+            if FaultKind.GARBAGE not in started.plan.faults:
+                self._record_error(started, last_line(execution.stderr))
+        return Report.success(started.instance, digest)

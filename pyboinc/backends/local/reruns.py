@@ -1,0 +1,89 @@
+"""Runs jobs again, because their outcome was lost or rejected, or the user's code has changed.
+
+A rerun keeps the job's earlier instances (attempts), but they must not use up its retries.  So they
+are *disregarded*: the job's stored maxima are the user's limits plus the disregarded counts.  A job
+that allows 8 errors and is rerun after 9 has ``max_error_results`` 17.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from pyboinc import project as rules
+from pyboinc.backends.local.emulator import Emulator
+from pyboinc.backends.local.hosts import is_emulated
+from pyboinc.backends.local.records import StoredJob, workunit_id
+from pyboinc.backends.local.store import Store
+from pyboinc.backends.local.uploads import outcome_name
+from pyboinc.project import ErrorMask, ServerState, Workunit
+
+
+def reissue(emulator: Emulator, sequences: Iterable[int], only_if_lost: bool = False) -> None:
+    """Run the finished jobs among *sequences* again.
+
+    With *only_if_lost*, skip the jobs whose outcome was delivered, or is about to be.
+    """
+    for sequence in sequences:
+        job = emulator.job(workunit_id(emulator.batch, sequence))
+        outcome = outcome_name(job.workunit.name, job.workunit.succeeded)
+        if job.workunit.finished and not (only_if_lost and emulator.uploads.has_outcome(outcome)):
+            _reissue_job(emulator, job)
+
+
+def _reissue_job(emulator: Emulator, job: StoredJob) -> None:
+    was_cancelled = job.workunit.error_mask & ErrorMask.CANCELLED
+    if job.workunit.succeeded:
+        emulator.tally.done -= 1
+    else:
+        emulator.tally.failed -= 1
+    workunit, results = rules.reissue(job.workunit, job.results, emulator.now())
+    _disregard_results(emulator.store, job, workunit)
+    emulator.apply(job, workunit, results)
+    if was_cancelled:  # BOINC clients that still hold an instance will abort it, or are gone
+        for result in job.results:
+            if result.server_state == ServerState.IN_PROGRESS and not is_emulated(result.host):
+                emulator.expire(workunit.id, result.instance)
+
+
+def replace_archives(emulator: Emulator, replacements: Mapping[str, str]) -> None:
+    """Switch jobs to new code archives; *replacements* maps old digests to new ones."""
+    differences = emulator.archive_replacements.items() ^ replacements.items()
+    changed_digests = {digest for digest, _ in differences}
+    if not changed_digests:
+        return
+    emulator.archive_replacements = dict(replacements)
+    emulator.store.stage_archive_replacements(replacements)
+    for job_id in emulator.store.started_job_ids(emulator.batch):
+        job = emulator.job(job_id)
+        if job.details.bundle in changed_digests:
+            _discard_work_of_old_code(emulator, job)
+        emulator.release_job(job_id)
+
+
+def _discard_work_of_old_code(emulator: Emulator, job: StoredJob) -> None:
+    """Restart a job's instances on emulated hosts, and withdraw those held by BOINC clients."""
+    now = emulator.now()
+    results = list(job.results)
+    at_clients = []
+    for result in job.results:
+        if result.host is None or result.received_time is not None:
+            continue
+        if is_emulated(result.host):
+            restarted = results[result.instance] = result.copy()
+            restarted.sent_time = now  # invalidates the checkpoint written by the old code
+        else:  # even if its deadline has passed, since the client may still report it
+            at_clients.append(result.instance)
+    workunit = job.workunit
+    if not workunit.finished:
+        workunit = workunit.copy()
+        _disregard_results(emulator.store, job, workunit)
+    emulator.apply(job, *rules.withdraw(workunit, results, at_clients, now))
+
+
+def _disregard_results(store: Store, job: StoredJob, new_workunit: Workunit) -> None:
+    """Set the maxima of *new_workunit* so that none of the job's results so far count."""
+    before = store.disregarded_counts(job.workunit.id)
+    after = job.count_errors_and_results()
+    new_workunit.max_error_results = job.workunit.max_error_results - before.errors + after.errors
+    new_workunit.max_total_results = job.workunit.max_total_results - before.results + after.results
+    store.stage_disregarded_counts(job.workunit.id, after)

@@ -1,0 +1,221 @@
+"""The link from the *master* (the user's program) to the emulated project's server process.
+
+The server is either *private*, a child that ends with the master, or *shared*, started by the user
+with ``pyboinc serve``.  Either kind may die at any time.  The link then restarts a private server
+or waits for the next shared one, and resends the commands that were not acknowledged.
+
+:mod:`.server` lists the messages.  A shared server first gets an :class:`Introduction`.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from socket import socket
+from typing import Any, NamedTuple
+
+from pyboinc import disk, errors
+from pyboinc.backends.local.server_discovery import SERVER_SETTINGS, ServerDiscovery
+from pyboinc.backends.local.server_process import RestartLimit, ServerOptions, ServerProcess
+from pyboinc.config import Settings
+from pyboinc.config.readers import format_value
+from pyboinc.jobdir import JobDirectory, copies
+from pyboinc.jobdir.descriptors import close_in_forks
+from pyboinc.log import say
+from pyboinc.worker.channel import Channel, open_channel
+
+Message = dict[str, Any]
+
+_START: Message = {"start": True}
+
+_INTRODUCTION_KEYS = ("master", "place", "options", "given")
+"""The keys of an :class:`Introduction`'s fields, fixed because a server may be older."""
+
+_POLL_SECONDS = 0.1
+"""The polling interval while a shared server is starting up or shutting down."""
+
+
+class Introduction(NamedTuple):
+    """A master's first message to a shared server, which checks it before serving that master."""
+
+    pid: int
+    directory_id: str  # device and inode, because a copied directory has a copy of the socket
+    options: dict[str, Any]  # those that the master would give a private server
+    explicit_settings: dict[str, str]  # the server settings that the user has set, as text
+
+    def to_message(self) -> Message:
+        return dict(zip(_INTRODUCTION_KEYS, self, strict=True))
+
+    @classmethod
+    def from_message(cls, message: Message) -> Introduction:
+        return cls._make(message[key] for key in _INTRODUCTION_KEYS)
+
+
+class PrivateServer(NamedTuple):
+    """The master's own server *process*, and the descriptor that locks out shared servers."""
+
+    process: ServerProcess
+    lock: int
+
+    def wait(self) -> int | None:
+        """Release the lock, and wait for the process to end; return its exit status, if known."""
+        disk.close(self.lock)
+        try:
+            return self.process.wait()
+        except OSError:
+            return None
+
+
+class ServerLink:
+    """Sends commands to whichever server is running, and passes its messages to *on_message*.
+
+    *start_process* starts a private server that reads from the given socket.
+    """
+
+    def __init__(
+        self,
+        directory: JobDirectory,
+        settings: Settings,
+        get_options: Callable[[], ServerOptions],
+        start_process: Callable[[socket], ServerProcess],
+        on_message: Callable[[Message], None],
+    ) -> None:
+        self._directory = directory
+        self._settings = settings
+        self._get_options = get_options
+        self._start_process = start_process
+        self._on_message = on_message
+        self._discovery = ServerDiscovery(directory.path)
+        self._restart_limit = RestartLimit()
+        self._unacknowledged: list[Message] = []
+        self._are_hosts_started = False
+        self.channel: Channel | None = None  # None while there is no server
+        self.private_server: PrivateServer | None = None
+        self.awaits_shared_server = False
+        """Whether the shared server has ended, so that the user has to start a new one."""
+
+    # Commands and messages.
+
+    def run(self, command: Message) -> None:
+        """Send *command* to the server, and wait until its changes are durable."""
+        self.connect()
+        self._unacknowledged.append(command)
+        if self.channel is not None:
+            self.channel.send(command)
+        while self._unacknowledged:
+            self.wait(1.0)
+
+    def start_hosts(self) -> None:
+        """Let the emulated hosts of this server, and of any that replaces it, start working."""
+        if not self._are_hosts_started:
+            self._are_hosts_started = True
+            self.run(_START)
+
+    def wait(self, timeout: float) -> None:
+        """Handle the messages that arrive within *timeout* seconds; replace a dead server."""
+        if self.channel is None:
+            if not self._join_shared_server():
+                time.sleep(timeout)
+        elif self.channel.wait(timeout):
+            messages = self.channel.receive()
+            if messages is None:
+                self._replace_server()
+            for message in messages or ():
+                self._handle(message)
+
+    def poll(self) -> bool:
+        """Handle the messages that have already arrived; return whether there were any."""
+        messages = self.channel.receive() if self.channel else None
+        for message in messages or ():
+            self._handle(message)
+        return bool(messages)
+
+    def _handle(self, message: Message) -> None:
+        del self._unacknowledged[: message.get("ack", 0)]
+        self._on_message(message)
+        if "refused" in message:
+            self.close()
+            raise getattr(errors, message["kind"])(message["refused"])
+
+    # Connecting and disconnecting.
+
+    def connect(self) -> None:
+        """Join the shared server or else start a private one, unless that is already done."""
+        while self.channel is None and not self.awaits_shared_server:
+            lock = self._discovery.lock_for_private_server()
+            if lock is not None:
+                self._start_private_server(lock)
+            elif not self._join_shared_server():
+                time.sleep(_POLL_SECONDS)
+
+    def _start_private_server(self, lock: int) -> None:
+        channel, server_end = open_channel()
+        try:
+            with server_end:
+                self.private_server = PrivateServer(self._start_process(server_end), lock)
+        except BaseException:
+            channel.close()
+            disk.close(lock)
+            raise
+        self._use_channel(channel)
+
+    def _join_shared_server(self, announce: bool = True) -> bool:
+        """Connect to the shared server; return False if there is none."""
+        introduction = self._introduce_master()
+        channel = self._discovery.connect()
+        if channel is None:
+            return False
+        channel.send(introduction.to_message())
+        self._use_channel(channel)
+        if announce and not self._settings.quiet:
+            say(f"pyboinc: using the running server: {self._discovery.describe_shared_server()}")
+        return True
+
+    def _introduce_master(self) -> Introduction:
+        settings = self._settings
+        explicit = [name for name in SERVER_SETTINGS if settings.origin(name) != "default"]
+        return Introduction(
+            os.getpid(),
+            copies.inode_of(self._directory.state),
+            asdict(self._get_options()),
+            {name: format_value(getattr(settings, name)) for name in explicit},
+        )
+
+    def _use_channel(self, channel: Channel) -> None:
+        """Switch to a new server, and resend the commands that its predecessor did not finish."""
+        close_in_forks(channel.fileno())  # a fork's copy would keep the server alive
+        self.channel, self.awaits_shared_server = channel, False
+        if self._are_hosts_started and _START not in self._unacknowledged:
+            self._unacknowledged.insert(0, _START)
+        channel.send(*self._unacknowledged)
+
+    def _replace_server(self) -> None:
+        """Restart a dead private server, or wait for the user to start another shared one."""
+        was_private = self.private_server is not None
+        exit_status = self.disconnect()
+        if was_private:
+            self._restart_limit.record_death(exit_status)
+            self.connect()
+        elif not self._join_shared_server(announce=False):
+            self.awaits_shared_server = True
+            say(
+                "pyboinc: the server has ended; waiting for the next pyboinc serve (^C stops; "
+                "nothing is lost)"
+            )
+
+    def disconnect(self) -> int | None:
+        """Close the connection.  This ends a private server, whose exit status is returned."""
+        channel, private_server = self.channel, self.private_server
+        self.channel = self.private_server = None
+        if channel is not None:
+            channel.end()
+        return private_server.wait() if private_server else None
+
+    def close(self) -> None:
+        """Disconnect, and forget the commands that a new server would otherwise get again."""
+        if self.channel is not None:
+            self.disconnect()
+            self._are_hosts_started = False
+            self._unacknowledged.clear()

@@ -1,0 +1,80 @@
+"""Starts the emulated project's server process, and decides how often it is restarted."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from socket import socket
+from typing import Protocol, Self
+
+from pyboinc.errors import BackendError
+from pyboinc.log import log
+from pyboinc.worker import processes
+from pyboinc.worker.worker import Isolation
+
+_MAX_RESTARTS = 5
+
+
+@dataclass(frozen=True, slots=True)
+class ServerOptions:
+    """The server's options, passed as JSON on its command line."""
+
+    directory: str  # the job directory
+    batch: int  # the ID of the batch to work on
+    seed: int  # from which all injected faults are drawn
+    failure_rate: float  # the probability that an instance of a job suffers a fault
+    faults: str  # the rates of single kinds of fault, as given with --fault
+    latency: str  # the distribution of the hosts' delays, as given with --latency
+    hosts: int  # the number of emulated hosts
+    workers: int  # the number of processes that run jobs
+    isolation: Isolation  # how a worker starts each job's process
+    max_output: int  # the size limit for an output, in bytes
+    preload: tuple[str, ...]  # the modules that workers import in advance
+    modules: tuple[str, ...]  # the modules whose classes may occur in outputs
+    archives: Mapping[str, str]  # the digests of outdated code archives and of their replacements
+    verbose: bool = False
+
+    def as_json(self) -> str:
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def from_json(cls, text: str) -> Self:
+        return cls(**json.loads(text))
+
+
+class ServerProcess(Protocol):
+    """A running server: a ``subprocess.Popen``, or a fork made by :mod:`pyboinc.lab`."""
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Wait until the process has ended, and return its exit status."""
+
+
+def start_server_process(
+    module: str, options: ServerOptions, channel_end: socket, pass_fds: Sequence[int] = ()
+) -> subprocess.Popen[bytes]:
+    """Start a server process that runs *module* and reads its commands from *channel_end*."""
+    return processes.start_python(
+        "the emulated project's server",
+        *("-m", module, options.as_json()),
+        stdin=channel_end.fileno(),
+        pass_fds=pass_fds,
+    )
+
+
+@dataclass(slots=True)
+class RestartLimit:
+    """Counts the deaths of a server, so that one that keeps dying is not restarted forever."""
+
+    deaths: int = 0
+
+    def record_death(self, exit_status: int | None) -> None:
+        """Log and count a death; raise :class:`BackendError` if it is one too many."""
+        self.deaths += 1
+        log.warning("the project's process died with status %s", exit_status)
+        if self.deaths > _MAX_RESTARTS:
+            raise BackendError(
+                f"the emulated project's server died {self.deaths} times (the last time with "
+                f"status {exit_status}); see its output above, and run the same command to resume"
+            )
