@@ -23,7 +23,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import NoReturn
 
 from pyboinc import removal
 from pyboinc.errors import JobDirectoryError, RejectedResult
@@ -46,8 +45,8 @@ _ADVICE_BY_ERRNO = {
     errno.ENOSPC: "the disk is full; nothing is lost: free some space and run the same command",
     errno.EDQUOT: "your disk quota is used up; nothing is lost: free some space and run it again",
     errno.EROFS: "the file system is read-only; copy the job directory to one you may write to",
-    errno.EACCES: "you may not do that; change its owner or mode, or copy the job directory",
-    errno.EPERM: "you may not do that; change its owner or mode, or copy the job directory",
+    errno.EACCES: "change its owner or mode, or copy the job directory",
+    errno.EPERM: "change its owner or mode, or copy the job directory",
     errno.EMFILE: "too many open files; raise the limit (ulimit -n) and run the same command",
 }
 
@@ -61,10 +60,8 @@ def crash_point(step: str, subject: object = "") -> None:
 def job_directory_error(action: str, path: object, error: OSError) -> JobDirectoryError:
     """Convert *error* into an exception that says what failed, why, and what to do next."""
     cause = os.strerror(error.errno) if error.errno else str(error)
-    advice = _ADVICE_BY_ERRNO.get(
-        error.errno or 0, "mend that and run the same command; it resumes"
-    )
-    return JobDirectoryError(f"cannot {action} {os.fspath(str(path))}: {cause}; {advice}")
+    advice = _ADVICE_BY_ERRNO.get(error.errno or 0, "fix that and run the same command to resume")
+    return JobDirectoryError(f"cannot {action} {path}: {cause}; {advice}")
 
 
 @contextmanager
@@ -167,15 +164,15 @@ def _write_all(descriptor: int, data: bytes | bytearray) -> None:
         view = view[os.write(descriptor, view) :]
 
 
-def publish(path: Path, data: bytes) -> None:
-    """Write *data* to *path* atomically and durably.
+def publish(path: Path, data: bytes, *, private: bool = False) -> None:
+    """Write *data* to *path* atomically and durably; if *private*, only its owner can read it.
 
     A crash leaves the previous state, and possibly a temporary file (:func:`remove_temporaries`).
     """
-    publish_all({path: data})
+    publish_all({path: data}, private=private)
 
 
-def publish_all(files: Mapping[Path, bytes]) -> None:
+def publish_all(files: Mapping[Path, bytes], *, private: bool = False) -> None:
     """Write each of *files* like :func:`publish`.  They must all be in the same directory.
 
     Multiple files share one sync, because each sync takes milliseconds.
@@ -183,12 +180,13 @@ def publish_all(files: Mapping[Path, bytes]) -> None:
     if not files:
         return
     directory = next(iter(files)).parent
-    temporaries = {path: path.with_name(f".{path.name}.{os.getpid()}.tmp") for path in files}
+    temporaries = {path: _temporary_for(path) for path in files}
     try:
         for path, temporary in temporaries.items():
             with wrap_os_errors("write", path):
                 crash_point("write", path)
-                _write_temporary(path, temporary, files[path], sync=len(files) == 1)
+                mode = 0o600 if private else _mode_for_new_file(path)
+                _write_temporary(path, temporary, files[path], mode, sync=len(files) == 1)
         # Sync before renaming, or a power cut could leave the new name without its content.
         if len(files) > 1:
             sync_file_system(directory)
@@ -203,19 +201,22 @@ def publish_all(files: Mapping[Path, bytes]) -> None:
     sync_directory(directory)
 
 
-def mode_for_new_file(path: Path | str) -> int:
+def _temporary_for(path: Path) -> Path:
+    return path.with_name(f".{path.name}.{os.getpid()}.tmp")
+
+
+def _mode_for_new_file(path: Path) -> int:
     """Return the mode of a new file: files in ``.pyboinc`` are private, as inputs may be secret.
 
     ``run.json`` is an exception: it holds only digests, and a project's validator must read it.
     """
-    folder, name = os.path.split(path)
-    return 0o600 if ".pyboinc" in folder.split(os.sep) and name != "run.json" else 0o666
+    return 0o600 if ".pyboinc" in path.parts[:-1] and path.name != "run.json" else 0o666
 
 
-def _write_temporary(path: Path, temporary: Path, data: bytes, sync: bool) -> None:
+def _write_temporary(path: Path, temporary: Path, data: bytes, mode: int, sync: bool) -> None:
     """Write *data* to the file *temporary*, which will be renamed to *path*."""
     flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW
-    descriptor = os.open(temporary, flags, mode_for_new_file(path))
+    descriptor = os.open(temporary, flags, mode)
     try:
         _write_all(descriptor, data)
         if sync:
@@ -242,9 +243,13 @@ def read_bounded(path: Path | str, limit: int) -> bytes:
     try:
         descriptor = os.open(path, flags)
     except FileNotFoundError:
-        raise  # directly: via _refuse_to_open(), its traceback would keep callers' variables alive
+        raise
     except OSError as error:
-        _refuse_to_open(path, error)
+        if error.errno == errno.ELOOP:
+            raise RejectedResult("a symbolic link, not a plain file") from error
+        if error.errno in (errno.ENXIO, errno.EACCES, errno.EPERM):
+            raise RejectedResult(f"cannot be opened: {os.strerror(error.errno)}") from error
+        raise job_directory_error("read", path, error) from error
     try:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
@@ -256,14 +261,6 @@ def read_bounded(path: Path | str, limit: int) -> bytes:
         raise job_directory_error("read", path, error) from error
     finally:
         close(descriptor)
-
-
-def _refuse_to_open(path: object, error: OSError) -> NoReturn:
-    if error.errno == errno.ELOOP:
-        raise RejectedResult("a symbolic link, not a plain file") from error
-    if error.errno in (errno.ENXIO, errno.EACCES, errno.EPERM):
-        raise RejectedResult(f"cannot be opened: {os.strerror(error.errno)}") from error
-    raise job_directory_error("read", path, error) from error
 
 
 def _read_all(descriptor: int, size: int, limit: int) -> bytes:
@@ -320,7 +317,7 @@ def _copy(source: Path | str, target: Path | str, is_plain_file: bool) -> None:
     """Copy a file or a link atomically, syncing a file's content first."""
     import shutil  # rarely needed, and slow to import
 
-    temporary = f"{os.path.dirname(target)}/.{os.path.basename(target)}.{os.getpid()}.tmp"
+    temporary = _temporary_for(Path(target))
     shutil.copy2(source, temporary, follow_symlinks=False)
     if is_plain_file:
         with open(temporary, "rb") as copied:
@@ -374,7 +371,7 @@ def remove_empty(path: Path) -> None:
 
 def check_space(path: Path | str) -> None:
     """Raise :class:`JobDirectoryError` if the file system of *path* is full."""
-    with wrap_os_errors("look at the disk of", path):
+    with wrap_os_errors("check the free space at", path):
         status = os.statvfs(path)
     if status.f_blocks and status.f_bavail * status.f_frsize < _MIN_FREE_BYTES:
         raise job_directory_error("write to", path, OSError(errno.ENOSPC, ""))
@@ -405,14 +402,18 @@ class AppendLog:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         with wrap_os_errors("open", path):
-            self._descriptor = os.open(path, flags, mode_for_new_file(path))
+            self._descriptor = self._open(os.O_CLOEXEC | os.O_NOFOLLOW)
             self._written = os.fstat(self._descriptor).st_size
-            sync_directory(path.parent)
         self._buffer = bytearray()
         # Treat existing content as unsynced: a previous writer may have been killed before syncing.
         self._synced = 0
+
+    def _open(self, flags: int) -> int:
+        mode = _mode_for_new_file(self.path)
+        descriptor = os.open(self.path, flags | os.O_RDWR | os.O_CREAT, mode)
+        sync_directory(self.path.parent)
+        return descriptor
 
     @property
     def size(self) -> int:
@@ -472,25 +473,20 @@ class AppendLog:
 
 
 class ReadOnlyLog(AppendLog):
-    """A read-only view of a log that another process may be writing.
+    """A read-only view of a log that another process may be writing; empty if it is missing."""
 
-    A missing file is treated as empty.
-    """
+    def _open(self, flags: int) -> int:
+        try:
+            return os.open(self.path, flags | os.O_RDONLY)
+        except FileNotFoundError:
+            return os.open(os.devnull, flags | os.O_RDONLY)
 
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        with wrap_os_errors("open", path):
-            flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
-            try:
-                self._descriptor = os.open(path, flags)
-            except FileNotFoundError:
-                self._descriptor = os.open(os.devnull, flags)
-            self._written = self._synced = os.fstat(self._descriptor).st_size
-        self._buffer = bytearray()
+    def sync(self) -> None:
+        """Do nothing: this process has written nothing."""
 
     def append(self, data: bytes) -> None:
         """Raise: only the process that holds the lock may append."""
-        raise JobDirectoryError(f"{self.path} was opened to be read only")
+        raise JobDirectoryError(f"{self.path} is open read-only")
 
     def truncate(self, size: int) -> None:
         """Do nothing: an incomplete record may be one that the other process is still writing."""

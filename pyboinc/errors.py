@@ -1,24 +1,7 @@
 """PyBOINC's exceptions, each with the exit code that it gives a program that does not catch it.
 
-    PyboincError
-    |-- ConfigurationError          an invalid setting, an unknown backend or fault           2
-    |-- EncodeError                 an input or output that can not be serialised             2
-    |-- RejectedResult              bytes that the safe loader refused                        1
-    |-- RejectedArchive             a slave's code that is not signed by the project's key    2
-    |-- RejectedRequest             a message that is not a BOINC client's request            1
-    |-- SlaveError                  a slave misused the library                               1
-    |-- JobDirectoryError           the job directory can not be used                         2
-    |   |-- DirectoryBusy           another master holds it                                   3
-    |   `-- DirectoryDamaged        what is on disk is not what was written                   2
-    |-- CheckpointMismatch          the saved state belongs to another program or input       4
-    |   `-- ReplayMismatch          handle_result submitted different jobs on replay          4
-    |-- JobsFailed                  some jobs failed for good                                 1
-    |-- FirstJobsFailed             the first jobs all failed, so the rest were not tried     1
-    |-- BackendError                the project behind the backend can not be reached         3
-    `-- Interrupted                 ^C; also a KeyboardInterrupt                            130
-
 A *master* is the user's program that submits jobs; a *slave* is the program that computes one.
-:class:`NoMasterHere` is outside this hierarchy, because programs must not catch it.
+All classes derive from :class:`PyboincError`, except :class:`NoMasterHere`.
 
 Each message names the object, the cause and the next step.  Most classes also derive from a
 built-in exception, such as ``ValueError``, so that programs can catch them without importing them.
@@ -45,7 +28,7 @@ class ConfigurationError(PyboincError, ValueError):
 
 
 class EncodeError(PyboincError, TypeError):
-    """A value that can not be sent to or from a slave; ``path`` names the offending attribute."""
+    """A value that cannot be sent to or from a slave; ``path`` names the offending attribute."""
 
     exit_code = 2
 
@@ -75,7 +58,7 @@ class RejectedRequest(PyboincError, ValueError):
 
 
 class SlaveError(PyboincError, RuntimeError):
-    """A slave program used the library in a way that can not work."""
+    """A slave program used the library in a way that cannot work."""
 
 
 class NoMasterHere(BaseException):
@@ -88,7 +71,7 @@ class NoMasterHere(BaseException):
 
 
 class JobDirectoryError(PyboincError, OSError):
-    """The job directory can not be used: read-only, full, moved, not a directory."""
+    """The job directory cannot be used: read-only, full, moved, not a directory."""
 
     exit_code = 2
 
@@ -136,7 +119,7 @@ class FirstJobsFailed(PyboincError):
 
 
 class BackendError(PyboincError, RuntimeError):
-    """The project behind the backend can not be reached or does not answer."""
+    """The project behind the backend cannot be reached or does not answer."""
 
     exit_code = 3
 

@@ -14,6 +14,7 @@ import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from itertools import count
 from mmap import mmap
 from typing import Any
 
@@ -28,7 +29,7 @@ _CONTEXT_ARGUMENTS = frozenset({"callback_ctx", "caller", "candidate_progress", 
 """Arguments by which scikit-learn tells a call its position in a search, for progress reports."""
 
 _NOTE_ON_LOST_WRITES = (
-    "PyBOINC: a job has a copy of a part of a memory-mapped array, and what it writes there would "
+    "PyBOINC: a job gets only a copy of a slice of a memory-mapped array, so its writes would "
     "not reach the program: give it the whole array, or return the values"
 )
 
@@ -98,13 +99,13 @@ class _BatchResults(Future[list[Any]]):
 
     def __init__(self, calls: list[Future[Any]]) -> None:
         super().__init__()
-        self._calls, self._calls_left = calls, len(calls)
+        self._calls = calls
+        self._finished_count = count(1)  # next() is atomic, so any thread may run the callbacks
         for call in calls:
             call.add_done_callback(self._count_finished)
 
     def _count_finished(self, _: object) -> None:
-        self._calls_left -= 1
-        if self._calls_left or self.cancelled():
+        if next(self._finished_count) < len(self._calls) or self.cancelled():
             return
         try:
             self.set_result([call.result() for call in self._calls])
@@ -115,11 +116,11 @@ class _BatchResults(Future[list[Any]]):
 
 
 class _MappedFile:
-    """Pickles as a ``numpy.memmap`` of the same file, so jobs share it as joblib's workers do."""
+    """Pickles as a ``numpy.memmap`` of the same file, so local jobs share it as joblib's do."""
 
     def __init__(self, array: Any) -> None:
         self._arguments = str(array.filename), array.dtype, "r+", array.offset, array.shape
-        self._order = "F" if array.flags.fnc else "C"
+        self._order = "F" if array.flags.fnc else "C"  # fnc: contiguous in Fortran order only
 
     def __reduce__(self) -> Any:
         return sys.modules["numpy"].memmap, (*self._arguments, self._order)
@@ -134,7 +135,9 @@ def _as_shared(value: Any) -> Any:
     numpy = sys.modules.get("numpy")
     if numpy is None or not isinstance(value, numpy.memmap) or not value.flags.writeable:
         return value
-    if isinstance(value.base, mmap):
+    if value.mode == "c":  # copy-on-write: writes must not reach the file
+        return numpy.asarray(value)
+    if isinstance(value.base, mmap):  # the whole array; the base of a slice is another array
         return _MappedFile(value)
     part = numpy.asarray(value)
     part.flags.writeable = False
@@ -154,7 +157,7 @@ def _without_context(
         return function, arguments, keywords
     if hasattr(function, "warning_filters"):
         function = copy.copy(function)
-        function.warning_filters = [("default",)]
+        function.warning_filters = [("default",)]  # one filter: Python's default action
     remaining_keywords = {
         name: value for name, value in keywords.items() if name not in _CONTEXT_ARGUMENTS
     }

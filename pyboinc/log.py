@@ -3,9 +3,8 @@
 A failure to write a message (a closed terminal, a broken pipe, a full disk) never stops the
 program, because finishing its jobs matters more.
 
-Several processes append to the log file through ``logging``.  The helper processes that start jobs
-(keepers and fork servers) must stay small, so the project's process logs on their behalf.  Jobs are
-logged individually only with ``--verbose``.  Keys, inputs and outputs are never logged.
+Several processes append to the same log file.  Jobs are logged individually only with
+``--verbose``.  Keys, inputs and outputs are never logged.
 """
 
 from __future__ import annotations

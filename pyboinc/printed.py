@@ -1,4 +1,4 @@
-"""Makes text safe to print on a terminal, and quotes commands for pasting into a shell.
+"""Formats text for a terminal: escapes, short lists and plurals, and commands to paste.
 
 File names, host names, error messages and outputs may come from untrusted computers.  Printed
 unescaped, they could move the cursor, erase or forge lines, or reorder characters.  All text shown
@@ -28,7 +28,16 @@ _UNUSUAL_CHARACTER_PATTERN = re.compile(r"[^ -~\n\t]")
 
 def printable(text: str) -> str:
     """Return *text* with escapes for characters that could deceive a reader or a terminal."""
-    return _UNUSUAL_CHARACTER_PATTERN.sub(_letter_or_escape, text)
+    return _UNUSUAL_CHARACTER_PATTERN.sub(_escape_if_unsafe, text)
+
+
+def _escape_if_unsafe(match: re.Match[str]) -> str:
+    character = match[0]
+    if character.isprintable() or character in _ALLOWED_BLANKS:
+        return character
+    if "\udc80" <= character <= "\udcff":  # a byte that os.fsdecode() could not decode
+        return f"\\x{ord(character) - 0xDC00:02x}"
+    return character.encode("unicode_escape").decode()
 
 
 def printable_line(text: str) -> str:
@@ -48,16 +57,40 @@ def excerpt_line(text: str) -> str:
     return printable_line(text)
 
 
-def shorten_list(names: Sequence[str], max_shown: int, between: str = ", ") -> str:
+def shorten_list(names: Sequence[str], max_shown: int, separator: str = ", ") -> str:
     """Join the first *max_shown* names and count the rest: ``a, b and 3 more``."""
     others = f" and {len(names) - max_shown} more" if len(names) > max_shown else ""
-    return between.join(names[:max_shown]) + others
+    return separator.join(names[:max_shown]) + others
 
 
 def pluralize(number: int, singular: str, plural: str = "") -> str:
     """Return *number* with the right form of the word: ``1 job``, ``2 jobs``."""
     word = singular if number == 1 else plural or f"{singular}s"
     return f"{number} {word}"
+
+
+def shell_quote(*words: object) -> str:
+    """Join *words* into a shell command, quoting them where necessary."""
+    return " ".join(map(_quote_word, map(str, words)))
+
+
+def _quote_word(word: str) -> str:
+    if printable_line(word) == word:
+        return quote(word)
+    # ls shows such names in this form, and bash, zsh and ksh understand it.
+    return "$'" + "".join(map(_shell_escape, os.fsencode(word))) + "'"
+
+
+def _shell_escape(byte: int) -> str:
+    character = chr(byte)
+    if character in "'\\":
+        return f"\\{character}"
+    return character if 32 <= byte < 127 else f"\\{byte:03o}"
+
+
+def escape_for_crontab(command: str) -> str:
+    """Escape *command* for a crontab, where a bare ``%`` would end it."""
+    return command.replace("%", r"\%")
 
 
 @contextmanager
@@ -75,36 +108,3 @@ def exit_on_broken_pipe() -> Iterator[None]:
         # Python flushes stdout again at exit, and that flush must not fail too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         sys.exit(1)
-
-
-def _letter_or_escape(match: re.Match[str]) -> str:
-    letter = match[0]
-    if letter.isprintable() or letter in _ALLOWED_BLANKS:
-        return letter
-    if "\udc80" <= letter <= "\udcff":  # a byte that os.fsdecode() could not decode
-        return f"\\x{ord(letter) - 0xDC00:02x}"
-    return letter.encode("unicode_escape").decode()
-
-
-def shell_quote(*words: object) -> str:
-    """Join *words* into a shell command, quoting them where necessary."""
-    return " ".join(map(_quote_word, map(str, words)))
-
-
-def _quote_word(word: str) -> str:
-    if printable_line(word) == word:
-        return quote(word)
-    # ls shows such names in this form, and bash, zsh and ksh understand it.
-    return "$'" + "".join(map(_shell_escape, os.fsencode(word))) + "'"
-
-
-def _shell_escape(byte: int) -> str:
-    letter = chr(byte)
-    if letter in "'\\":
-        return f"\\{letter}"
-    return letter if 32 <= byte < 127 else f"\\{byte:03o}"
-
-
-def escape_for_crontab(command: str) -> str:
-    """Escape *command* for a crontab, where a bare ``%`` would end it."""
-    return command.replace("%", r"\%")

@@ -1,7 +1,11 @@
-"""Imports the public names of the ``pyboinc`` package lazily, on first use.
+"""What ``import pyboinc`` does: it provides the public names, and starts to record file reads.
 
-Eager imports would not work: a slave (the program that computes a job on a volunteer's computer)
-has only part of this package.  They would also slow down a master (the program that submits jobs).
+``pyboinc/__init__.py`` re-exports this module's ``__getattr__``, which imports each name on first
+use.  Eager imports would fail in a *slave* (the program that computes a job), which has only part
+of the package, and would slow down a *master* (the program that submits jobs).
+
+A restarted master reuses its earlier jobs unless a file that it read has changed.  So its reads
+are recorded, from the earliest moment possible: this import.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from pyboinc.in_slave import IN_SLOT, master_only_stub
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave's modules
-    from typing import Any
+    from typing import Any, NoReturn
 
 __version__ = "0.1.0"
 
@@ -48,66 +52,76 @@ def __getattr__(name: str) -> Any:
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)
     try:
-        value = _import_name(name)
-    except ModuleNotFoundError as error:
-        if not (error.name or "").startswith("pyboinc."):
-            raise
-        value = master_only_stub(name)
+        value = _load(name)
     except AttributeError as error:
         # `from pyboinc import ...` would replace an AttributeError's message with a generic one.
         raise ImportError(str(error)) from error
-    except KeyboardInterrupt:
-        if MODULE_BY_NAME[name] not in _MASTER_MODULES:
-            raise
-        _exit_after_interrupt()
+    except KeyboardInterrupt as interrupt:
+        if MODULE_BY_NAME[name] in _MASTER_MODULES:
+            _exit_quietly(interrupt)
+        raise
     setattr(sys.modules["pyboinc"], name, value)
     return value
-
-
-def _import_name(name: str) -> Any:
-    module, in_slave = MODULE_BY_NAME[name], IN_SLOT in os.environ
-    if in_slave and module in _MASTER_MODULES:
-        return master_only_stub(name)  # spare the slave the slow import
-    if not in_slave and module in ("backends", *_MASTER_MODULES):
-        import_module("pyboinc.master").refuse_windows()
-        import_module("pyboinc.app.stdlib_shadowing").install_shadowing_hooks()
-    return getattr(import_module("pyboinc." + module), name)
-
-
-def _exit_after_interrupt() -> None:
-    """Exit with a short message after ^C, instead of a traceback through our imports."""
-    sys.stderr.write("pyboinc: stopped before any job was made; run the same command to start\n")
-    if hasattr(sys, "ps1"):  # sys.exit() would close an interactive session
-        raise  # noqa: PLE0704  the KeyboardInterrupt that the caller is handling
-    sys.exit(130)
 
 
 def __dir__() -> list[str]:
     return sorted(MODULE_BY_NAME)
 
 
-def _record_reads_of_master() -> None:
-    """If this process is a master, start recording which files its program reads.
+def _load(name: str) -> Any:
+    """Return the public object *name* or, in a slave, a stub if only masters can use it."""
+    module = MODULE_BY_NAME[name]
+    if _is_slave() and module in _MASTER_MODULES:
+        return master_only_stub(name)
+    try:
+        if not _is_slave() and module in ("backends", *_MASTER_MODULES):
+            import_module("pyboinc.master").refuse_windows()
+            _explain_shadowing_errors()
+        return getattr(import_module("pyboinc." + module), name)
+    except ModuleNotFoundError as error:
+        if not (error.name or "").startswith("pyboinc."):
+            raise
+        return master_only_stub(name)  # this part of the package is not sent to hosts
 
-    Recording must start at ``import pyboinc``.  The master's modules are imported only when the
-    program first uses one of their names, and by then it may already have read files.
-    """
+
+def _is_slave() -> bool:
+    return IN_SLOT in os.environ  # the variable that names a slave's working directory
+
+
+def _explain_shadowing_errors() -> None:
+    """Arrange for a hint if an import fails because a user's random.py, say, hides Python's."""
+    import_module("pyboinc.app.stdlib_shadowing").install_shadowing_hooks()
+
+
+def _exit_quietly(interrupt: KeyboardInterrupt) -> NoReturn:
+    """Exit with a short message after ^C, instead of a traceback through our imports."""
+    sys.stderr.write("pyboinc: stopped before any job was made; run the same command to start\n")
+    if hasattr(sys, "ps1"):  # sys.exit() would close an interactive session
+        raise interrupt
+    sys.exit(130)
+
+
+def _is_master() -> bool:
+    """Return whether the main program mentions ``pyboinc_master``; it has not called it yet."""
     program = getattr(sys.modules.get("__main__"), "__file__", None)
-    if IN_SLOT in os.environ or os.name != "posix" or not isinstance(program, str):
-        return
+    if _is_slave() or os.name != "posix" or not isinstance(program, str):
+        return False
     try:
         with open(program, "rb") as file:
-            is_master = b"pyboinc_master" in file.read()
+            return b"pyboinc_master" in file.read()
     except OSError:
-        return
-    if is_master:
-        try:
-            import_module("pyboinc.app.stdlib_shadowing").install_shadowing_hooks()
-            import_module("pyboinc.reuse.program_reads").start_recording()
-        except ModuleNotFoundError:  # these modules are not sent to volunteers
-            pass
-        except KeyboardInterrupt:
-            _exit_after_interrupt()
+        return False
 
 
-_record_reads_of_master()
+def _start_recording_reads() -> None:
+    try:
+        _explain_shadowing_errors()
+        import_module("pyboinc.reuse.program_reads").start_recording()
+    except ModuleNotFoundError:
+        pass  # this part of the package is not sent to hosts
+    except KeyboardInterrupt as interrupt:
+        _exit_quietly(interrupt)
+
+
+if _is_master():
+    _start_recording_reads()

@@ -6,7 +6,11 @@ pytest loads it wherever PyBOINC is installed (entry point ``pytest11``)::
     def test_survives_faults(pyboinc_simulate):
         pyboinc_simulate("app_master.py", failure_rate=0.3, master_crashes=3)
 
-The report of a failing test includes its seed and the commands that reproduce it.
+``pyboinc_project`` *emulates* a BOINC project, with real processes in real time.
+``pyboinc_simulate`` *simulates* one in virtual time, so weeks pass in seconds.  The report of a
+failing test includes its seed and the commands that reproduce it.
+
+PyBOINC is imported inside the fixtures, so that it does not slow down unrelated test suites.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from pyboinc_simulator.campaign.for_pytest import Simulated
+    from pyboinc_simulator.campaign.for_pytest import Simulated, Simulations
 
 _REPEAT_COMMANDS = pytest.StashKey[list[str]]()
 _SEEDS_MARK = "pyboinc_seeds"
@@ -43,7 +47,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the ``pyboinc_seeds`` marker."""
     config.addinivalue_line(
-        "markers", f"{_SEEDS_MARK}(number): run the test with so many seeds of volunteers"
+        "markers", f"{_SEEDS_MARK}(number): run the test with this many random seeds"
     )
 
 
@@ -75,9 +79,6 @@ def pyboinc_seed(request: pytest.FixtureRequest) -> int:
     return seed
 
 
-# ---------------------------------------------------------------- the emulator
-
-
 @dataclass(frozen=True)
 class ProgramRun:
     """The exit code and captured output of a finished program."""
@@ -90,15 +91,15 @@ class ProgramRun:
 class EmulatedProject:
     """A job directory (``path``) with its own emulated BOINC project and random ``seed``."""
 
-    def __init__(self, path: Path, seed: int, find: Callable[[str], Path]) -> None:
+    def __init__(self, path: Path, seed: int, request: pytest.FixtureRequest) -> None:
         self.path = path
         self.seed = seed
-        self._find = find
+        self._request = request
 
     def add(self, program: str | os.PathLike[str]) -> Path:
         """Copy the directory of *program* into this project; return the program's new path.
 
-        *program* is relative to the test's folder, to the directory where pytest was started, or to
+        *program* is relative to the directory of the test, the one where pytest was started, or
         pytest's ``rootdir``.
         """
         from pyboinc_simulator.campaign.program_copy import Program
@@ -107,7 +108,7 @@ class EmulatedProject:
         from pyboinc.master.program_runner import read_source
 
         __tracebackhide__ = True
-        path = self._find(os.fspath(program))
+        path = _find_program(self._request, program)
         try:
             read_source(path)  # raises if it can't be run, before its whole directory is copied
         except ConfigurationError as error:
@@ -116,7 +117,7 @@ class EmulatedProject:
         return self.path / path.name
 
     def run(self, program: str | os.PathLike[str], *arguments: str) -> ProgramRun:
-        """Run a master *program* as ``python`` would, on the local emulator.
+        """Run *program* as ``python`` would, on the local emulator.
 
         The program is added first if necessary.  Running it again resumes its jobs.
         """
@@ -137,19 +138,14 @@ def pyboinc_project(
 ) -> EmulatedProject:
     """A fresh job directory with an emulated project: its ``path``, its ``seed``, and ``run``.
 
-    ``run("app_master.py", "--failure-rate=0.2")`` runs a master program there, and returns its
+    ``run("app_master.py", "--failure-rate=0.2")`` runs the program there, and returns its
     ``exit_code``, ``stdout`` and ``stderr``.  A second call resumes the first run.
     """
-    return EmulatedProject(
-        tmp_path / "project", pyboinc_seed, lambda name: _find_program(request, name)
-    )
-
-
-# ---------------------------------------------------------------- the simulator
+    return EmulatedProject(tmp_path / "project", pyboinc_seed, request)
 
 
 @pytest.fixture(scope="session")
-def _simulations() -> Iterator[Any]:
+def _simulations() -> Iterator[Simulations]:
     """The simulator, shared by the whole test session because it is slow to start."""
     from pyboinc_simulator.campaign.for_pytest import Simulations
 
@@ -160,7 +156,7 @@ def _simulations() -> Iterator[Any]:
 
 @pytest.fixture
 def pyboinc_simulate(
-    _simulations: Any, pyboinc_seed: int, request: pytest.FixtureRequest
+    _simulations: Simulations, pyboinc_seed: int, request: pytest.FixtureRequest
 ) -> Callable[..., Simulated]:
     """A function that checks on simulated volunteers that faults don't change a program's answer.
 
@@ -178,9 +174,9 @@ def pyboinc_simulate(
 
         __tracebackhide__ = True
         seed = flags.pop("seed", pyboinc_seed)
-        path = _find_program(request, os.fspath(program))
+        path = _find_program(request, program)
         try:
-            simulated: Simulated = _simulations(path, seed, **flags)
+            simulated = _simulations(path, seed, **flags)
         except (SimulationMismatch, PyboincError) as error:
             raise pytest.fail.Exception(str(error), pytrace=False) from None
         request.node.stash.setdefault(_REPEAT_COMMANDS, []).append(simulated.repeat)
@@ -189,15 +185,12 @@ def pyboinc_simulate(
     return simulate
 
 
-def _find_program(request: pytest.FixtureRequest, name: str) -> Path:
+def _find_program(request: pytest.FixtureRequest, name: str | os.PathLike[str]) -> Path:
     """Find the program *name* next to the test, in pytest's start directory or in its rootdir."""
     config = request.config
-    places = (request.path.parent, config.invocation_params.dir, config.rootpath)
-    paths = [place / name for place in places]
+    directories = (request.path.parent, config.invocation_params.dir, config.rootpath)
+    paths = [directory / name for directory in directories]
     return next(filter(Path.exists, paths), paths[0])
-
-
-# ---------------------------------------------------------------- a failing test
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,7 +1,6 @@
 """Removes directory trees, even if they are extremely deep or lack write permission.
 
-The processes that supervise jobs (keepers) import this module and must start quickly, so it uses
-only a minimum of the standard library.
+The processes that supervise jobs import this module and must start quickly, so it imports little.
 """
 
 from __future__ import annotations
@@ -20,17 +19,17 @@ def remove(path: str) -> None:
     A tree may be deep enough to exceed the system's path length limit or Python's recursion limit.
     So it is flattened: subdirectories are moved up into *path* before their parent is removed.
     """
-    if _try_unlink(path):
+    if _unlink_unless_directory(path):
         return
-    free_names = _free_names(path)
+    unused_paths = _unused_paths(path)
     _make_writable(path)
     while names := os.listdir(path):
         for name in names:
-            _remove_one_level(f"{path}/{name}", free_names)
+            _remove_one_level(f"{path}/{name}", unused_paths)
     os.rmdir(path)
 
 
-def _try_unlink(path: str) -> bool:
+def _unlink_unless_directory(path: str) -> bool:
     """Remove a file or a link; return False for a directory."""
     try:
         os.unlink(path)
@@ -49,22 +48,22 @@ def _make_writable(path: str) -> None:
         pass  # it belongs to another user, but our group may still have access
 
 
-def _free_names(directory: str) -> Iterator[str]:
+def _unused_paths(directory: str) -> Iterator[str]:
     """Return an endless iterator of unused paths in *directory*."""
     paths = (f"{directory}/.{number}" for number in count())
     return (path for path in paths if not os.path.lexists(path))
 
 
-def _remove_one_level(path: str, free_names: Iterator[str]) -> None:
-    """Remove a file or directory, first moving any subdirectories out to *free_names*."""
-    if _try_unlink(path):
+def _remove_one_level(path: str, unused_paths: Iterator[str]) -> None:
+    """Remove a file or directory, first moving any subdirectories out to *unused_paths*."""
+    if _unlink_unless_directory(path):
         return
     _make_writable(path)
     for name in os.listdir(path):
         inner = f"{path}/{name}"
         if not os.path.islink(inner) and os.path.isdir(inner):
             _make_writable(inner)  # without permission to write, a directory can't be moved
-            os.rename(inner, next(free_names))
+            os.rename(inner, next(unused_paths))
         else:
             os.unlink(inner)
     os.rmdir(path)

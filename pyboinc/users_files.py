@@ -1,4 +1,8 @@
-"""Distinguishes the user's own files from those of the system, Python and installed packages."""
+"""Distinguishes the user's own files from those of the system, Python and installed packages.
+
+Only the user's files are sent with jobs and checked for changes.  The question is asked for every
+file that a program opens, so the answers are cached.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ import stat
 import sys
 from functools import cache, lru_cache
 
-_SYSTEM_FOLDERS = (
+_SYSTEM_DIRECTORIES = (
     *("/bin/", "/boot/", "/dev/", "/etc/", "/proc/", "/sbin/", "/snap/", "/sys/"),
     *("/lib/", "/lib32/", "/lib64/", "/libx32/"),
     *("/usr/bin/", "/usr/sbin/", "/usr/include/", "/usr/share/"),
@@ -17,37 +21,23 @@ _SYSTEM_FOLDERS = (
 )
 
 _SHARED_MEMORY = "/dev/shm/"
-"""An exception to _SYSTEM_FOLDERS: users may keep files in this part of /dev."""
+"""An exception to _SYSTEM_DIRECTORIES: users may keep files in this part of /dev."""
 
-_FOLDERS_OF_PYTHON = ("bin", "lib", "lib64", "include", "share", "etc")
+_PREFIX_SUBDIRECTORIES = ("bin", "lib", "lib64", "include", "share", "etc")
 
 
-@cache
-def _installed_folders() -> tuple[str, ...]:
-    """Return the directories of Python, of installed packages and of PyBOINC.
-
-    This does not cover all of ``sys.prefix``, because users may keep their own programs in the
-    folder of a virtual environment.
-    """
-    prefixes = {sys.prefix, sys.base_prefix}
-    folders = {os.path.join(prefix, part) for prefix in prefixes for part in _FOLDERS_OF_PYTHON}
-    folders |= {*site.getsitepackages(), site.getusersitepackages(), os.path.dirname(os.__file__)}
-    package = os.path.dirname(__file__)
-    # In a checkout the simulator is beside this package; otherwise it is an installed package.
-    folders |= {package, os.path.join(package, os.pardir, "simulator", "pyboinc_simulator")}
-    return tuple(os.path.join(os.path.realpath(folder), "") for folder in folders)
+_real_directory = lru_cache(maxsize=4096)(os.path.realpath)
 
 
 @lru_cache(maxsize=4096)
 def is_users_file(path: str) -> bool:
-    """Return whether the absolute *path*, and also its target if it is a link, is the user's."""
-    folder, name = os.path.split(path)
-    is_link = os.path.islink(path)
-    real_path = os.path.realpath(path) if is_link else os.path.join(_real_folder(folder), name)
-    return all(map(_is_outside_system_and_python, {path, real_path}))
-
-
-_real_folder = lru_cache(maxsize=4096)(os.path.realpath)
+    """Return whether the absolute *path* is the user's, both as given and with links resolved."""
+    if os.path.islink(path):
+        real_path = os.path.realpath(path)
+    else:  # many files share a directory, which then is resolved only once
+        directory, name = os.path.split(path)
+        real_path = os.path.join(_real_directory(directory), name)
+    return not any(map(_is_installed, {path, real_path}))
 
 
 def users_file(module: object) -> str:
@@ -57,21 +47,42 @@ def users_file(module: object) -> str:
     return path if path and is_users_file(path) else ""
 
 
-def _is_outside_system_and_python(path: str) -> bool:
-    path = os.path.join(path, "")  # the trailing slash makes /usr/lib itself match "/usr/lib/"
-    is_in_package = "/site-packages/" in path or "/dist-packages/" in path
-    if is_in_package or path.startswith(_installed_folders()):
-        return False
-    return path.startswith(_SHARED_MEMORY) or not path.startswith(_SYSTEM_FOLDERS)
-
-
 def is_stdlib_file(path: str) -> bool:
     """Return whether *path*, a file name from a traceback, belongs to the standard library."""
     return path.startswith(("<frozen ", os.path.dirname(os.__file__))) and "-packages" not in path
 
 
-def is_shared_folder(folder: str) -> bool:
-    """Return whether *folder* is the home folder, an ancestor of it, or public like ``/tmp``."""
-    home = os.path.join(os.path.realpath(os.path.expanduser("~")), "")
-    is_shared = os.stat(folder).st_mode & stat.S_ISVTX
-    return bool(is_shared) or home.startswith(os.path.join(os.path.realpath(folder), ""))
+def is_shared_folder(directory: str) -> bool:
+    """Return whether *directory* holds unrelated files: the home or above it, or like ``/tmp``."""
+    home = _with_slash(os.path.realpath(os.path.expanduser("~")))
+    is_sticky = bool(os.stat(directory).st_mode & stat.S_ISVTX)
+    return is_sticky or home.startswith(_with_slash(os.path.realpath(directory)))
+
+
+def _is_installed(path: str) -> bool:
+    """Return whether *path* belongs to the system, to Python or to an installed package."""
+    path = _with_slash(path)
+    is_in_package = "/site-packages/" in path or "/dist-packages/" in path
+    if is_in_package or path.startswith(_python_directories()):
+        return True
+    return path.startswith(_SYSTEM_DIRECTORIES) and not path.startswith(_SHARED_MEMORY)
+
+
+@cache
+def _python_directories() -> tuple[str, ...]:
+    """Return the directories of Python, of installed packages and of PyBOINC.
+
+    This is not all of ``sys.prefix``, because users may keep programs in a virtual environment.
+    """
+    prefixes = {sys.prefix, sys.base_prefix}
+    paths = {os.path.join(prefix, name) for prefix in prefixes for name in _PREFIX_SUBDIRECTORIES}
+    paths |= {*site.getsitepackages(), site.getusersitepackages(), os.path.dirname(os.__file__)}
+    package = os.path.dirname(__file__)
+    # In a checkout the simulator is beside this package; otherwise it is an installed package.
+    paths |= {package, os.path.join(package, os.pardir, "simulator", "pyboinc_simulator")}
+    return tuple(_with_slash(os.path.realpath(path)) for path in paths)
+
+
+def _with_slash(path: str) -> str:
+    """End *path* with a slash, so that as a prefix /usr/lib matches itself but not /usr/library."""
+    return os.path.join(path, "")

@@ -264,11 +264,11 @@ def test_a_second_master(tmp_path: Path) -> None:
 
 NOT_WRITABLE = {
     "EROFS": "read-only; copy the job directory",
-    "EACCES": "you may not do that",
+    "EACCES": "change its owner or mode",
     "ENOSPC": "the disk is full; nothing is lost",
     "EDQUOT": "quota is used up; nothing is lost",
     "EMFILE": "too many open files",
-    "EIO": "Input/output error; mend that and run the same command",
+    "EIO": "Input/output error; fix that and run the same command",
 }
 STOPPED_AT = [
     ("make directory", ".pyboinc", "EACCES"),

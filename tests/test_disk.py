@@ -105,7 +105,7 @@ def test_every_operation_explains_its_errors(
         "append to": ("append", lambda: (log.append(b"two"), log.sync())),
         "truncate": ("truncate", lambda: log.truncate(1)),
     }
-    why = "Input/output error; mend that and run the same command; it resumes"
+    why = "Input/output error; fix that and run the same command to resume"
     for action, (step, operation) in steps.items():
         failing_at(monkeypatch, step, errno.EIO)
         with pytest.raises(JobDirectoryError) as caught:
@@ -114,7 +114,7 @@ def test_every_operation_explains_its_errors(
         assert str(caught.value) == f"cannot {action.strip()} {about}: {why}"
     monkeypatch.undo()
     log.close()
-    gone = "No such file or directory; mend that and run the same command; it resumes"
+    gone = "No such file or directory; fix that and run the same command to resume"
     none = tmp_path / "none"
     operations = {
         f"sync the directory {none}": lambda: disk.sync_directory(none),
@@ -125,7 +125,7 @@ def test_every_operation_explains_its_errors(
         with pytest.raises(JobDirectoryError) as caught:
             failing()
         assert str(caught.value) == f"cannot {action}: {gone}"
-    with pytest.raises(JobDirectoryError, match=r"cannot read .*log: Bad file descriptor; mend"):
+    with pytest.raises(JobDirectoryError, match=r"cannot read .*log: Bad file descriptor; fix"):
         log.read(0, 1)
 
 
@@ -138,8 +138,7 @@ def test_what_to_do_next() -> None:
         "space and run it again",
         errno.EROFS: "Read-only file system; the file system is read-only; copy the job directory "
         "to one you may write to",
-        errno.EACCES: "Permission denied; you may not do that; change its owner or mode, or "
-        "copy the job directory",
+        errno.EACCES: "Permission denied; change its owner or mode, or copy the job directory",
         errno.EMFILE: "Too many open files; too many open files; raise the limit (ulimit -n) and "
         "run the same command",
     }
@@ -330,7 +329,7 @@ def test_a_file_that_may_not_be_read_is_refused(
     with pytest.raises(RejectedResult, match="cannot be opened: Permission denied"):
         disk.read_bounded(tmp_path / "file", 10)
     deny(errno.EIO)
-    with pytest.raises(JobDirectoryError, match="cannot read .*: Input/output error; mend that"):
+    with pytest.raises(JobDirectoryError, match="cannot read .*: Input/output error; fix that"):
         disk.read_bounded(tmp_path / "file", 10)
 
 
@@ -342,7 +341,7 @@ def test_a_disk_that_fails_while_it_reads(tmp_path: Path, monkeypatch: pytest.Mo
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     monkeypatch.setattr(os, "read", fail)
-    with pytest.raises(JobDirectoryError, match="cannot read .*/file: Input/output error; mend"):
+    with pytest.raises(JobDirectoryError, match="cannot read .*/file: Input/output error; fix"):
         disk.read_bounded(tmp_path / "file", 10)
 
 
@@ -464,9 +463,7 @@ def test_remove(tmp_path: Path) -> None:
 def test_an_error_without_a_number_is_explained() -> None:
     """Messages: an error that has only a text is told with it."""
     error = disk.job_directory_error("write", "file", OSError("strange"))
-    assert (
-        str(error) == "cannot write file: strange; mend that and run the same command; it resumes"
-    )
+    assert str(error) == "cannot write file: strange; fix that and run the same command to resume"
 
 
 def test_check_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -712,7 +709,7 @@ def test_a_log_that_is_only_read(tmp_path: Path) -> None:
     log.truncate(2)
     log.sync()
     assert log.read(0, 10) == b"content"
-    with pytest.raises(JobDirectoryError, match="read only"):
+    with pytest.raises(JobDirectoryError, match="read-only"):
         log.append(b"more")
     log.close()
 
@@ -780,5 +777,5 @@ def test_a_look_that_fails_is_explained(tmp_path: Path, monkeypatch: pytest.Monk
         disk.make_directory(tmp_path / "tree")
     monkeypatch.undo()
     monkeypatch.setattr(os, "statvfs", fail)
-    with pytest.raises(JobDirectoryError, match=r"cannot look at the disk of .*: Input/output"):
+    with pytest.raises(JobDirectoryError, match=r"cannot check the free space at .*: Input/output"):
         disk.check_space(tmp_path)

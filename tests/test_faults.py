@@ -166,7 +166,7 @@ def test_what_backends_of_others_ask_a_plan() -> None:
     assert FaultPlan().is_fault_free and FaultPlan(0, {FaultKind.SERVER_OUTAGE: 0.5}).is_fault_free
     assert not plan.is_fault_free and not FaultPlan(0, {FaultKind.DUPLICATE: 0.1}).is_fault_free
     plan.require(FaultKind, "theirs")
-    with pytest.raises(ConfigurationError, match="theirs can not inject late"):
+    with pytest.raises(ConfigurationError, match="theirs cannot inject late"):
         plan.require(set(FaultKind) - {FaultKind.LATE}, "theirs")
 
 

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import pickle
 import sys
 from pathlib import Path
 
+import numpy as np
 import pytest
 from masters import Place
+
+from pyboinc.joblib_backend import _as_shared
 
 PROGRAM = """
 import numpy as np
@@ -35,3 +39,14 @@ def test_an_array_that_is_a_file_in_memory(tmp_path: Path, given: str) -> None:
             assert ran.code == 1
             assert "found[number] *= 2" in ran.stderr
             assert "give it the whole array" in ran.stderr
+
+
+def test_a_copy_on_write_array_leaves_its_file_alone(tmp_path: Path) -> None:
+    """A job may write to an array that was mapped with mode="c", but not to the user's file."""
+    path = tmp_path / "array"
+    path.write_bytes(bytes(4))
+    array = np.memmap(path, mode="c")
+    array[0] = 7
+    received = pickle.loads(pickle.dumps(_as_shared(array)))
+    received[1] = 8
+    assert (received.tolist(), path.read_bytes()) == ([7, 8, 0, 0], bytes(4))

@@ -51,9 +51,9 @@ def test_the_text_of_a_latency_reads_back(latency: Latency) -> None:
     [
         ("soon", "'soon' is not a number; write for example"),
         ("lognormal:1h,1", "'1h' is not a number"),
-        ("-1", "a delay of -1 seconds can not be; give 0 to 1,000,000,000"),
+        ("-1", "a delay of -1 seconds is impossible; give 0 to 1,000,000,000"),
         ("40 years", "'40 years' is not a number"),
-        ("2000 weeks", "a delay of 1.2096e\\+09 seconds can not be"),
+        ("2000 weeks", "a delay of 1.2096e\\+09 seconds is impossible"),
     ],
 )
 def test_a_latency_that_can_not_be_is_refused(text: str, says: str) -> None:

@@ -178,7 +178,7 @@ def test_what_is_installed_in_the_job_directory_is_not_the_users(
         (tmp_path / name).mkdir(parents=True)
     monkeypatch.setattr(sys, "base_prefix", str(tmp_path / "python"))
     monkeypatch.setattr(
-        users_files, "_installed_folders", users_files._installed_folders.__wrapped__
+        users_files, "_python_directories", users_files._python_directories.__wrapped__
     )
     monkeypatch.setattr(sys, "path", ["", str(tmp_path), *(str(tmp_path / name) for name in ours)])
 

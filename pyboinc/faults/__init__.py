@@ -29,20 +29,20 @@ class FaultKind(StrEnum):
     ``CONTRIBUTING.md`` says how to add one.
     """
 
-    CRASH = "crash"
-    ERROR = "error"
-    HANG = "hang"
-    LATE = "late"
-    WRONG = "wrong"
-    GARBAGE = "garbage"
-    DUPLICATE = "duplicate"
-    VANISH = "vanish"
-    RESTART = "restart"
-    SUSPEND = "suspend"
-    LOST_UPLOAD = "lost_upload"
-    SERVER_OUTAGE = "server_outage"
-    MASTER_KILLED = "master_killed"
-    DISK_FULL = "disk_full"
+    CRASH = "crash"  # a signal kills the job's process
+    ERROR = "error"  # the process exits with an error
+    HANG = "hang"  # no answer comes before the deadline
+    LATE = "late"  # the answer comes after the deadline
+    WRONG = "wrong"  # the output is plausible, but wrong
+    GARBAGE = "garbage"  # the output is unreadable or hostile
+    DUPLICATE = "duplicate"  # the output arrives twice
+    VANISH = "vanish"  # the host disappears with its job
+    RESTART = "restart"  # the process is stopped, and resumes from its checkpoint
+    SUSPEND = "suspend"  # the process is paused for a while
+    LOST_UPLOAD = "lost_upload"  # the host reports success, but its output never arrives
+    SERVER_OUTAGE = "server_outage"  # the project does not answer for a while
+    MASTER_KILLED = "master_killed"  # the user's program is killed
+    DISK_FULL = "disk_full"  # a write to the job directory fails
 
 
 #: How an instance can end badly; one instance suffers at most one of these.
@@ -104,7 +104,7 @@ class FaultPlan:
     seed: int = 0
 
     def __post_init__(self) -> None:
-        given = self.probabilities or {}
+        given = self.probabilities or {}  # released backends may pass None
         probabilities = {FaultKind(kind): float(p) for kind, p in given.items() if p != 0}
         check_probabilities(probabilities, self.failure_rate)
         object.__setattr__(self, "probabilities", MappingProxyType(probabilities))
@@ -129,7 +129,7 @@ class FaultPlan:
         missing = [str(kind) for kind in FaultKind if kind in self.kinds and kind not in supported]
         if missing:
             raise ConfigurationError(
-                f"the backend {backend} can not inject {', '.join(missing)}; leave that out:"
+                f"the backend {backend} cannot inject {', '.join(missing)}; leave that out:"
                 " silently skipping a fault would make the program seem to survive it"
             )
 
@@ -162,13 +162,13 @@ class FaultPlan:
     def details(self, sequence: int, attempt: int) -> tuple[float, float, float]:
         """Return three extra numbers in [0, 1) for an instance, independent of its faults.
 
-        They determine how far a slave gets before the fault strikes, and how late it is.
+        A backend uses them to decide how far the job gets before a fault, or how late it is.
         """
         draws = uniforms(self.seed, "instance", sequence, attempt)
         return draws[5], draws[6], draws[7]
 
     def salt(self, sequence: int, attempt: int) -> int:
-        """A number that decides the details of a slave's fault, such as which value is wrong.
+        """Return a number that varies a fault's effect, such as which value is wrong.
 
         The instances of a job get consecutive salts, so that no two are wrong in the same way.
         """
@@ -202,7 +202,7 @@ def check_probabilities(
         names = ["failure_rate", *ending_kinds] if failure_rate else ending_kinds
         raise ConfigurationError(
             f"the probabilities of {', '.join(names)} sum to {total:g}: an instance ends in one"
-            " way only, so together they may be 1 at most"
+            " way only, so the sum must not exceed 1"
         )
 
 
@@ -223,7 +223,8 @@ def parse_faults(text: str) -> dict[FaultKind, float]:
     ending kinds that sum to more than 1.
     """
     faults: dict[FaultKind, float] = {}
-    for item in filter(None, (part.strip(" ,;") for part in _SEPARATOR_PATTERN.split(text))):
+    parts = re.split(r"[,;](?!\s*\d)", text)  # not at the decimal commas of crash=0,1,late=0,05
+    for item in filter(None, (part.strip(" ,;") for part in parts)):
         name, _, number = item.partition("=")
         kind = kind_named(name)
         if kind in faults:
@@ -231,10 +232,6 @@ def parse_faults(text: str) -> dict[FaultKind, float]:
         faults[kind] = _read_probability(kind, number.strip())
     check_probabilities(faults)
     return faults
-
-
-# A comma before a digit is a decimal comma: crash=0,1,late=0,05.
-_SEPARATOR_PATTERN = re.compile(r"[,;](?!\s*\d)")
 
 
 def _read_probability(kind: FaultKind, number: str) -> float:

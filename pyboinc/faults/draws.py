@@ -20,7 +20,7 @@ import os
 import struct
 from hashlib import blake2b
 
-_PERSON = b"pyboinc.faults.1"
+_PERSONALISATION = b"pyboinc.faults.1"
 _unpack_eight_words = struct.Struct(">8Q").unpack
 _UNIT_SCALE = 2.0**-53
 _SEED_COUNT = 1_000_000
@@ -36,7 +36,7 @@ def _bencode(part: int | str) -> bytes:
 def words(seed: int, *key: int | str) -> tuple[int, ...]:
     """Return eight unsigned 64-bit integers that depend on *seed* and *key* alone."""
     message = b"l" + _bencode(seed) + b"".join(map(_bencode, key)) + b"e"
-    return _unpack_eight_words(blake2b(message, digest_size=64, person=_PERSON).digest())
+    return _unpack_eight_words(blake2b(message, digest_size=64, person=_PERSONALISATION).digest())
 
 
 def uniforms(seed: int, *key: int | str) -> tuple[float, ...]:

@@ -33,17 +33,16 @@ HOSTILE_SAMPLES = (
 
 
 def choose_variant(seed: int, sequence: int, attempt: int) -> str:
-    """Return the member of :data:`VARIANTS` that this instance would upload."""
+    """Return the member of :data:`VARIANTS` for an *attempt* at the job number *sequence*."""
     return VARIANTS[words(seed, "garbage", sequence, attempt)[0] % len(VARIANTS)]
 
 
 def make_garbage(seed: int, sequence: int, attempt: int, output: bytes, max_output: int) -> bytes:
-    """Return the bytes that arrive instead of *output*: never *output* itself, never loadable.
+    """Return the bytes that arrive instead of *output*; they can never be loaded.
 
-    An oversized output is one byte larger than *max_output*.  An output of fewer than 2 bytes can
-    not be truncated, and becomes empty.
+    An oversized output is one byte larger than *max_output*.
     """
-    draw = words(seed, "garbage", sequence, attempt)[1]
+    draw = words(seed, "garbage", sequence, attempt)[1]  # word 0 chose the variant
     match choose_variant(seed, sequence, attempt):
         case "truncated" if len(output) > 1:
             return output[: 1 + draw % (len(output) - 1)]
@@ -51,4 +50,5 @@ def make_garbage(seed: int, sequence: int, attempt: int, output: bytes, max_outp
             return output + bytes(max(1, max_output + 1 - len(output)))
         case "hostile":
             return HOSTILE_SAMPLES[draw % len(HOSTILE_SAMPLES)]
-    return b""
+        case _:  # "empty", or too short to be truncated
+            return b""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.faults.distributions import Distribution, read_family
+from pyboinc.faults.distributions import Distribution, split_notation
 from pyboinc.typed.quantities import SECONDS
 
 #: No delay is longer than this (seconds, about 30 years), whatever the distribution says.
@@ -18,14 +18,14 @@ class Latency(Distribution):
         low_quantile = Distribution(family, parameters).quantile(0.01)
         if not 0 <= low_quantile <= MAX_LATENCY_SECONDS:
             raise ConfigurationError(
-                f"a delay of {low_quantile:g} seconds can not be; give 0 to"
+                f"a delay of {low_quantile:g} seconds is impossible; give 0 to"
                 f" {MAX_LATENCY_SECONDS:,.0f}"
             )
 
     @classmethod
     def parse(cls, text: str) -> Latency:
         """The delay that *text* describes, in seconds or with a unit of time."""
-        return cls(*read_family(text, SECONDS))
+        return cls(*split_notation(text, SECONDS))
 
     def sample(self, u: float) -> float:
         """The delay in seconds at quantile *u* (in [0, 1)).

@@ -1,4 +1,4 @@
-"""Reads text and TOML files in whichever encoding Notepad, a spreadsheet or a shell saved them."""
+"""Finds and reads text and TOML files, however Notepad, a spreadsheet or a shell saved them."""
 
 from __future__ import annotations
 
@@ -29,8 +29,7 @@ def find_spelling_on_disk(path: Path) -> Path:
     import unicodedata
 
     spelled = Path(path.anchor)
-    parts = path.relative_to(path.anchor).parts
-    for part in parts:
+    for part in path.relative_to(path.anchor).parts:
         spellings = [part, *(unicodedata.normalize(form, part) for form in ("NFC", "NFD"))]
         spelled /= next((spelling for spelling in spellings if (spelled / spelling).exists()), part)
     return spelled
@@ -39,10 +38,8 @@ def find_spelling_on_disk(path: Path) -> Path:
 def decode_text(data: bytes, path: Path, *, or_latin1: bool = False, secret: bool = False) -> str:
     """Decode *data*, the content of the file *path*, and normalise its line endings to ``\\n``.
 
-    UTF-8 and UTF-16 are accepted, with or without a byte-order mark.  Any other encoding raises
-    ``ConfigurationError``, which quotes the offending line unless *secret* is set.  With
-    *or_latin1*, invalid UTF-8 is decoded as Latin-1 instead, so non-ASCII characters may come out
-    wrong, but consistently so.
+    UTF-8, UTF-16 and UTF-32 are detected.  Anything else is decoded as Latin-1 if *or_latin1* is
+    set, and otherwise raises ``ConfigurationError``, which quotes the line unless it is *secret*.
     """
     encoding = _detect_encoding(data)
     try:
@@ -80,8 +77,7 @@ def _encoding_error(
     line = data.splitlines()[number - 1].decode("cp1252", "replace").strip()
     line_text = "it" if secret or error.encoding != "utf-8" else f"{line[:100]!r}"
     return ConfigurationError(
-        f"{path}, line {number}: {line_text} is not in UTF-8; save the file again, with that "
-        "encoding"
+        f"{path}, line {number}: {line_text} is not in UTF-8; save the file as UTF-8"
     )
 
 
@@ -107,12 +103,12 @@ def parse_toml(data: bytes, path: Path) -> dict[str, Any]:
 
 def _line_and_advice(text: str, error: Exception) -> str:
     """Return the line that caused the TOML *error*, with advice on how to fix it."""
-    place = re.search(r"at line (\d+)", str(error))
+    location = re.search(r"at line (\d+)", str(error))
     lines = text.splitlines()
-    number = int(place[1]) if place else len(lines)  # the error may say "at end of document"
+    number = int(location[1]) if location else len(lines)  # else "at end of document"
     if not 0 < number <= len(lines):
         return ""
-    advice = 'write numbers as 0.3, and texts and values with a unit in quotes, as "4GB"'
+    advice = 'write numbers as 0.3, and put text and values with a unit in quotes, as in "4GB"'
     if "overwrite" in str(error):
         advice = "that name is given twice; keep one"
     return f": {lines[number - 1].strip()!r}; {advice}"

@@ -12,59 +12,52 @@ import re
 import sys
 from collections.abc import Mapping
 from numbers import Integral, Real
-from typing import NamedTuple
 
 from pyboinc.typed.characters import plain_characters, unquoted
 
 Units = Mapping[str, tuple[int, int]]
-"""Maps each lower-case unit name to its conversion factor, as (numerator, denominator)."""
+"""Maps each lower-case unit name to its exact factor, as (numerator, denominator)."""
 
-_PREFIXES = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
-"""Each prefix of a unit, and the power of 1000 or 1024 that it means."""
-
-_UNITS_OF_TIME = {
-    (1, 1_000_000): "us \u00b5s \u03bcs",
-    (1, 1_000): "ms",
-    (1, 1): "s sec secs second seconds",
-    (60, 1): "m min mins minute minutes",
-    (3_600, 1): "h hr hrs hour hours",
-    (86_400, 1): "d day days",
-    (604_800, 1): "w week weeks",
-}
+_PREFIX_POWERS = {"k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
 
 
-def _with_prefixes(*names: str) -> dict[str, tuple[int, int]]:
+def _multiples(*names: str, base: int = 1000, divisor: int = 1) -> Units:
+    """Return each of the units *names* with each prefix: "b" gives kb, mb, gb, tb and pb."""
     return {
-        prefix + name: (1000**power, 1)
-        for prefix, power in _PREFIXES.items()
+        prefix + name: (base**power, divisor)
+        for prefix, power in _PREFIX_POWERS.items()
         for name in names
-        if prefix + name
     }
+
+
+def _unit(*names: str, divisor: int = 1) -> Units:
+    """Return the units *names* and their decimal multiples."""
+    return {**dict.fromkeys(names, (1, divisor)), **_multiples(*names, divisor=divisor)}
 
 
 def _time_units(base: int) -> Units:
     """Return the units of time for a value that is counted in units of *base* seconds."""
     return {
-        name: (numerator, denominator * base)
-        for (numerator, denominator), names in _UNITS_OF_TIME.items()
-        for name in names.split()
+        **dict.fromkeys(["us", "\u00b5s", "\u03bcs"], (1, 1_000_000 * base)),
+        "ms": (1, 1_000 * base),
+        **dict.fromkeys(["s", "sec", "secs", "second", "seconds"], (1, base)),
+        **dict.fromkeys(["m", "min", "mins", "minute", "minutes"], (60, base)),
+        **dict.fromkeys(["h", "hr", "hrs", "hour", "hours"], (3_600, base)),
+        **dict.fromkeys(["d", "day", "days"], (86_400, base)),
+        **dict.fromkeys(["w", "week", "weeks"], (604_800, base)),
     }
 
 
-COUNT: Units = _with_prefixes("")
-OPERATIONS: Units = _with_prefixes("", "flop", "flops")
+COUNT: Units = {prefix: (1000**power, 1) for prefix, power in _PREFIX_POWERS.items()}  # 5k, 2M
+OPERATIONS: Units = {**COUNT, **_unit("flop", "flops")}
 BYTES: Units = {
-    **_with_prefixes("", "b", "byte", "bytes", "o"),  # o: octets, in French
-    **{
-        f"{prefix}i{ending}": (1024**power, 1)
-        for prefix, power in _PREFIXES.items()
-        for ending in ("", "b")
-        if prefix
-    },
+    **COUNT,
+    **_unit("b", "byte", "bytes", "o"),  # o: octets, in French
+    **_multiples("i", "ib", base=1024),  # 4Gi, 4GiB
 }
 BYTES_PER_SECOND: Units = {
     **{f"{name}/s": factor for name, factor in BYTES.items()},
-    **{name: (factor, 8) for name, (factor, _) in _with_prefixes("bit/s", "bits/s", "bps").items()},
+    **_unit("bit/s", "bits/s", "bps", divisor=8),
 }
 SECONDS, MINUTES, HOURS, DAYS = map(_time_units, (1, 60, 3_600, 86_400))
 SHARE: Units = {"%": (1, 100), "percent": (1, 100)}
@@ -82,7 +75,9 @@ _MAX_CHARACTERS = 1_000
 
 
 class WrittenFloat(float):
-    """A float from a TOML file that keeps its original spelling in ``text``."""
+    """A float from a TOML file that keeps its spelling, since ``1.000`` may mean a thousand."""
+
+    text: str
 
     def __new__(cls, text: str) -> WrittenFloat:
         """Parse *text* as a float."""
@@ -90,22 +85,13 @@ class WrittenFloat(float):
         number.text = text
         return number
 
-    text: str
-
-
-class _Decimal(NamedTuple):
-    """An exact decimal number, whose value is ``digits / 10**decimals``."""
-
-    digits: int
-    decimals: int
-
 
 def parse_number(value: object, units: Units = COUNT, *, whole: bool = False) -> float | None:
     """Parse *value*, a number or a string, and return None if it is not a valid number.
 
     Whole numbers are returned as exact ints.  True, False and NaN are not valid.  Set *whole* where
     fractions make no sense, so that ``1.000`` counts as ambiguous.  Ambiguous input raises
-    ``ValueError`` with the second half of a sentence, which the caller completes.
+    ``ValueError``; its message is meant to follow the input: "can be 1.5 or 1500; ...".
     """
     if isinstance(value, str):
         return _parse_text(value, units, whole)
@@ -149,16 +135,18 @@ def _parse_text(value: str, units: Units, whole: bool) -> float | None:
 
 
 def _parse_part(part: re.Match[str], units: Units, whole: bool) -> float | None:
-    """Return the number that a match of ``_QUANTITY_PATTERN`` means; None for an unknown unit."""
+    """Return the value of a match of ``_QUANTITY_PATTERN``, or None if it is not valid."""
     unit = part["unit"].lower()
     if unit and unit not in units:
         return None
-    decimal = _parse_decimal(part["digits"].strip(), whole and not part["exponent"])
-    if decimal is None:
+    digits = _split_digits(part["digits"].strip(), whole and not part["exponent"])
+    if digits is None:
         return None
+    integer, decimals = digits
+    # Calculate with integers, so that 2.3 GB is exactly 2,300,000,000.
     numerator, denominator = units[unit] if unit else (1, 1)
-    power = int(part["exponent"] or 0) - decimal.decimals
-    numerator *= decimal.digits * int(10 ** max(power, 0))
+    power = int(part["exponent"] or 0) - len(decimals)
+    numerator *= int(integer + decimals) * int(10 ** max(power, 0))
     denominator *= int(10 ** max(-power, 0))
     quotient, remainder = divmod(numerator, denominator)
     if quotient > sys.float_info.max:
@@ -166,23 +154,27 @@ def _parse_part(part: re.Match[str], units: Units, whole: bool) -> float | None:
     return numerator / denominator if remainder else quotient
 
 
-def _parse_decimal(text: str, whole: bool) -> _Decimal | None:
-    """Parse the decimal number in *text*, which has no sign, exponent or unit."""
-    marks = [letter for letter in text if letter in ".,"]
-    before, mark, after = text, "", ""
-    if marks and marks.count(marks[-1]) == 1:  # a mark that repeats can only group thousands
-        before, mark, after = text.rpartition(marks[-1])
-    if not _PLAIN_DIGITS_PATTERN.fullmatch(after) or (mark == "," and not after):
+def _split_digits(text: str, whole: bool) -> tuple[str, str] | None:
+    """Return the digits before and after the decimal separator: "1.234,5" gives ("1234", "5")."""
+    integer, separator, decimals = text, "", ""
+    last_mark = max(".,", key=text.rfind)
+    if text.count(last_mark) == 1:  # a repeated mark groups thousands, as in 1,000,000
+        integer, separator, decimals = text.rpartition(last_mark)
+    if not _PLAIN_DIGITS_PATTERN.fullmatch(decimals) or text.endswith(","):
         return None
-    if _PLAIN_DIGITS_PATTERN.fullmatch(before):
-        may_group_thousands = len(after) == 3 and len(before) <= 3 and before and int(before)
-        if may_group_thousands and (whole or mark == ","):
-            as_fraction = f"{int(before)}.{int(after):03}".rstrip("0").rstrip(".")
-            raise ValueError(
-                f"can be {as_fraction} or {int(before + after)}; write the one that is meant, "
-                "without a mark between thousands"
-            )
-    elif not _GROUPED_DIGITS_PATTERN.fullmatch(before):
+    if _PLAIN_DIGITS_PATTERN.fullmatch(integer):
+        if whole or separator == ",":
+            _refuse_if_ambiguous(integer, decimals)
+    elif not _GROUPED_DIGITS_PATTERN.fullmatch(integer):
         return None
-    decimals = re.sub(r"\D", "", after)
-    return _Decimal(int(re.sub(r"\D", "", before) + decimals), len(decimals))
+    return re.sub(r"\D", "", integer), re.sub(r"\D", "", decimals)
+
+
+def _refuse_if_ambiguous(integer: str, decimals: str) -> None:
+    """Raise if the separator could also group thousands: in 1,500, but not in 0,500 or 1,5."""
+    if len(decimals) == 3 and 1 <= len(integer) <= 3 and int(integer) != 0:
+        as_fraction = f"{int(integer)}.{int(decimals):03}".rstrip("0").rstrip(".")
+        raise ValueError(
+            f"can be {as_fraction} or {int(integer + decimals)}; write the one that is meant, "
+            "without a thousands separator"
+        )

@@ -37,7 +37,8 @@ CODES = (2, 3)
 """The documented exit codes of a run that met a fault which it could not survive."""
 
 NEXT_STEP = re.compile(
-    r"run (it again|the same command|it)|mend that|resume|restore|--fresh|go on|quota|copy|ulimit"
+    r"run (it again|the same command|it)|mend that|fix that|resume|restore|--fresh|go on|quota"
+    r"|copy|ulimit"
 )
 """One of these stands in every message: what to do next."""
 
