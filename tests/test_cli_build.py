@@ -105,7 +105,7 @@ def test_each_platform_gets_its_python(typed: Path, folder: Path) -> None:
         name = f"pyboinc_1.0_{platform}"
         form = {name, f"{name}_runtime"} if platform in TARGETS else {f"{name}_python3"}
         assert names - {"version.xml"} == ({f"{name}.exe"} if "windows" in platform else form)
-    assert run("build", "--mirror", folder).output.count("(as it was)") == len(versions.PLATFORMS)
+    assert run("build", "--mirror", folder).output.count("(unchanged)") == len(versions.PLATFORMS)
 
 
 def test_a_mac_gets_its_files_unchanged(typed: Path, folder: Path) -> None:
@@ -167,7 +167,7 @@ def test_without_a_network_small_versions_are_built(typed: Path) -> None:
     assert made.exit_code == 0, made.output
     assert set(built(typed)) == SMALL
     assert "can not be fetched (Connection refused), so these are small versions" in made.output
-    assert run("build", "--python3").output.count("(as it was)") == len(SMALL)
+    assert run("build", "--python3").output.count("(unchanged)") == len(SMALL)
 
 
 @pytest.mark.parametrize(
@@ -190,10 +190,10 @@ def test_what_takes_a_network_says_so(typed: Path, words: list[str]) -> None:
         (["--platform", "plan9"], "choose from windows_x86_64, x86_64-pc-linux-gnu, "),
         (["--python3", "--platform", "windows_x86_64"], "windows_x86_64 has no python3"),
         (["--python3", "--with", "numpy"], "leave out --python3, or --with"),
-        (["--self-contained", "--platform", "i686-pc-linux-gnu"], "only a small version"),
+        (["--self-contained", "--platform", "i686-pc-linux-gnu"], "to bundle; use --python3"),
         (["--mirror", "no/such/folder"], "neither a folder nor an address"),
         (["--with", "=1"], "a package's name is expected"),
-        (["--public-key", "mine"], "no public key mine: make it with pyboinc keygen"),
+        (["--public-key", "mine"], "no public key mine: create one with pyboinc keygen"),
     ],
 )
 def test_what_can_not_be_built_is_told_in_a_line(typed: Path, words: list[str], why: str) -> None:

@@ -135,7 +135,7 @@ def test_a_laptop_that_is_away(lab: LabSite, tmp_path: Path) -> None:
         assert pause(master), master.communicate()
     shutil.copytree(place.path, tmp_path / "copy", ignore=shutil.ignore_patterns("lock"))
     second = finish(begin(Place(tmp_path / "copy", files(8)), ann))
-    assert (second.code, "is at work for this batch" in second.stderr) == (3, True), second
+    assert (second.code, "is already running this batch" in second.stderr) == (3, True), second
     kill(master)
     with lab.office(1) as (computer,):
         while len(list(batches.glob("*/new/*.out"))) < 8:
@@ -216,10 +216,10 @@ def test_only_the_own_results_are_seen(lab: LabSite, tmp_path: Path) -> None:
     token = json.loads((place / ".pyboinc/run.json").read_text())["token"]
     theirs = DoorClient(JoinedLab(lab.address.url, key_of(bob)), "theirs")
     for action in ("look-up", "do", "calls", "archive"):
-        with pytest.raises(BackendError, match="has not begun"):
+        with pytest.raises(BackendError, match="has not been started"):
             theirs.request_or_fail(f"/{token}/{action}", NOTHING)
     own = dict.fromkeys(("computer", "process", "program", "folder", "compare"), "")
-    with pytest.raises(BackendError, match="does not understand"):
+    with pytest.raises(BackendError, match="rejected a request"):
         theirs.request_or_fail(f"/{token}/begin", {**own, "seed": "none"})
     assert (
         theirs.request_or_fail(f"/{token}/begin", {**own, "seed": 1, "max_output": 9})[0]["bytes"]
@@ -254,7 +254,7 @@ def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert verb(*join).exit_code == 0
     stranger = finish(begin(place, {"XDG_CONFIG_HOME": str(tmp_path)}))
     assert "you have not joined a lab yet: type the line" in stranger.stderr
-    assert OfficeComputer(lab.address, "guess", 1).ask_lab().count("is not the word") == 1
+    assert OfficeComputer(lab.address, "guess", 1).ask_lab().count("Wrong name or password") == 1
     assert verb("lab", lab.place.path, "--withdraw", "ann").exit_code == 0
     assert "the lab does not know your key, or has withdrawn it" in finish(begin(place, ann)).stderr
     assert verb("lab", lab.place.path, "--withdraw", "ann").exit_code == 2
@@ -268,7 +268,8 @@ def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     [
         (["join", "lab", "KEY"], "URL: 'lab' is no URL"),
         (["lab", ".", "--public-url=http://lab:8080/"], "its name needs a dot"),
-        (["lab", ".", "--hours=night"], "--hours: 'night' is no part of a day"),
+        (["lab", ".", "--hours=night"], "--hours: 'night' is not a range of hours"),
+        (["lab", ".", "--with=numpy", "--hours=19-7"], "do not start the lab"),
         (["lab", ".", f"--tls-key={__file__}"], "give that, too, with --tls-certificate"),
         (["lab", ".", "--invite=ann"], "has no address yet"),
     ],

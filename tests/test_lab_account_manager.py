@@ -8,12 +8,13 @@ from xml.etree import ElementTree
 from lab_site import PROJECT, REQUEST
 
 from pyboinc.backends.served.keys import generate_key, verify_signature
-from pyboinc.lab.access_keys import AccessKeys
+from pyboinc.lab.access_keys import AccessKeys, KeyOwner
 from pyboinc.lab.account_manager import (
     ProjectAccount,
+    Role,
     parse_request,
-    write_preferences,
-    write_reply,
+    preferences_xml,
+    reply_xml,
 )
 
 
@@ -25,7 +26,7 @@ def test_a_request_is_read() -> None:
     own = PROJECT.format(url="http://own/", running=1.0).replace("acct_mgr>1", "acct_mgr>0")
     fields = {"name": "office", "password": "f" * 32, "cpid": "c" * 32, "domain": "desk"}
     found = parse_request(REQUEST.format(**fields, projects="".join([*projects, own])).encode())
-    assert (found.name, found.domain_name, found.cores, found.system) == (
+    assert (found.login, found.domain_name, found.cores, found.system) == (
         *("office", "desk", 2, "Linux Debian"),
     )
     assert (found.projects, found.running) == (
@@ -38,13 +39,13 @@ def test_an_answer_is_signed() -> None:
     """Each address has the lab's signature; one project is chosen, and one is left."""
     key = generate_key()
     projects = [
-        ProjectAccount("http://lab/1/", "one", is_chosen=True),
+        ProjectAccount("http://lab/1/", "one", Role.CHOSEN),
         ProjectAccount("http://lab/2/", "two"),
-        ProjectAccount("http://lab/3/", is_over=True),
-        ProjectAccount("http://lab/4/", comes_first=True),
+        ProjectAccount("http://lab/3/", role=Role.DETACH),
+        ProjectAccount("http://lab/4/", role=Role.FINISH_FIRST),
     ]
     reply = ElementTree.fromstring(
-        write_reply("Lab", key, projects, write_preferences(None, True, 1.0, 1.0))
+        reply_xml("Lab", key, projects, preferences_xml(None, True, 1.0, 1.0))
     )
     accounts = reply.findall("account")
     for account in accounts[:2]:
@@ -58,13 +59,12 @@ def test_an_answer_is_signed() -> None:
 
 def test_when_computers_work() -> None:
     """Preferences: at night, and not while somebody uses them."""
-    found = ElementTree.fromstring(write_preferences((19, 7), False, 5.0, 0.25))
+    found = ElementTree.fromstring(preferences_xml((19, 7), False, 5.0, 0.25))
     assert (found.findtext("start_hour"), found.findtext("end_hour")) == ("19", "7")
     assert found.findtext("run_if_user_active") == "0"
     assert found.findtext("work_buf_min_days") == "0.25"
     assert (
-        ElementTree.fromstring(write_preferences(None, True, 5.0, 1.0)).findtext("start_hour")
-        is None
+        ElementTree.fromstring(preferences_xml(None, True, 5.0, 1.0)).findtext("start_hour") is None
     )
 
 
@@ -72,10 +72,10 @@ def test_keys_are_kept(tmp_path: Path) -> None:
     """A lab has the same word each time; of invitations there are digests alone."""
     people = AccessKeys(tmp_path)
     key = people.invite("ann")
-    assert AccessKeys(tmp_path).word == people.word
+    assert AccessKeys(tmp_path).office_password == people.office_password
     assert key not in (tmp_path / "people.json").read_text()
     assert {path.stat().st_mode & 0o77 for path in tmp_path.iterdir()} == {0}
     keys = [key, people.invite("ann")]
-    assert list(map(people.name_of, keys)) == ["ann", "ann"], "she has two laptops"
+    assert list(map(people.owner_of, keys)) == [KeyOwner("ann")] * 2, "she has two laptops"
     people.withdraw("ann")
-    assert list(map(people.name_of, keys)) == [None, None]
+    assert list(map(people.owner_of, keys)) == [None, None]

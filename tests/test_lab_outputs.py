@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.lab.output_comparison import OutputComparer
+from pyboinc.lab.output_comparison import OutputComparer, Verdicts
 
 
 @dataclass
@@ -30,6 +30,11 @@ def encoded(value: object) -> bytes:
     return classes.encode(value, "output")
 
 
+def comparer(rule: str) -> OutputComparer:
+    """What compares outputs by a *rule* that asks the author nothing."""
+    return OutputComparer(rule, 10**6, Verdicts(Path("unused")))
+
+
 SLIGHTLY = 1.0 + 1e-12
 
 
@@ -46,14 +51,14 @@ SLIGHTLY = 1.0 + 1e-12
 def test_when_two_outputs_agree(make: Callable[[float], object]) -> None:
     """Quorum: the same values, or numbers that are close, whatever classes hold them."""
     first, near, far = (encoded(make(x)) for x in (1.0, SLIGHTLY, 1.5))
-    exactly, close = OutputComparer("", 10**6), OutputComparer("1e-09 0.0", 10**6)
+    exactly, close = comparer(""), comparer("1e-09 0.0")
     assert [exactly.same(first, other) for other in (first, near, far)] == [True, False, False]
     assert [close.same(first, other) for other in (first, near, far)] == [True, True, False]
 
 
 def test_what_can_not_be_read_agrees_with_the_same_bytes() -> None:
     """Quorum: garbage of two hosts is no agreement, unless it is the same."""
-    outputs = OutputComparer("", 10**6)
+    outputs = comparer("")
     assert outputs.same(b"garbage", b"garbage")
     assert not outputs.same(b"garbage", b"other")
-    assert not OutputComparer("bitwise", 10**6).same(encoded({1, 2}), encoded([1, 2]))
+    assert not comparer("bitwise").same(encoded({1, 2}), encoded([1, 2]))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Mapping, Sequence
+from enum import Enum, auto
 from pathlib import Path
 
 import click
@@ -29,10 +30,23 @@ ALL_PLATFORMS = "all"
 MIRROR_VARIABLE = "UV_PYTHON_INSTALL_MIRROR"
 """The variable that uv reads; users who can't reach GitHub may already have set it."""
 
-_MIRROR_ADVICE = "name a mirror or a folder that has it (--mirror, or UV_PYTHON_INSTALL_MIRROR)"
+_MIRROR_ADVICE = f"name a mirror or a directory that has it (--mirror, or {MIRROR_VARIABLE})"
 
 
-@click.command(short_help="Build what volunteers' computers run.")
+class _Kind(Enum):
+    """Which kind of app versions the user has asked for."""
+
+    SMALL = auto()
+    BUNDLED = auto()
+    ANY = auto()  # bundled where possible
+
+    def supports(self, platform: str) -> bool:
+        if self is _Kind.SMALL:
+            return platform != versions.WINDOWS  # Windows has no python3
+        return self is _Kind.ANY or platform in TARGETS  # the platforms with a Python to download
+
+
+@click.command(short_help="Build the app versions that volunteers download.")
 @click.option(
     "--public-key",
     "key_file",
@@ -40,32 +54,32 @@ _MIRROR_ADVICE = "name a mirror or a folder that has it (--mirror, or UV_PYTHON_
     show_default=True,
     metavar="FILE",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="The project's public key, from pyboinc keygen: nothing else is run.",
+    help="The project's public key, from pyboinc keygen. Volunteers run only code signed with it.",
 )
 @click.option(
     "--platform",
     "platforms",
     multiple=True,
     metavar="PLATFORM",
-    help="For this platform, by BOINC's name (windows_x86_64); may be repeated. Else for all.",
+    help="BOINC's name of a platform (windows_x86_64); may be repeated. Default: all.",
 )
 @click.option(
     "--with",
     "packages",
     multiple=True,
     metavar="PACKAGE",
-    help="Put PACKAGE (numpy, numpy==2.2.0) into it, too; may be repeated.",
+    help="Bundle PACKAGE (numpy, numpy==2.2.0); may be repeated.",
 )
 @click.option(
     "--self-contained",
     is_flag=True,
-    help="Only versions that bring their own Python, as those for most platforms do anyway.",
+    help="Build only versions that bundle Python, never small ones.",
 )
 @click.option(
     "--python3",
     "small",
     is_flag=True,
-    help="Small versions that the volunteer's own python3 runs: Linux and macOS, no packages.",
+    help="Build small versions, which use the volunteer's python3: Linux and macOS, no packages.",
 )
 @click.option(
     "--mirror",
@@ -75,12 +89,12 @@ _MIRROR_ADVICE = "name a mirror or a folder that has it (--mirror, or UV_PYTHON_
     help="Where to get CPython from, if not from python-build-standalone's releases at GitHub.",
 )
 @click.option("--app", default="pyboinc", show_default=True, help="The app's name in the project.")
-@click.option("--version", default="1.0", show_default=True, help="Never the same twice.")
+@click.option("--version", default="1.0", show_default=True, help="Use a new one for each build.")
 @click.option(
     "--output",
     type=click.Path(file_okay=False, path_type=Path),
     default=".",
-    help="Where apps/ is made: the project's directory, or this one.",
+    help="The directory in which apps/ is created. Default: the current one.",
 )
 def command(
     key_file: Path,
@@ -95,48 +109,65 @@ def command(
 ) -> None:
     """Build app versions into apps/APP/VERSION/PLATFORM, for pyboinc setup.
 
-    One for each platform, all on this computer: each with its own Python, which is fetched once.
+    Versions for all platforms are built on this computer.  Their Pythons are downloaded once.
     """
     if not key_file.exists():
         raise ConfigurationError(
-            f"there is no public key {key_file}: make it with pyboinc keygen, or name the "
-            "project's with --public-key FILE"
+            f"there is no public key {key_file}: create one with pyboinc keygen, or name the "
+            "project's key with --public-key FILE"
         )
-    must_bundle_python = self_contained or bool(packages)
-    if small and must_bundle_python:
-        raise ConfigurationError(
-            "--python3 versions are run by the volunteer's Python, with the packages that it has: "
-            "leave out --python3, or --with and --self-contained"
-        )
+    kind = _choose_kind(small, must_bundle=self_contained or bool(packages))
     public_key = signing.read_public_key(key_file)
-    names = _platforms_to_build(platforms, small, must_bundle_python)
-    app_versions = [versions.app_version(app, version, name, public_key) for name in names]
-    download_error = None
-    try:
-        if not small:
-            build(app_versions, output, packages, mirror)
-    except DownloadFailed as error:
-        if must_bundle_python or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
-            raise ConfigurationError(
-                f"{error}: {_MIRROR_ADVICE}, or build small ones (--python3)"
-            ) from None
-        download_error = error
-    if small or download_error:
-        for app_version in app_versions:
-            if app_version.platform != versions.WINDOWS:  # Windows has no python3
-                _build_small(app_version, output)
-    echo(f"They run what the key {key_id(public_key)} has signed, and nothing else.")
+    app_versions = [
+        versions.app_version(app, version, platform, public_key)
+        for platform in _platforms_to_build(platforms, kind)
+    ]
+    if kind is _Kind.SMALL:
+        _build_small(app_versions, output)
+    else:
+        try:
+            build_versions(app_versions, output, packages, mirror)
+        except DownloadFailed as error:
+            # Small versions will do, unless the user has explicitly asked for more than they offer.
+            if kind is _Kind.BUNDLED or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
+                raise ConfigurationError(
+                    f"{error}: {_MIRROR_ADVICE}, or build small versions (--python3)"
+                ) from None
+            _fall_back_to_small(app_versions, output, error)
+    echo(f"They run only code signed with the key {key_id(public_key)}.")
     setup = f"{setup_command(Path('PROJECT_DIR'), app)} --apps {shell_quote(output)}"
     echo(f"To add them to a project, on its server: {setup}")
-    if download_error:
-        say(
-            f"{download_error}, so these are small versions for Linux and macOS, which the "
-            "volunteers' own python3 runs; Windows has none. To bring Python along, "
-            f"{_MIRROR_ADVICE}, and give the next --version"
+
+
+def _choose_kind(small: bool, must_bundle: bool) -> _Kind:
+    if small and must_bundle:
+        raise ConfigurationError(
+            "--python3 versions use the volunteer's own Python and packages: "
+            "leave out --python3, or --with and --self-contained"
         )
+    if small:
+        return _Kind.SMALL
+    return _Kind.BUNDLED if must_bundle else _Kind.ANY
 
 
-def build(
+def _platforms_to_build(requested: Sequence[str], kind: _Kind) -> list[str]:
+    """Validate the *requested* platforms; default to all that support this *kind* of version."""
+    if not requested or ALL_PLATFORMS in requested:
+        return list(filter(kind.supports, versions.PLATFORMS))
+    for platform in requested:
+        if platform not in versions.PLATFORMS:
+            hint = suggest_name(platform, [*versions.PLATFORMS, ALL_PLATFORMS])
+            raise ConfigurationError(f"there is no platform {platform}: {hint}")
+        if not kind.supports(platform):
+            raise ConfigurationError(
+                f"{platform} has no python3 that could run a small version: leave out --python3"
+                if kind is _Kind.SMALL
+                else f"there is no Python for {platform} to bundle; use --python3"
+            )
+    return list(dict.fromkeys(requested))
+
+
+def build_versions(
     app_versions: Sequence[versions.AppVersion], output: Path, packages: Sequence[str], mirror: str
 ) -> None:
     """Build *app_versions* under *output*, bundling Python wherever the platform has a build.
@@ -150,12 +181,25 @@ def build(
             if app_version.platform in TARGETS:
                 _write_and_list(app_version, output, *builder.build(app_version))
             else:
-                _build_small(app_version, output)
+                _build_small([app_version], output)
 
 
-def _build_small(app_version: versions.AppVersion, output: Path) -> None:
-    files = python_form.build(app_version)
-    _write_and_list(app_version, output, files, "run by the volunteer's python3")
+def _build_small(app_versions: Sequence[versions.AppVersion], output: Path) -> None:
+    for app_version in app_versions:
+        if _Kind.SMALL.supports(app_version.platform):
+            files = python_form.build(app_version)
+            _write_and_list(app_version, output, files, "run by the volunteer's python3")
+
+
+def _fall_back_to_small(
+    app_versions: Sequence[versions.AppVersion], output: Path, error: DownloadFailed
+) -> None:
+    _build_small(app_versions, output)
+    say(
+        f"{error}, so these are small versions for Linux and macOS, which the volunteers' own "
+        f"python3 runs; Windows has none. To bundle Python, {_MIRROR_ADVICE}, and build again with "
+        "a higher --version"
+    )
 
 
 def _write_and_list(
@@ -163,34 +207,6 @@ def _write_and_list(
 ) -> None:
     """Write the *files* of an app version below *output*, and print their names and sizes."""
     is_new = versions.place(app_version, output, files)
-    echo(f"{app_version.directory(output)} {description}{'' if is_new else ' (as it was)'}")
+    echo(f"{app_version.directory(output)} {description}{'' if is_new else ' (unchanged)'}")
     for name, data in files.items():
         echo(f"  {len(data):>11,} {name}")
-
-
-def _platforms_to_build(
-    requested: Sequence[str], small: bool, must_bundle_python: bool
-) -> list[str]:
-    """Validate the *requested* platforms; default to all that support this kind of version."""
-    if small:
-        possible = [name for name in versions.PLATFORMS if name != versions.WINDOWS]
-    elif must_bundle_python:
-        possible = [name for name in versions.PLATFORMS if name in TARGETS]
-    else:
-        possible = list(versions.PLATFORMS)
-    if not requested or ALL_PLATFORMS in requested:
-        return possible
-    for platform in requested:
-        if platform not in versions.PLATFORMS:
-            hint = suggest_name(platform, [*versions.PLATFORMS, ALL_PLATFORMS])
-            raise ConfigurationError(f"there is no platform {platform}: {hint}")
-        if platform not in possible and small:
-            raise ConfigurationError(
-                f"{platform} has no python3 that could run a small version: leave out --python3"
-            )
-        if platform not in possible:
-            raise ConfigurationError(
-                f"there is no Python for {platform} to bring along, only a small version for that "
-                "of the volunteer (--python3)"
-            )
-    return list(dict.fromkeys(requested))

@@ -7,21 +7,20 @@ import click
 from pyboinc.backends.lab import PROTOCOL
 from pyboinc.backends.lab.door_client import DoorClient
 from pyboinc.backends.lab.membership import JoinedLab, join
-from pyboinc.cli.lab import read_argument
-from pyboinc.cli.options import echo
+from pyboinc.cli.options import echo, parsed_by
 from pyboinc.config.readers import lab_url
 
 
-@click.command(short_help="Join a lab, whose computers do your jobs.")
-@click.argument("url")
+@click.command(short_help="Join a lab, to run your jobs on its computers.")
+@click.argument("url", metavar="URL", callback=parsed_by(lab_url))
 @click.argument("key")
 def command(url: str, key: str) -> None:
     """Join the lab at URL, with the KEY that its administrator has given you.
 
     Programs then send their jobs there with --lab: python app_master.py --lab
     """
-    lab = JoinedLab(read_argument("URL", lab_url, url), key)
+    lab = JoinedLab(url, key)
     DoorClient(lab, "join").request_or_fail("/", {"protocol": PROTOCOL})
     path = join(lab)
-    echo(f"You have joined the lab at {lab.url} (that stands in {path}).")
+    echo(f"You have joined the lab at {lab.url} (saved in {path}).")
     echo("To send a program's jobs there: python app_master.py --lab")

@@ -66,6 +66,19 @@ class WholeNumber(click.IntRange):
             raise ConfigurationError(f"{flag}: {value!r} {error}") from None
 
 
+def parsed_by(parse: Callable[[str], object]) -> Callable[..., object]:
+    """Return a click callback that converts a value with *parse*, which may raise ValueError."""
+
+    def callback(_: click.Context, parameter: click.Parameter, text: str | None) -> object:
+        try:
+            return None if text is None else parse(text)
+        except ValueError as error:
+            name = parameter.metavar if isinstance(parameter, click.Argument) else parameter.opts[0]
+            raise ConfigurationError(f"{name}: {text!r} {error}") from None
+
+    return callback
+
+
 def directory_argument(command: _Command) -> _Command:
     """Give *command* the argument DIR: a job directory, by default the current one."""
     return click.argument("directory", metavar="[DIR]", type=_JobDirectory(), default=".")(command)

@@ -4,12 +4,15 @@ The server runs on a computer that stays on and keeps its state in a directory, 
 computers run BOINC clients.  *Masters* (users' main programs) submit batches of jobs over HTTP.
 
     server.py             the main process: its web server and routes
-    account_manager.py    tells BOINC clients which projects to work for
+    account_manager.py    the protocol that tells BOINC clients which projects to work for
+    assignment.py         which projects to list for a computer, and in which role
     fair_share.py         divides the computers equally among the people who have work
     door.py               the HTTP interface for masters: calls in, outcomes out
+    master_session.py     carries out the requests of one batch's master
     lab_batch.py          the lab's copy of one master's batch
     batch_manager.py      opens, polls and closes the batches
-    project_process.py    a BOINC project for each open batch, in a process of its own
+    project_process.py    starts a BOINC project for each open batch, in a process of its own
+    project_server.py     what runs in those processes
     output_comparison.py  compares outputs without running the author's code
     real_project.py       a real BOINC project as an alternative to those projects
     reverse_proxy.py      forwards the requests of BOINC clients to the projects

@@ -1,6 +1,6 @@
 """Creates, stores and checks the three kinds of credentials of a lab.
 
-* The *word* is the password that office computers share.  It only lets a BOINC client fetch jobs.
+* The *office password* is shared by all office computers.  It only lets a BOINC client fetch jobs.
 * An *invitation* is a personal key for submitting jobs and reading their results.
 * The *administrator's key* gives read access to everything.
 """
@@ -13,20 +13,27 @@ import secrets
 from collections.abc import Mapping
 from hashlib import md5, sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyboinc import disk
 from pyboinc.backends.served.keys import same_secret
 from pyboinc.errors import ConfigurationError
 
 OFFICE = "office"
-"""The login name of every office computer; the word is its password."""
-
-ADMINISTRATOR = ""
-"""The placeholder that identifies the administrator in place of a person's name."""
+"""The login name of every office computer."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,39}", re.ASCII)
 _MAX_BYTES = 1_000_000
+
+
+class KeyOwner(NamedTuple):
+    """An invited person, or the administrator."""
+
+    name: str
+    is_administrator: bool = False
+
+    def may_see_jobs_of(self, person: str) -> bool:
+        return self.is_administrator or self.name == person
 
 
 class AccessKeys:
@@ -42,29 +49,31 @@ class AccessKeys:
             raise ConfigurationError(
                 f"{self._file} was written by a newer PyBOINC; upgrade this one"
             )
-        self.word, self.administrator_key = str(contents["word"]), str(contents["key"])
+        self.office_password = str(contents["word"])
+        self.administrator_key = str(contents["key"])
 
     def is_office_login(self, name: str, password_hash: str) -> bool:
         """Return whether a BOINC client sent the office's login name and password."""
-        expected = md5(f"{self.word}{OFFICE}".encode(), usedforsecurity=False).hexdigest()
-        return name.lower() == OFFICE and same_secret(password_hash, expected)
+        # This hash is prescribed by BOINC's protocol.
+        expected = md5(f"{self.office_password}{OFFICE}".encode(), usedforsecurity=False)
+        return name.lower() == OFFICE and same_secret(password_hash, expected.hexdigest())
 
-    def name_of(self, key: str) -> str | None:
-        """Return the owner of *key*: a person's name, :data:`ADMINISTRATOR`, or None if unknown."""
+    def owner_of(self, key: str) -> KeyOwner | None:
+        """Return the owner of *key*, or None if the key is unknown."""
         if same_secret(key, self.administrator_key):
-            return ADMINISTRATOR
+            return KeyOwner("administrator", is_administrator=True)
         digest = _digest(key)
         invited = _read(self._invited_file)  # not cached: another process may add invitations
         for name, digests in invited.items():
             if any(same_secret(digest, known) for known in digests):
-                return name
+                return KeyOwner(name)
         return None
 
     def invite(self, name: str) -> str:
         """Create and return a new key for the person *name*.  Earlier keys stay valid."""
         if not _NAME.fullmatch(name):
             raise ConfigurationError(
-                f"{name!r} can't be the name of a person here: use letters, digits, and - or _"
+                f"{name!r} is not a valid name; use up to 40 letters, digits, '.', '-' and '_'"
             )
         key = secrets.token_hex(16)
         invited = _read(self._invited_file)
@@ -81,8 +90,7 @@ class AccessKeys:
 
 
 def _write(path: Path, contents: Mapping[str, Any]) -> None:
-    disk.publish(path, json.dumps(contents, indent=1).encode() + b"\n")
-    path.chmod(0o600)
+    disk.publish(path, json.dumps(contents, indent=1).encode() + b"\n", private=True)
 
 
 def _digest(key: str) -> str:

@@ -1,16 +1,17 @@
-"""The lab's HTTP API (the *door*) for masters, the users' programs that submit jobs.
+"""The lab's HTTP API for *masters*, the users' programs that submit jobs.  Its path is ``door/``.
 
     POST door/                      check the key; list the packages available to jobs
     POST door/TOKEN/begin           begin or resume the batch identified by TOKEN
     POST door/TOKEN/archive         upload the code that the jobs run
-    POST door/TOKEN/calls           append calls, each of which becomes a job
+    POST door/TOKEN/calls           append job inputs
     POST door/TOKEN/do              run a backend command, such as "reissue"
     POST door/TOKEN/look-up         query job status; allowed while another master is active
-    POST door/TOKEN/news            long-poll for outcomes (outputs or failure reports)
+    POST door/TOKEN/news            long-poll for job counts and outputs
     POST door/TOKEN/leave           release the batch when the master exits
 
-Each body is a JSON line followed by raw bytes (:mod:`pyboinc.backends.lab.door_client`).  Requests
-are safe to retry, since a response may be lost.  The ``Authorization`` header carries the key.
+Each body is a line of JSON *fields* followed by raw data, as in ``{"digest": "9f86..."}\\nPK...``.
+The ``Authorization`` header carries the user's key.  This module authenticates and decodes the
+requests; :class:`MasterSession` carries them out.
 """
 
 from __future__ import annotations
@@ -31,87 +32,123 @@ from pyboinc.errors import (
     PyboincError,
     RejectedRequest,
 )
-from pyboinc.lab.access_keys import ADMINISTRATOR, AccessKeys
+from pyboinc.jobdir import RunRecord
+from pyboinc.lab.access_keys import AccessKeys
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.master_session import MasterSession
 from pyboinc.log import log
 
 _POLL_SECONDS = 0.25
-"""How often the lab checks for outcomes while a master waits."""
+_MAX_LONG_POLL_SECONDS = 30.0
 
-_MAX_NEWS_SECONDS = 30.0
+_METADATA_FIELDS = ("computer", "process", "program", "folder", "compare")
+"""The fields of a "begin" request that are stored as :attr:`LabBatch.metadata`."""
+
+_Fields = Mapping[str, Any]
 
 
-class Door:
-    """Handles masters' requests.  *add_package* is a shell command to quote in error messages."""
+class MasterApi:
+    """Handles masters' requests.  They quote *add_package_command* if a package is missing."""
 
-    def __init__(self, keys: AccessKeys, batches: BatchManager, add_package: str) -> None:
+    def __init__(self, keys: AccessKeys, batches: BatchManager, add_package_command: str) -> None:
         self._keys = keys
         self._batches = batches
-        self._add_package = add_package
+        self._add_package_command = add_package_command
+        self._sessions: dict[LabBatch, MasterSession] = {}
 
     async def handle(self, request: web.Request) -> web.Response:
         """Handle a request to ``door/``.  Errors are serialised for the master to re-raise."""
         try:
-            body = await self._dispatch(request)
+            person = self._authenticate(request)
+            fields, data = _decode(await request.read())
+            if "token" in request.match_info:
+                batch = self._batches.get_or_create(person, request.match_info["token"])
+                body = await self._dispatch(request, batch, fields, data)
+            else:
+                body = pack(self._capabilities())
         except PyboincError as error:
-            # If the lab's disk fails, 503 makes the master retry until the disk is repaired.
-            status = 503 if type(error) is JobDirectoryError else 400
-            return _error_response(error, status)
-        except (KeyError, TypeError, ValueError) as error:
+            # 503 makes the master retry until a failing disk is repaired.  Retrying would not help
+            # with the subclasses: a busy or a damaged batch.
+            return _error_response(error, 503 if type(error) is JobDirectoryError else 400)
+        except (KeyError, TypeError, ValueError) as error:  # a field is missing or malformed
             log.warning("a master's request was not understood", exc_info=error)
-            return _error_response(BackendError(f"the lab does not understand: {error!r}"), 400)
+            return _error_response(BackendError(f"the lab rejected a request: {error!r}"), 400)
         return web.Response(body=body, content_type="application/octet-stream")
 
-    async def _dispatch(self, request: web.Request) -> bytes:
-        person = self._keys.name_of(
-            request.headers.get("Authorization", "").removeprefix("Bearer ")
-        )
-        if person is None or person == ADMINISTRATOR:
+    def _authenticate(self, request: web.Request) -> str:
+        """Return the name of the invited person who sent *request*."""
+        key = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        owner = self._keys.owner_of(key)
+        if owner is None or owner.is_administrator:
             raise ConfigurationError(
                 "the lab does not know your key, or has withdrawn it; ask its administrator for a "
-                "line `pyboinc join ...`"
+                "`pyboinc join ...` command"
             )
-        head, data = unpack(await request.read())
-        if head.get("protocol", PROTOCOL) > PROTOCOL:
-            raise ConfigurationError(
-                "the lab has an older PyBOINC than this program; its administrator upgrades it"
-            )
-        if not request.match_info:
-            return pack(self._slave_environment())
-        batch = self._batches.get(person, request.match_info["token"])
+        return owner.name
+
+    async def _dispatch(
+        self, request: web.Request, batch: LabBatch, fields: _Fields, data: bytes
+    ) -> bytes:
+        if batch not in self._sessions:
+            self._sessions[batch] = MasterSession(batch)
+        session, call = self._sessions[batch], batch.in_thread
         action = request.match_info["action"]
-        if action == "look-up":
-            return pack({"answer": await batch.run(batch.look_up, head)})
-        await batch.run(batch.admit, request.headers.get("PyBOINC-Master", ""))
+        if action != "look-up":
+            await call(session.claim, request.headers.get("PyBOINC-Master", ""))
         match action:
             case "begin":
-                return pack(await batch.run(batch.begin, head) | self._slave_environment())
-            case "do":
-                return pack({"answer": await batch.run(batch.execute, head)})
-            case "news":
-                return await _wait_for_news(batch, head)
+                metadata = {name: fields[name] for name in _METADATA_FIELDS}
+                stored = await call(session.begin, self._new_record(batch, fields), metadata)
+                return pack(stored | self._capabilities())
             case "archive":
-                await batch.run(batch.add_archive, head, data)
+                await call(session.add_archive, fields["digest"], data)
             case "calls":
-                await batch.run(batch.add_calls, head, data)
+                limits = fields["limits"], fields["in_program"], fields["max_output"]
+                await call(session.set_limits, *limits)
+                await call(session.add_calls, fields["first"], fields["last"], fields["at"], data)
+            case "do":
+                command = fields["number"], fields["command"], fields["arguments"]
+                return pack({"answer": await call(session.execute, *command)})
+            case "look-up":
+                answer = await call(session.look_up, fields["what"], fields["arguments"])
+                return pack({"answer": answer})
+            case "news":
+                deadline = time.monotonic() + min(fields["seconds"], _MAX_LONG_POLL_SECONDS)
+                await call(session.acknowledge, fields["received"], fields.get("answers", {}))
+                counts = fields["counts"]
+                while time.monotonic() < deadline and not await call(session.has_updates, counts):
+                    await asyncio.sleep(_POLL_SECONDS)
+                return pack(*await call(session.updates))
             case "leave":
-                await batch.run(batch.leave, head)
+                await call(session.acknowledge, fields["received"], fields.get("answers", {}))
+                await call(session.release)
             case _:
-                raise RejectedRequest(f"the lab knows no {action!r}")
+                raise RejectedRequest(f"the lab has no action {action!r}")
         return pack({})
 
-    def _slave_environment(self) -> dict[str, Any]:
-        return {**self._batches.slave_environment(), "add_package": self._add_package}
+    def _new_record(self, batch: LabBatch, fields: _Fields) -> RunRecord:
+        return RunRecord(
+            token=batch.token,
+            backend=self._batches.backend_for_new_batches,
+            seed=int(fields["seed"]),
+            program=fields["program"],
+            max_output=int(fields["max_output"]),
+            directory=fields["folder"],
+        )
+
+    def _capabilities(self) -> dict[str, Any]:
+        """Return the platforms and packages that jobs can use, and how to add a package."""
+        return {**self._batches.platforms_and_modules(), "add_package": self._add_package_command}
 
 
-async def _wait_for_news(batch: LabBatch, head: Mapping[str, Any]) -> bytes:
-    """Long-poll: return the news of *batch* once it has outcomes or changed counts, or time out."""
-    deadline = time.monotonic() + min(head["seconds"], _MAX_NEWS_SECONDS)
-    await batch.run(batch.acknowledge, head)
-    while time.monotonic() < deadline and not await batch.run(batch.has_news, head["counts"]):
-        await asyncio.sleep(_POLL_SECONDS)
-    return pack(*await batch.run(batch.news))
+def _decode(body: bytes) -> tuple[_Fields, bytes]:
+    fields, data = unpack(body)
+    if fields.get("protocol", PROTOCOL) > PROTOCOL:
+        raise ConfigurationError(
+            "the lab has an older PyBOINC than this program; ask its administrator to upgrade it"
+        )
+    return fields, data
 
 
 def _error_response(error: PyboincError, status: int) -> web.Response:

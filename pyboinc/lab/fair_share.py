@@ -11,19 +11,22 @@ A fallback program supplies work when the chosen program has none or can't be re
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 _LOOKAHEAD_SECONDS = 60.0
-"""Scores count each assigned computer as this many seconds of work already done."""
+"""A *score* is past usage plus this many seconds for each core that is currently assigned."""
 
 _MAX_CHARGED_SECONDS = 120.0
 """The most time charged per request; a computer that was silent for longer was switched off."""
 
+_Usage = dict[str, float]
+"""Core seconds, by name."""
+
 
 class Program(NamedTuple):
-    """A program and its owner.  Both names are charged for the program's jobs."""
+    """A program's unique name, and its owner."""
 
     name: str
     person: str
@@ -34,18 +37,9 @@ class Computer:
     """An office computer, as of its last request."""
 
     cores: int
-    name: str = ""
-    system: str = ""
     works_for: Program | None = None
     running: Collection[Program] = ()
     last_request: float = 0.0
-    projects: Collection[str] = ()
-    """The URLs of the projects that it was told to attach."""
-
-    @property
-    def programs(self) -> Collection[Program]:
-        """The programs whose jobs the computer is running or, if none, its assigned program."""
-        return self.running or ([self.works_for] if self.works_for is not None else [])
 
 
 class FairShare:
@@ -53,9 +47,10 @@ class FairShare:
 
     def __init__(self) -> None:
         self.computers: dict[str, Computer] = {}
-        self._usage: dict[str, float] = {}
-        """Core seconds, by the name of a person or a program."""
-        self._waiting: Sequence[Program] = ()
+        self._person_usage: _Usage = {}
+        self._program_usage: _Usage = {}
+        """Only of programs that have had a computer."""
+        self._previously_waiting: Sequence[Program] = ()
 
     def choose(
         self,
@@ -65,76 +60,87 @@ class FairShare:
         waiting: Sequence[Program],
         now: float,
     ) -> Program | None:
-        """Return the program that a computer should work for; None if no program has work.
+        """Record a computer's request, and assign it a program; None if no program has work.
 
         *running* lists the programs it is running now, *waiting* the programs with unsent jobs.
         """
         computer = self.computers.setdefault(identity, Computer(cores))
-        computer.cores = cores
-        self._charge(computer, running, now)
-        self._level_newcomers(waiting)
-        computer.works_for = self._best_program(computer, waiting) if waiting else None
+        seconds = min(now - computer.last_request, _MAX_CHARGED_SECONDS)
+        computer.cores, computer.running, computer.last_request = cores, running, now
+        for program in running:
+            self._charge(program, seconds * cores / len(running))
+        self._level_returners(waiting)
+        computer.works_for = self._start_new(waiting) or self._least_served(computer, waiting)
         return computer.works_for
 
     def choose_fallback(self, chosen: Program | None, waiting: Sequence[Program]) -> Program | None:
         """Return the program that a computer should ask if the *chosen* one has no job for it."""
-        scores = self._scores()
+        person_scores, _ = self._scores()
         others = [program for program in waiting if program != chosen]
-        return min(others, key=lambda program: scores[program.person], default=None)
+        return min(others, key=lambda program: person_scores[program.person], default=None)
 
-    def _best_program(self, computer: Computer, waiting: Sequence[Program]) -> Program:
-        """Choose the person with the lowest score, then that person's lowest-scoring program.
+    def _charge(self, program: Program, core_seconds: float) -> None:
+        name, person = program
+        self._program_usage[name] = self._program_usage.get(name, 0.0) + core_seconds
+        self._person_usage[person] = self._person_usage.get(person, 0.0) + core_seconds
 
-        A program that has never had a computer comes first, so that its author soon sees whether
-        it works.
-        """
-        usages = [self._usage[program.name] for program in waiting if program.name in self._usage]
-        for program in waiting:
-            if program.name not in self._usage:
-                self._usage[program.name] = min(usages, default=0.0)
-                return program
-        scores, margin = self._scores(), 2 * computer.cores * _LOOKAHEAD_SECONDS
-
-        def lowest(names: Collection[str], current: str) -> str:
-            """Return the name with the lowest score, or *current* if that is within the margin."""
-            best = min(names, key=scores.__getitem__)
-            is_close = current in names and scores[current] - scores[best] <= margin
-            return current if is_close else best
-
-        current = computer.works_for
-        if current is None or current not in waiting:
-            current = Program("", "")
-        person = lowest([program.person for program in waiting], current.person)
-        names = [program.name for program in waiting if program.person == person]
-        return Program(lowest(names, current.name), person)
-
-    def _scores(self) -> defaultdict[str, float]:
-        """Return the usage of each name, plus what the computers assigned to it will add soon."""
-        scores = defaultdict(float, self._usage)
-        for computer in self.computers.values():
-            for name in computer.works_for or ():
-                scores[name] += computer.cores * _LOOKAHEAD_SECONDS
-        return scores
-
-    def _charge(self, computer: Computer, running: Collection[Program], now: float) -> None:
-        """Charge the time since the computer's last request to the *running* programs."""
-        seconds = min(now - computer.last_request, _MAX_CHARGED_SECONDS)
-        computer.last_request, computer.running = now, running
-        for program in running:
-            core_seconds = seconds * computer.cores / len(running)
-            for name in program:
-                self._usage[name] = self._usage.get(name, 0.0) + core_seconds
-
-    def _level_newcomers(self, waiting: Sequence[Program]) -> None:
-        """Raise the usage of new or returning people and programs to the lowest active usage.
-
-        This prevents anybody from building up credit while idle.
-        """
-        already_waiting = {name for program in self._waiting for name in program}
-        self._waiting = waiting
+    def _level_returners(self, waiting: Sequence[Program]) -> None:
+        """Keep people and programs from building up credit while they have no work."""
+        before, self._previously_waiting = self._previously_waiting, waiting
         people = {program.person for program in waiting}
-        programs = {program.name for program in waiting if program.name in self._usage}
-        for names in (people, programs):
-            lowest = min((self._usage[name] for name in names & already_waiting), default=0.0)
-            for name in names - already_waiting:
-                self._usage[name] = max(self._usage.get(name, 0.0), lowest)
+        _level(self._person_usage, people, {program.person for program in before})
+        programs = {program.name for program in waiting} & self._program_usage.keys()
+        _level(self._program_usage, programs, {program.name for program in before})
+
+    def _start_new(self, waiting: Sequence[Program]) -> Program | None:
+        """Start the account of a program that has never had a computer, and return the program.
+
+        Such a program comes first, so that its author soon sees whether it works.
+        """
+        usage = self._program_usage
+        new = next((program for program in waiting if program.name not in usage), None)
+        if new is not None:
+            others = [usage[program.name] for program in waiting if program.name in usage]
+            usage[new.name] = min(others, default=0.0)
+        return new
+
+    def _least_served(self, computer: Computer, waiting: Sequence[Program]) -> Program | None:
+        """Return the lowest-scoring program of the person with the lowest score."""
+        if not waiting:
+            return None
+        person_scores, program_scores = self._scores()
+        # Switching moves the computer's lookahead between two scores, so it counts twice.
+        margin = 2 * computer.cores * _LOOKAHEAD_SECONDS
+        current = computer.works_for if computer.works_for in waiting else None
+        people = [program.person for program in waiting]
+        person = _lowest(people, person_scores, current.person if current else None, margin)
+        names = [program.name for program in waiting if program.person == person]
+        name = _lowest(names, program_scores, current.name if current else None, margin)
+        return Program(name, person)
+
+    def _scores(self) -> tuple[_Usage, _Usage]:
+        """Return the scores of the people, and those of the programs."""
+        people = defaultdict(float, self._person_usage)
+        programs = defaultdict(float, self._program_usage)
+        for computer in self.computers.values():
+            if program := computer.works_for:
+                people[program.person] += computer.cores * _LOOKAHEAD_SECONDS
+                programs[program.name] += computer.cores * _LOOKAHEAD_SECONDS
+        return people, programs
+
+
+def _level(usage: _Usage, waiting: set[str], waiting_before: set[str]) -> None:
+    """Raise the usage of names that have just begun to wait to the lowest of the others."""
+    lowest = min((usage[name] for name in waiting & waiting_before), default=0.0)
+    for name in waiting - waiting_before:
+        usage[name] = max(usage.get(name, 0.0), lowest)
+
+
+def _lowest(
+    names: list[str], scores: Mapping[str, float], current: str | None, margin: float
+) -> str:
+    """Return the name with the lowest score, or *current* if that is within the *margin*."""
+    best = min(names, key=scores.__getitem__)
+    if current in names and scores[current] - scores[best] <= margin:
+        return current
+    return best

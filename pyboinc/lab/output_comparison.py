@@ -13,6 +13,7 @@ from typing import Any
 
 from pyboinc import codec, disk
 from pyboinc.app.output_rules import Undecided
+from pyboinc.backends.lab import OWN_FUNCTION
 from pyboinc.backends.lab.door_client import pack
 from pyboinc.codec.agreement import close_to
 from pyboinc.codec.load_context import LoadContext
@@ -23,15 +24,95 @@ from pyboinc.errors import RejectedResult
 _AGREE, _DIFFER = b"agree", b"differ"
 
 
-class _ListOfParts(Rebuilder):
-    """Decodes each instance of one class as a list of the class name and the instance's parts."""
+class OutputComparer:
+    """The ``Validator`` of a lab's project.  It only compares; the user's program checks validity.
 
-    __slots__ = ()
+    The user's program sends its *rule* as one of these strings:
+
+    ==============  ==============================================================
+    ``""``          the decoded values must be equal
+    ``"1e-9 0.0"``  they must be within this relative and this absolute tolerance
+    ``"bitwise"``   the bytes must be equal
+    ``"own"``       the user's own ``compare`` decides, by way of *verdicts*
+    ==============  ==============================================================
+    """
+
+    def __init__(self, rule: str, max_output: int, verdicts: Verdicts) -> None:
+        self._rule = rule
+        self._budget = codec.Budget(bytes=max_output)
+        self._verdicts = verdicts
+
+    def same(self, first: bytes, second: bytes) -> bool:
+        """Return whether two outputs agree.  Undecodable outputs agree only if byte-identical."""
+        if first == second or self._rule == "bitwise":
+            return first == second
+        if self._rule == OWN_FUNCTION:
+            return self._verdicts.get_or_ask(first, second)
+        tolerances = [float(number) for number in self._rule.split()] or [0.0]
+        try:
+            values = [codec.decode(data, _AnyClass({}), self._budget) for data in (first, second)]
+            return close_to(*tolerances)(*values)
+        except (RejectedResult, TypeError):  # an object used as a key decodes to an unhashable list
+            return False
+
+    def tolerates_rounding(self) -> bool:
+        """Return whether outputs can agree without being exactly equal."""
+        return self._rule not in ("", "bitwise")
+
+    def refusal(self, data: bytes) -> str | None:
+        """Accept every output: the user's program validates it later."""
+        return None
+
+    def add(self, modules: Collection[str]) -> None:
+        """Do nothing: the lab never imports a user's modules."""
+
+
+class Verdicts:
+    """The stored results of a user's own ``compare`` for the batch in *job_directory*.
+
+    Each pair of outputs gets a *question* file containing both.  The user's program fetches the
+    question and sends back its verdict, which replaces that file.
+    """
+
+    def __init__(self, job_directory: Path) -> None:
+        self._directory = job_directory / ".pyboinc" / "local" / "verdicts"
+
+    def get_or_ask(self, first: bytes, second: bytes) -> bool:
+        """Return whether two outputs agree; if unknown, file a question and raise `Undecided`."""
+        name = sha256(sha256(first).digest() + sha256(second).digest()).hexdigest()
+        verdict, question = self._directory / name, self._directory / f"{name}.question"
+        if verdict.exists():
+            return verdict.read_bytes() == _AGREE
+        if not question.exists():
+            disk.make_private_directory(self._directory)
+            disk.publish(question, pack({"sizes": [len(first), len(second)]}, first + second))
+        raise Undecided(question)
+
+    def questions(self) -> list[Path]:
+        """Return the files with the questions that have no answer yet."""
+        return sorted(self._directory.glob("*.question"))
+
+    def store(self, answers: Mapping[str, bool]) -> None:
+        """Store *answers*, keyed by question file name, and remove the answered questions."""
+        for question in self.questions():
+            if question.name in answers:
+                agree = answers[question.name]
+                disk.publish(question.with_suffix(""), _AGREE if agree else _DIFFER)
+                disk.remove(question)
+
+
+class _ListOfParts(Rebuilder):
+    """Decodes each instance of one class as a list of the class name and the instance's parts.
+
+    The safe loader builds objects through a :class:`Rebuilder`: one method per pickle operation.
+    Each merely appends its arguments, so ``Point(x=1)`` becomes
+    ``["app:Point", (), {"x": 1}]``.
+    """
 
     def __init__(self, name: str) -> None:
-        self.cls, self.name, self.runs_setstate = list, name, False
-        self.slots: dict[str, Any] = {}
-        self.is_safe_key = True
+        super().__init__(list)
+        self.name = name
+        self.is_safe_key = True  # hashing a list runs no user code: it raises TypeError
 
     def new(self, args: tuple[Any, ...]) -> list[Any]:
         return [self.name, args]
@@ -67,74 +148,3 @@ class _AnyClass(Registry):
 
     def bound_method(self, instance: Any, name: str) -> Any:
         return [instance, name]
-
-
-class Verdicts:
-    """The stored results of a user's own ``compare`` for the batch in the directory *batch*.
-
-    Each pair of outputs gets a *question* file containing both.  The user's program fetches the
-    question and sends back its verdict, which replaces that file.
-    """
-
-    def __init__(self, batch: Path) -> None:
-        self._folder = batch / ".pyboinc" / "local" / "verdicts"
-
-    def find(self, first: bytes, second: bytes) -> bool:
-        """Return whether two outputs agree; if unknown, file a question and raise `Undecided`."""
-        name = sha256(sha256(first).digest() + sha256(second).digest()).hexdigest()
-        verdict, question = self._folder / name, self._folder / f"{name}.question"
-        if verdict.exists():
-            return verdict.read_bytes() == _AGREE
-        if not question.exists():
-            disk.make_private_directory(self._folder)
-            disk.publish(question, pack({"sizes": [len(first), len(second)]}, first + second))
-        raise Undecided(question)
-
-    def questions(self) -> list[Path]:
-        """Return the files with the questions that have no answer yet."""
-        return sorted(self._folder.glob("*.question"))
-
-    def note(self, answers: Mapping[str, bool]) -> None:
-        """Store *answers*, keyed by question file name, and remove the answered questions."""
-        for question in self.questions():
-            if question.name in answers:
-                agree = answers[question.name]
-                disk.publish(question.with_suffix(""), _AGREE if agree else _DIFFER)
-                disk.remove(question)
-
-
-class OutputComparer:
-    """The validator of a lab's project.  It only compares; the user's program checks validity.
-
-    *comparison* is "bitwise", the two tolerances of :func:`pyboinc.close_to` separated by a space,
-    or empty for equality of values.  If *verdicts* is given, it decides instead.
-    """
-
-    def __init__(self, comparison: str, max_output: int, verdicts: Verdicts | None = None) -> None:
-        self._verdicts = verdicts
-        self._is_bitwise = comparison == "bitwise"
-        self._close = close_to(*map(float, comparison.split())) if " " in comparison else None
-        self._budget = codec.Budget(bytes=max_output)
-
-    def refusal(self, data: bytes) -> str | None:
-        """Accept every output: the user's program validates it later."""
-        return None
-
-    def same(self, first: bytes, second: bytes) -> bool:
-        """Return whether two outputs agree.  Undecodable outputs agree only if byte-identical."""
-        if first == second or self._is_bitwise:
-            return first == second
-        if self._verdicts is not None:
-            return self._verdicts.find(first, second)
-        try:
-            values = [codec.decode(data, _AnyClass({}), self._budget) for data in (first, second)]
-            return (self._close or close_to(0.0))(*values)
-        except (RejectedResult, TypeError):  # an object used as a key decodes to an unhashable list
-            return False
-
-    def tolerates_rounding(self) -> bool:
-        """Return whether outputs can agree without being exactly equal."""
-        return self._close is not None or self._verdicts is not None
-
-    def add(self, modules: Collection[str]) -> None:
-        """Do nothing: the lab never imports a user's modules."""

@@ -17,9 +17,9 @@ from aiohttp import web
 from pyboinc.backends.pace import span_text
 from pyboinc.backends.served.access_control import key_of, set_key_cookie
 from pyboinc.backends.served.pages import SECURITY_HEADERS
-from pyboinc.lab.access_keys import ADMINISTRATOR, AccessKeys
+from pyboinc.lab.access_keys import AccessKeys, KeyOwner
+from pyboinc.lab.assignment import Assigner, ComputerStatus
 from pyboinc.lab.batch_manager import BatchManager
-from pyboinc.lab.fair_share import Computer, FairShare
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.printed import pluralize, printable_line
 
@@ -49,21 +49,21 @@ _LOGIN = """\
 <header><h1>PyBOINC lab</h1><p id="summary">{message}</p></header>
 <form method="post" action="{path}login">
 <label>Your key <input name="key" type="password" autocomplete="current-password" required></label>
-<button>Look</button>
+<button>Log in</button>
 </form>
 """
 
 
-class Overview:
+class StatusPage:
     """Serves the status page and its login form.  Browsers find them at *public_path*."""
 
     def __init__(
-        self, keys: AccessKeys, batches: BatchManager, share: FairShare, public_path: str
+        self, keys: AccessKeys, batches: BatchManager, assigner: Assigner, public_path: str
     ) -> None:
         self._public_path = public_path
         self._keys = keys
         self._batches = batches
-        self._share = share
+        self._assigner = assigner
         self._style = (files("pyboinc.backends.served") / "static" / "page.css").read_bytes()
 
     def add_routes(self, app: web.Application, path: str) -> None:
@@ -72,27 +72,28 @@ class Overview:
         app.router.add_get(f"{path}page.css", self._send_style)
         app.router.add_post(f"{path}login", self._log_in)
 
-    def reader(self, request: web.Request) -> str | None:
-        """Return the sender of *request*: a person's name, :data:`ADMINISTRATOR`, or None."""
-        return self._keys.name_of(key_of(request, _COOKIE))
+    def viewer(self, request: web.Request) -> KeyOwner | None:
+        """Return who sent *request*, or None if it carries no valid key."""
+        return self._keys.owner_of(key_of(request, _COOKIE))
 
     async def _send_style(self, request: web.Request) -> web.Response:
         return web.Response(body=self._style, content_type="text/css", headers=SECURITY_HEADERS)
 
     async def _log_in(self, request: web.Request) -> web.Response:
-        (key, *_) = parse_qs((await request.read()).decode(errors="replace")).get("key", [""])
-        if self._keys.name_of(key) is None:
-            return self._login_form("This is no key of this lab.", status=403)
+        form = parse_qs((await request.read()).decode(errors="replace"))
+        key = form.get("key", [""])[0]
+        if self._keys.owner_of(key) is None:
+            return self._login_form("That key is not valid for this lab.", status=403)
         response = web.Response(status=303, headers={"Location": self._public_path})
         set_key_cookie(request, response, _COOKIE, key, self._public_path)
         return response
 
     async def _page(self, request: web.Request) -> web.Response:
-        reader = self.reader(request)
-        if reader is None:
-            return self._login_form("Who has a key sees what the lab does.")
+        viewer = self.viewer(request)
+        if viewer is None:
+            return self._login_form("Enter your key to see what the lab is doing.")
         refresh = f'<meta http-equiv="refresh" content="{_REFRESH_SECONDS}">\n'
-        return self._html(self._body(reader), refresh=refresh)
+        return self._html(self._body(viewer), refresh=refresh)
 
     def _login_form(self, message: str, status: int = 200) -> web.Response:
         form = _LOGIN.format(message=message, path=escape(self._public_path))
@@ -104,20 +105,20 @@ class Overview:
             text=text, content_type="text/html", headers=SECURITY_HEADERS, status=status
         )
 
-    def _body(self, reader: str) -> str:
+    def _body(self, viewer: KeyOwner) -> str:
         batches = [batch for batch in self._batches.open_batches() if batch.counts.total]
-        batches.sort(key=lambda batch: (batch.is_over, batch.person))
-        computers = [computer for computer in self._share.computers.values() if computer.name]
+        batches.sort(key=lambda batch: (batch.is_finished, batch.person))
+        computers = [computer for computer in self._assigner.computers() if computer.name]
         computers.sort(key=lambda computer: computer.name)
         online = list(filter(_is_online, computers))
-        unfinished = sum(not batch.is_over for batch in batches)
+        unfinished = sum(not batch.is_finished for batch in batches)
         summary = (
             f"{pluralize(len(online), 'computer')} here, "
             f"{pluralize(unfinished, 'program')} at work."
         )
         program_table = _table(
             ("Person", "Program", "Done", "Failed", "Jobs", "Time left", "Computers"),
-            [_program_row(batch, online, reader) for batch in batches],
+            [_program_row(batch, online, viewer) for batch in batches],
         )
         computer_table = _table(
             ("Computer", "Cores", "System", "Works for"),
@@ -129,26 +130,28 @@ class Overview:
         )
 
 
-def _is_online(computer: Computer) -> bool:
+def _is_online(computer: ComputerStatus) -> bool:
     return time.time() - computer.last_request < _SILENT_SECONDS
 
 
-def _program_row(batch: LabBatch, computers: Iterable[Computer], reader: str) -> list[str]:
-    """Return the cells for *batch*; its name is a link if the *reader* may see its jobs."""
+def _program_row(
+    batch: LabBatch, computers: Iterable[ComputerStatus], viewer: KeyOwner
+) -> list[str]:
+    """Return the cells for *batch*; its name is a link if the *viewer* may see its jobs."""
     name, project, counts = escape(_program_name(batch)), batch.project, batch.counts
-    if project is not None and reader in (batch.person, ADMINISTRATOR):
+    if project is not None and viewer.may_see_jobs_of(batch.person):
         name = f'<a href="{escape(urlsplit(project.url).path)}">{name}</a>'
     working = [computer.name for computer in computers if batch.program in computer.programs]
     return [
         escape(batch.person),
         name,
         *(f"{count:,}" for count in (counts.done, counts.failed, counts.total)),
-        "done" if batch.is_over else span_text(batch.time_left),
+        "done" if batch.is_finished else span_text(batch.time_left),
         escape(", ".join(working)),
     ]
 
 
-def _computer_row(computer: Computer, batches: Iterable[LabBatch]) -> list[str]:
+def _computer_row(computer: ComputerStatus, batches: Iterable[LabBatch]) -> list[str]:
     programs = "; ".join(
         f"{batch.person}: {_program_name(batch)}"
         for batch in batches

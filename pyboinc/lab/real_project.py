@@ -6,6 +6,7 @@ project instead of the lab's built-in ones, and switch automatically.
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,8 +26,8 @@ class RealProject:
     user: str | None
     signing_key: Path | None
 
-    def settings(self, folder: Path) -> config.Settings:
-        """Return the settings of a backend that submits the batch in *folder* to the project."""
+    def settings(self, job_directory: Path) -> config.Settings:
+        """Return settings that submit the batch in *job_directory* to the project."""
         arguments = {
             "backend": "boinc",
             "project_dir": self.directory,
@@ -34,18 +35,20 @@ class RealProject:
             "signing_key": self.signing_key,
             "quiet": True,
         }
-        return config.load(folder, arguments=arguments, environ={})
+        return config.load(job_directory, arguments=arguments, environ={})
 
-    def account(self, lab_folder: Path) -> ProjectAccount:
+    def account(self, lab_directory: Path) -> ProjectAccount:
         """Return the project's URL, with the key of the account that owns the batches."""
-        project = find_project(self.settings(lab_folder), None)
-        database = Database(project.login, READER_TIMEOUT_SECONDS)
-        owner = find_owner_id(database, self.user)
-        rows = database.execute("select authenticator from user where id=%s", owner)
+        project = find_project(self.settings(lab_directory), record=None)
         url = project.read_config().value("master_url")
-        if not rows or not url:
+        if not url:
+            raise ConfigurationError(f"config.xml in {project.root} has no <master_url>; add it")
+        with closing(Database(project.login, READER_TIMEOUT_SECONDS)) as database:
+            owner = find_owner_id(database, self.user)
+            rows = database.execute("select authenticator from user where id=%s", owner)
+        if not rows:
             raise ConfigurationError(
                 f"computers need an account at the project {project.root}: register one on its web "
                 "pages, and name it here with --batch-user EMAIL"
             )
-        return ProjectAccount(url, str(rows[0][0]), is_chosen=True)
+        return ProjectAccount(url, authenticator=str(rows[0][0]))

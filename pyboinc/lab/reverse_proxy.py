@@ -10,10 +10,7 @@ from aiohttp import web
 
 from pyboinc.backends.served.connections import service_unavailable
 
-_CLIENT_PATHS = ("", "cgi", "file_upload_handler", "get_project_config.php", "download")
-"""The top-level paths that BOINC clients use.  They reveal nothing without further credentials."""
-
-_HOP_BY_HOP_HEADERS = {
+_DROPPED_HEADERS = {
     "connection",
     "content-length",
     "host",
@@ -23,14 +20,10 @@ _HOP_BY_HOP_HEADERS = {
     "transfer-encoding",
     "upgrade",
 }
+"""Headers that describe one connection, and that aiohttp sets anew for the next."""
 
 _CHUNK_SIZE = 1 << 16
 _TIMEOUT = aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60)
-
-
-def is_client_path(path_in_project: str) -> bool:
-    """Return whether this is one of the paths that BOINC clients use."""
-    return path_in_project.partition("/")[0] in _CLIENT_PATHS
 
 
 class ReverseProxy:
@@ -42,7 +35,7 @@ class ReverseProxy:
             connector=connector, timeout=_TIMEOUT, auto_decompress=False
         )
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
         """Close all connections."""
         await self._session.close()
 
@@ -51,7 +44,7 @@ class ReverseProxy:
     ) -> web.StreamResponse:
         """Forward *request* to the project at *local_url* and stream its response back."""
         url = f"http://{urlsplit(local_url).netloc}{request.raw_path}"
-        headers = {**_end_to_end_headers(request.headers), **extra_headers}
+        headers = {**dict(_end_to_end_headers(request.headers)), **extra_headers}
         body = request.content if request.body_exists else None
         try:
             async with self._session.request(
@@ -71,7 +64,6 @@ class ReverseProxy:
             raise service_unavailable() from None
 
 
-def _end_to_end_headers(headers: Mapping[str, str]) -> dict[str, str]:
-    return {
-        name: value for name, value in headers.items() if name.lower() not in _HOP_BY_HOP_HEADERS
-    }
+def _end_to_end_headers(headers: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return pairs rather than a dict, because a header such as Set-Cookie may repeat."""
+    return [(name, text) for name, text in headers.items() if name.lower() not in _DROPPED_HEADERS]

@@ -4,6 +4,12 @@ A client that can't reach its account manager (the lab) retries after five to te
 doubles the delay each time, up to a day.  To avoid that, the standby inherits the lab's listening
 socket and tells clients to poll again soon.  It stalls file transfers instead of failing them,
 because a failed transfer stops a client from requesting work for minutes.
+
+Two locks hand the port over to the next lab:
+
+1. The new lab takes the *lab lock*, which the standby watches, and waits for the *port lock*.
+2. The standby stops listening and releases the port lock.
+3. The new lab binds the port.  The standby redirects its stalled transfers there, and exits.
 """
 
 from __future__ import annotations
@@ -13,6 +19,7 @@ import fcntl
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from socket import SHUT_RDWR, socket
@@ -23,13 +30,14 @@ from pyboinc.backends.served.certificate import Certificate
 from pyboinc.backends.served.connections import Connections, service_unavailable
 from pyboinc.backends.served.keys import load_or_make_key
 from pyboinc.jobdir import locks
-from pyboinc.lab.account_manager import write_reply
+from pyboinc.lab.account_manager import reply_xml
 from pyboinc.worker import processes
 from pyboinc.worker.channel import channel_to_parent, open_channel
 
 _POLL_SECONDS = 0.1
+_HANDOVER_SECONDS = 60.0
 
-_HOLD_SECONDS = 60.0
+_STALL_SECONDS = 60.0
 """How long a file transfer is stalled before the client is redirected to the same URL.
 
 A client gives up after five minutes without a response, or after fifty redirects.
@@ -37,87 +45,85 @@ A client gives up after five minutes without a response, or after fifty redirect
 
 
 class Standby:
-    """The lab's handle on its standby process.  The caller must hold the lock of *folder*.
+    """The lab's handle on its standby.  The caller must hold the lab lock of *directory*.
 
-    A standby left by an earlier lab releases the port when it sees that the lock is taken.  The
-    constructor blocks until then.
+    The constructor takes the port lock, and so blocks until an earlier standby has freed the port.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._lock = open(folder / "keys" / "stand_in", "a")  # noqa: SIM115  # stays open as a lock
-        fcntl.flock(self._lock, fcntl.LOCK_EX)
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._port_lock = open(directory / "keys" / "stand_in", "a")  # noqa: SIM115  # stays open
+        fcntl.flock(self._port_lock, fcntl.LOCK_EX)
+        self._channel, self._child_end = open_channel()
+        self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self, listener: socket, *certificate: Path) -> None:
-        """Start the process; *certificate* are the two files for HTTPS, if there are any."""
-        self._channel, child_end = open_channel()
-        descriptors = listener.fileno(), self._lock.fileno()
-        with child_end:
+    def start(self, listener: socket, tls_files: Sequence[Path]) -> None:
+        """Start the process; *tls_files* are the certificate and its key, or empty for HTTP."""
+        descriptors = listener.fileno(), self._port_lock.fileno()
+        with self._child_end:
             self._process = processes.start_python(
-                "the process that stands in for a lab",
-                *("-m", "pyboinc.lab.standby", str(self._folder)),
-                *map(str, [*descriptors, *certificate]),
-                stdin=child_end.fileno(),
+                "the lab's standby process",
+                *("-m", "pyboinc.lab.standby"),
+                *map(str, [self._directory, *descriptors, *tls_files]),
+                stdin=self._child_end.fileno(),
                 stdout=subprocess.DEVNULL,  # so that readers of the lab's output see its EOF
                 stderr=subprocess.DEVNULL,
                 pass_fds=descriptors,
             )
 
-    def end(self) -> None:
+    def dismiss(self) -> None:
         """Tell the standby that the lab is shutting down normally, and wait for it to exit."""
-        self._channel.send("the lab has ended")
-        self._process.wait()
+        if self._process is not None:
+            self._channel.send("the lab has ended")
+            self._process.wait()
 
 
-def main(folder: str, listener: str, lock: str, *certificate_files: str) -> None:
-    """Wait until the lab in *folder* ends; if it was killed, answer in its place."""
-    certificate = Certificate(*map(Path, certificate_files)) if certificate_files else None
-    if channel_to_parent().wait_for_message() is None:
-        asyncio.run(_serve(Path(folder), socket(fileno=int(listener)), int(lock), certificate))
+class _StandbyServer:
+    """Answers clients until the lab in *directory* restarts or the directory is deleted."""
 
+    def __init__(self, directory: Path, listener: socket, port_lock: int) -> None:
+        self._lab_lock = directory / "keys" / "lock"
+        self._listener = listener
+        self._port_lock = port_lock
+        self._reply = reply_xml("Lab", load_or_make_key(directory / "keys" / "account_manager"))
+        self._lab_is_back = asyncio.Event()
 
-async def _serve(
-    folder: Path, listener: socket, lock: int, certificate: Certificate | None
-) -> None:
-    """Answer clients until the lab restarts or its folder is deleted."""
-    text = write_reply("Lab", load_or_make_key(folder / "keys" / "account_manager"), (), "")
-    lab_is_back = asyncio.Event()
+    async def serve(self, certificate: Certificate | None) -> None:
+        app = web.Application()
+        app.router.add_post("/{proxy_path:(?:.*/)?}rpc.php", self._answer_poll)
+        for path in ("download", "file_upload_handler"):
+            app.router.add_route("*", f"/{{project:.+}}/{path}{{rest:.*}}", self._stall_transfer)
+        app.router.add_route("*", "/{path:.*}", self._refuse)
+        async with Connections(certificate).serve(app, self._listener):
+            while self._lab_lock.exists() and locks.lock_holder(self._lab_lock) is None:
+                await asyncio.sleep(_POLL_SECONDS)
+            await self._hand_over()
 
-    async def answer_account_manager(request: web.Request) -> web.Response:
-        return web.Response(text=text, content_type="text/xml")
+    async def _hand_over(self) -> None:
+        host, port = self._listener.getsockname()[:2]
+        self._listener.shutdown(SHUT_RDWR)  # frees the port; accepted connections stay open
+        os.close(self._port_lock)
+        # A transfer that was redirected before the new lab listens would fail.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_HANDOVER_SECONDS):
+                while not await _is_listening(host, port):
+                    await asyncio.sleep(_POLL_SECONDS)
+        self._lab_is_back.set()
 
-    async def hold_transfer(request: web.Request) -> web.Response:
+    async def _answer_poll(self, request: web.Request) -> web.Response:
+        return web.Response(text=self._reply, content_type="text/xml")
+
+    async def _stall_transfer(self, request: web.Request) -> web.Response:
         async for _ in request.content.iter_any():
             pass  # discard the upload; the client resends it after the redirect
         with suppress(TimeoutError):
-            async with asyncio.timeout(_HOLD_SECONDS):
-                await lab_is_back.wait()
+            async with asyncio.timeout(_STALL_SECONDS):
+                await self._lab_is_back.wait()
         # Relative, because a proxy may have removed the beginning of the path.
         raise web.HTTPTemporaryRedirect(f"./{request.rel_url.raw_name}")
 
-    async def refuse(request: web.Request) -> web.Response:
+    async def _refuse(self, request: web.Request) -> web.Response:
         raise service_unavailable()
-
-    async def hand_over() -> None:
-        lab_lock = folder / "keys" / "lock"
-        while lab_lock.exists() and locks.lock_holder(lab_lock) is None:
-            await asyncio.sleep(_POLL_SECONDS)
-        host, port = listener.getsockname()[:2]
-        listener.shutdown(SHUT_RDWR)
-        os.close(lock)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_HOLD_SECONDS):
-                while not await _is_listening(host, port):
-                    await asyncio.sleep(_POLL_SECONDS)
-        lab_is_back.set()
-
-    app = web.Application()
-    app.router.add_post("/{proxy_path:(?:.*/)?}rpc.php", answer_account_manager)
-    for path in ("download", "file_upload_handler"):
-        app.router.add_route("*", f"/{{project:.+}}/{path}{{rest:.*}}", hold_transfer)
-    app.router.add_route("*", "/{path:.*}", refuse)
-    async with Connections(certificate).serve(app, listener):
-        await hand_over()
 
 
 async def _is_listening(host: str, port: int) -> bool:
@@ -127,6 +133,15 @@ async def _is_listening(host: str, port: int) -> bool:
         return False
     writer.close()
     return True
+
+
+def main(directory: str, listener: str, port_lock: str, *tls_files: str) -> None:
+    """Wait until the lab in *directory* ends; if it was killed, answer in its place."""
+    certificate = Certificate(*map(Path, tls_files)) if tls_files else None
+    was_dismissed = channel_to_parent().wait_for_message() is not None
+    if not was_dismissed:
+        server = _StandbyServer(Path(directory), socket(fileno=int(listener)), int(port_lock))
+        asyncio.run(server.serve(certificate))
 
 
 if __name__ == "__main__":

@@ -47,7 +47,7 @@ class ServerOptions:
 class ServerProcess(Protocol):
     """A running server: a ``subprocess.Popen``, or a fork made by :mod:`pyboinc.lab`."""
 
-    def wait(self, timeout: float | None = None) -> int:
+    def wait(self) -> int:
         """Wait until the process has ended, and return its exit status."""
 
 

@@ -1,0 +1,76 @@
+"""A lab retires idle batches, and one batch's trouble does not stop the others."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from socket import socket
+from unittest.mock import Mock
+
+import pytest
+
+from pyboinc import disk
+from pyboinc.backends import Backend, Counts
+from pyboinc.errors import BackendError
+from pyboinc.jobdir import RunRecord
+from pyboinc.lab import batch_manager, lab_batch, project_process
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.lab_batch import LabBatch
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """The clock by which batches measure how long they have been idle."""
+    clock = Mock(return_value=0.0)
+    monkeypatch.setattr(lab_batch, "time", Mock(monotonic=clock))
+    return clock
+
+
+@pytest.fixture
+def manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BatchManager]:
+    """A lab whose batches have one job each, which is done."""
+    backend = Mock(Backend)
+    backend.begin_batch.return_value = "1"
+    backend.counts.return_value = Counts(total=1, done=1)
+    monkeypatch.setattr(BatchManager, "_make_backend", Mock(return_value=backend))
+    with closing(BatchManager(tmp_path, "http://127.0.0.1/", None)) as manager:
+        yield manager
+
+
+def begin(manager: BatchManager, person: str) -> LabBatch:
+    """Begin a batch of this *person*."""
+    batch = manager.get_or_create(person, "0" * 32)
+    batch.begin(RunRecord(batch.token, "local", 1, "app.py"), {"compare": ""})
+    return batch
+
+
+def test_a_reopened_batch_is_not_retired_at_once(manager: BatchManager, clock: Mock) -> None:
+    """A master that comes back to a retired batch has the full idle time again."""
+    batch = begin(manager, "ann")
+    clock.return_value += batch_manager._IDLE_SECONDS + 1
+    asyncio.run(manager._poll())
+    assert manager.open_batches() == []
+    batch.open()
+    asyncio.run(manager._poll())
+    assert manager.open_batches() == [batch]
+
+
+def test_a_full_disk_does_not_end_the_polling(
+    manager: BatchManager, clock: Mock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A batch that cannot be marked as retired is tried again later, and the next has its turn."""
+    batches = [begin(manager, "ann"), begin(manager, "bob")]
+    clock.return_value += batch_manager._IDLE_SECONDS + 1
+    monkeypatch.setattr(disk, "publish", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    asyncio.run(manager._poll())
+    assert list(manager._retry_times) == batches
+
+
+def test_a_helper_that_always_dies_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The process that forks projects is not started again for ever."""
+    monkeypatch.setattr(project_process, "_Helper", lambda: Mock(fork=Mock(return_value=None)))
+    with socket() as commands, pytest.raises(BackendError, match="cannot start projects"):
+        project_process.Forker().start("{}", commands)
