@@ -173,7 +173,7 @@ def test_a_task_without_shared_memory_works(slot: Path) -> None:
 def test_an_end_that_can_not_be_told_is_an_error(slot: Path) -> None:
     """End: if the finish file can not be written, the slave says so."""
     (slot / "boinc_finish_called").mkdir()
-    with pytest.raises(SlaveError, match="can not tell the BOINC client"):
+    with pytest.raises(SlaveError, match="cannot tell the BOINC client"):
         Task(str(slot)).finish()
 
 

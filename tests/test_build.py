@@ -499,7 +499,7 @@ def test_names_that_can_not_be(
 
 def test_what_is_no_public_key_is_not_built_in() -> None:
     """App versions: a key that would check nothing is refused before anything is built."""
-    with pytest.raises(RejectedArchive, match="no public key"):
+    with pytest.raises(RejectedArchive, match="not a PyBOINC public key"):
         build.app_version("pyboinc", "1.0", HERE, "no key")
 
 

@@ -249,7 +249,7 @@ HARMS = [
     ),
     (gone("keys/code_sign_public"), "keys/code_sign_public", "make_project"),
     (gone("pyboinc/public_key"), "no public key of PyBOINC", "pyboinc keygen"),
-    (change("pyboinc/public_key", "pyboinc", "other"), "can not be used", "no public key"),
+    (change("pyboinc/public_key", "pyboinc", "other"), "can not be used", "PyBOINC public key"),
     (gone("pyboinc/kept"), f"{NEEDS}pyboinc/kept", SETUP),
     (mode("pyboinc/batches", 0o755), f"{NEEDS}pyboinc/batches", SETUP),
     (mode("upload", 0o705), f"{NEEDS}upload", SETUP),

@@ -128,7 +128,7 @@ def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None
     ran = run(tmp_path, app_master=master, app_slave=FROM_MASTER)
 
     assert ran.code == 1
-    assert "app_master is a master, of which line 1 does not work in a slave" in ran.stderr
+    assert "line 1 of the master app_master failed in a slave" in ran.stderr
     assert "FileNotFoundError: [Errno 2] No such file or directory: 'powers.txt'" in ran.stderr
 
 

@@ -87,7 +87,7 @@ def test_of_endless_prints_the_beginning_and_the_end_are_kept() -> None:
     assert run.stderr.startswith(b"line 0\nline 1\n")
     assert run.stderr.endswith(b"line 119999\nthe end")
     assert b" bytes left out ...]" in run.stderr
-    assert len(run.stderr) <= stdout.MAX_FIRST_BYTES + stdout.LAST_BYTES + 100
+    assert len(run.stderr) <= stdout.HEAD_BYTES + stdout.TAIL_BYTES + 100
 
 
 def test_stdout_is_still_what_programs_expect() -> None:

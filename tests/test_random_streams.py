@@ -16,13 +16,14 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from pyboinc.slave.calls.random_streams import (
-    Streams,
+from pyboinc.slave.calls.random_generators import (
+    generator_class_names,
     generators_in,
     is_generator,
-    seed_for_call,
-    state_digest,
+    new_generator,
 )
+from pyboinc.slave.calls.random_streams import Streams, seed_for_call, state_digest
+from pyboinc.slave.seeds import _seed_digest
 
 
 def of_bits(name: str) -> Callable[..., Any]:
@@ -164,7 +165,7 @@ def test_an_argument_gets_a_stream_for_each_call() -> None:
         seed_for_call(generator, state_digest(generator), call(number))
         numbers.append(generator.random())
     assert numbers[0] == numbers[2] != numbers[1]
-    with pytest.raises(TypeError, match="int is no generator"):
+    with pytest.raises(TypeError, match="int is not a random generator"):
         seed_for_call(1, "", b"call")
 
 
@@ -293,3 +294,19 @@ for call in (b"1", b"2", b"1"):
         first, second, again = ended.stdout.splitlines()
         assert first == again != second
         assert first.endswith("True")
+
+
+def test_a_generator_of_torch_is_not_looked_for_in_numpy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Volunteers: both libraries call their class Generator."""
+    torch = SimpleNamespace(Generator=type("Generator", (), {"__module__": "torch"}))
+    monkeypatch.setitem(sys.modules, "torch", torch)
+
+    for generator in (torch.Generator(), np.random.default_rng()):
+        assert type(new_generator("rng", *generator_class_names(generator))) is type(generator)
+
+
+def test_the_seed_of_a_random_state_with_another_bit_generator() -> None:
+    """Seeds: recording them does not fail the job, and equal seeds have equal digests."""
+    first, same, other = (np.random.RandomState(np.random.PCG64(seed)) for seed in (1, 1, 2))
+
+    assert _seed_digest(first) == _seed_digest(same) != _seed_digest(other)

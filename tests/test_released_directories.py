@@ -213,7 +213,7 @@ def test_results_of_a_pool_are_kept(commit: str, tmp_path: Path) -> None:
     """Released: a line says, once, that a pool computes its earlier results anew."""
     released = Released(commit, "pool", tmp_path)
     before = released.outcomes()
-    assert "run its script, which computes it anew" in released.verb("replay", "3").stderr
+    assert "run its script to recompute it" in released.verb("replay", "3").stderr
     first = released.run(script="measure.py")
     numbers = [
         [line.split()[0] for line in text.splitlines()]

@@ -624,7 +624,7 @@ def test_a_key_is_looked_at(project: Path, tmp_path: Path, key: str) -> None:
     wrong.write_text("no key")
     result = setup(project, "--public-key", wrong)
     assert result.exit_code == 2
-    assert "this is no public key" in result.stderr
+    assert "this is not a PyBOINC public key" in result.stderr
     assert "no public key yet" in setup(project).output
     right.write_text(key)
     assert setup(project, "--public-key", right).exit_code == 0

@@ -16,7 +16,9 @@ import pytest
 import pyboinc
 from pyboinc import codec, slave
 from pyboinc.errors import EncodeError, RejectedResult, SlaveError
+from pyboinc.slave.calls import MANIFEST_FILE
 from pyboinc.slave.calls.call_runner import CallInstance
+from pyboinc.slave.calls.script import ImportedProgram
 
 NOTHING = codec.Registry({})
 
@@ -175,6 +177,17 @@ def test_progress_that_is_none_is_refused(slot: Path, fraction: float) -> None:
         third.fraction_done(fraction)
 
 
+def test_only_paths_in_the_jobs_directory_are_made_portable(tmp_path: Path) -> None:
+    """Results: a path whose name merely begins like that directory's is left as it is."""
+    (tmp_path / MANIFEST_FILE).parent.mkdir()
+    (tmp_path / MANIFEST_FILE).write_bytes(codec.encode({"job_directory": "_", "modules": {}}))
+    program = ImportedProgram(str(tmp_path), "/slot/files")
+
+    encoded = map(program.encode_path, ["/slot/files/_/a", "/slot/files", "/slot/files2/a"])
+
+    assert list(encoded) == ["path a", "path ..", None]
+
+
 # -- whose classes
 
 
@@ -266,7 +279,7 @@ def test_a_slave_that_is_imported_says_what_to_do(home: Path) -> None:
     (home / "in").unlink()
     ended = by_hand(home, "-c", "import app_slave")
     assert ended.returncode == 1
-    assert "the slave app_slave was imported, and began its work: put" in ended.stderr
+    assert "importing the slave app_slave started its work: put" in ended.stderr
 
 
 def test_the_inputs_module_need_not_be_imported_by_the_slave(home: Path) -> None:

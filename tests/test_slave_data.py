@@ -148,7 +148,7 @@ def test_errors_that_come_from_being_a_slave_say_what_to_do(tmp_path: Path) -> N
     """As `input()`, which works at home, and writing beside the program."""
     with closing(Computer(tmp_path)) as computer:
         assert computer.run("input('How many? ')").exit_status == 1
-        assert computer.stderr().endswith("ask in the master, and send it the answer)\n")
+        assert computer.stderr().endswith("ask in the master, and send the answer)\n")
         assert computer.run("import orbits.earth").exit_status == 1
         assert computer.stderr().endswith("pyboinc build --with orbits brings it to volunteers)\n")
         assert computer.run("import winreg").exit_status == 1
@@ -158,7 +158,7 @@ def test_errors_that_come_from_being_a_slave_say_what_to_do(tmp_path: Path) -> N
         # What a user without root's rights gets.
         denied = "raise PermissionError(13, 'Permission denied', __file__ + '.log')"
         assert computer.run(denied).exit_status == 1
-        assert computer.stderr().endswith("let it write into the current directory)\n")
+        assert computer.stderr().endswith("write into the current directory instead)\n")
         for other in ("raise EOFError('no more')", "raise PermissionError(13, 'No', '/x')"):
             assert computer.run(other).exit_status == 1
             assert not computer.stderr().endswith(")\n")
@@ -188,10 +188,10 @@ def test_a_file_in_a_folder_that_a_slave_does_not_have(
 @pytest.mark.parametrize(
     ("command", "advice"),
     [
-        ("['ising', '5']", "this computer has no program ising: if it is a file of yours, "),
+        ("['ising', '5']", "this computer has no program ising: if it is your own file, "),
         ("'./ising 5'", "give the program and its arguments as a list, or add shell=True"),
         ("['./ising']", "a slave has the files that are sent with it: "),
-        ("['./script']", "./script is there, but not what its first line names: "),
+        ("['./script']", "./script exists, but the interpreter named in its first line does not"),
         ("'./ising 5', close_fds=False", "give the program and its arguments as a list, or "),
         ("['true'], cwd='results'", "a slave has the files that are sent with it: "),
     ],
@@ -245,7 +245,7 @@ def test_a_file_outside_is_told_with_what_to_do(tmp_path: Path, program: str, na
         told = computer.stderr().splitlines()[-1]
         assert f"({name} is outside the job directory, and a slave has only what is sent" in told
         assert "put it, or a copy, beside the slave, and name it power.txt" in told
-        assert told.endswith("which only slaves on your own computer find)") == ("(../" in told)
+        assert told.endswith("which works only on your own computer)") == ("(../" in told)
 
 
 @pytest.mark.parametrize("program", ["open('/usr/no/such/file')", "open('/proc/0')", "1 / 0"])

@@ -337,7 +337,7 @@ def test_an_archive_that_can_not_be_unpacked(
 
     archive = pack(tmp_path / "a.zip", {"app_slave.py": "pass\n"})
     monkeypatch.setattr(os, "chmod", full)
-    with pytest.raises(ConfigurationError, match="can not be used: .* No space left"):
+    with pytest.raises(ConfigurationError, match="cannot be used: .* No space left"):
         unpack(str(archive), str(tmp_path / "a"))
     assert list((tmp_path / "a").iterdir()) == []
     assert [path.name for path in tmp_path.iterdir() if path.is_file()] == ["a.zip"]
@@ -347,7 +347,7 @@ def test_an_archive_that_can_not_be_unpacked(
 def test_an_archive_stays_in_its_directory(tmp_path: Path, name: str) -> None:
     """Archives: a member that would be written elsewhere is refused, and named."""
     archive = pack(tmp_path / "a.zip", {name: "pass\n"})
-    with pytest.raises(ConfigurationError, match="can not be used: a member named"):
+    with pytest.raises(ConfigurationError, match="cannot be used: a member named"):
         unpack(str(archive), str(tmp_path / "a"))
     assert [path.name for path in tmp_path.iterdir()] == ["a.zip"]
 

@@ -93,7 +93,7 @@ def test_what_nobody_signed_does_not_run(slot: Path, other_key: rsa.RSAPrivateKe
     for data, why in (
         (changed, "was changed or damaged"),
         (signing.sign_archive(ZIPPED, "app_slave.py", other_key), "signed by the key"),
-        (ZIPPED, "no signed archive"),
+        (ZIPPED, "not a signed archive"),
     ):
         (slot / "slave.zip").write_bytes(data)
         ended = volunteer(slot)
@@ -129,7 +129,7 @@ def test_a_missing_and_an_endless_archive_are_named(slot: Path) -> None:
     (slot / "slave.zip").unlink()
     ended = volunteer(slot)
     assert (ended.returncode, ended.stderr.count("\n")) == (1, 1)
-    assert "no signed archive to be run here" in ended.stderr
+    assert "no signed archive to run here" in ended.stderr
     with open(slot / "slave.zip", "wb") as file:
         file.truncate(100_000_001)
     ended = volunteer(slot)
@@ -211,7 +211,7 @@ def test_the_usage_is_said(slot: Path) -> None:
     for arguments, why in (
         ([], "usage: "),
         (["--public-key", "missing"], "missing"),
-        (["--public-key", "in"], "no public key"),
+        (["--public-key", "in"], "not a PyBOINC public key"),
     ):
         ended = subprocess.run(
             [*command, *arguments], cwd=slot, capture_output=True, text=True, check=False

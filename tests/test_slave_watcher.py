@@ -414,9 +414,22 @@ def test_naps_get_longer(client: Client, monkeypatch: pytest.MonkeyPatch, ends: 
     assert ends == []
 
 
+def test_new_preferences_reach_a_suspended_task(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Suspend: the order to read init_data.xml again is not lost."""
+    orders = iter(["<reread_app_info/>", "<resume/>"])
+    monkeypatch.setattr(posix.ProcessGroup, "pause", lambda *_: client.send(next(orders)))
+    task = Task(str(client.slot))
+    before = task.init_data
+    client.send("<suspend/>")
+    Watcher(task).poll()
+    assert task.init_data is not before
+
+
 def test_a_child_of_the_slave_says_nothing(client: Client) -> None:
     """Status: what the slave forks is not the task; it neither reports nor counts as an orphan."""
-    task = Task(str(client.slot), is_child=True)
+    task = Task(str(client.slot), is_subprocess=True)
     task._parent_pid += 1
     task.report_status()
     assert client.status() is None

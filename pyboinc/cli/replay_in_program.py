@@ -23,8 +23,8 @@ from pyboinc.executor.call_replay import DEBUG_FILE, FUNCTION_FILE, SLOT_VARIABL
 from pyboinc.jobdir import output_of
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.slave import INPUT
-from pyboinc.slave.calls import EDITION_FILE
-from pyboinc.slave.calls.call_runner import CALLS_BUDGET, calls_and_attachments, split_keys
+from pyboinc.slave.calls import CALLS_BUDGET, EDITION_FILE
+from pyboinc.slave.calls.call_runner import calls_and_attachments, split_keys
 
 
 def prepare_slot(batch: StoredBatch, call: SpooledCall, slot: Path, pdb: bool) -> bytes:

@@ -34,13 +34,8 @@ from pyboinc.executor.pickles import is_local_function
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
 from pyboinc.executor.program_files import is_users_path
 from pyboinc.reuse.call_recorder import looks_like_path
-from pyboinc.slave.calls import PLAIN_TYPES, portable_paths
-from pyboinc.slave.calls.call_runner import (
-    CALLS_BUDGET,
-    EncodedNamespace,
-    NamedClass,
-    replace_items,
-)
+from pyboinc.slave.calls import CALLS_BUDGET, PLAIN_TYPES, portable_paths
+from pyboinc.slave.calls.call_runner import EncodedNamespace, NamedClass, replace_items
 
 _LARGE_VALUE_BYTES = 1 << 12
 

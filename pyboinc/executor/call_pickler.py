@@ -19,7 +19,8 @@ from pyboinc.executor.pickles import dump_call, dumps, save_pickle
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
 from pyboinc.reuse.object_keys import Reached, digest, text_of
 from pyboinc.slave.calls.call_runner import KEY_BYTES
-from pyboinc.slave.calls.random_streams import generators_in, state_digest
+from pyboinc.slave.calls.random_generators import generators_in
+from pyboinc.slave.calls.random_streams import state_digest
 
 _SAVED_PICKLES = "parts"
 """The directory in ``.pyboinc`` for the large arrays and the functions that calls refer to."""

@@ -25,7 +25,8 @@ from pyboinc.executor.program_files import ProgramFiles
 from pyboinc.executor.unwrapping import split_callable
 from pyboinc.executor.variable_pickler import VariableName, names_in_pickle, pickle_with_variables
 from pyboinc.reuse.object_keys import Reached, is_users
-from pyboinc.slave.calls.random_streams import generators_in, state_digest
+from pyboinc.slave.calls.random_generators import generators_in
+from pyboinc.slave.calls.random_streams import state_digest
 
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 

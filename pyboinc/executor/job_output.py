@@ -14,7 +14,7 @@ from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_enc
 from pyboinc.executor.pickles import is_sealed, loads, unseal
 from pyboinc.executor.program_calls import PICKLED_EXCEPTION, PLAIN_RESULT, CallRecord
 from pyboinc.reuse.object_keys import key_of
-from pyboinc.slave.calls.call_runner import CALLS_BUDGET
+from pyboinc.slave.calls import CALLS_BUDGET
 from pyboinc.worker.own_files import DIRECTORY, Change
 
 

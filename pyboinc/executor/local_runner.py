@@ -32,7 +32,8 @@ from pyboinc.executor.surroundings import write_surroundings
 from pyboinc.executor.unwrapping import split_callable
 from pyboinc.reuse.call_recorder import CallRecorder
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
-from pyboinc.slave.calls.random_streams import Streams, generators_in, seed_for_call
+from pyboinc.slave.calls.random_generators import generators_in
+from pyboinc.slave.calls.random_streams import Streams, seed_for_call
 from pyboinc.worker.private_view import PrivateView
 
 MAX_TRIAL_SECONDS = 30

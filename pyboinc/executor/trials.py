@@ -27,7 +27,7 @@ from pyboinc.executor.surroundings import PACKAGE_SEPARATOR, read_surroundings
 from pyboinc.printed import excerpt, shorten_list
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
-from pyboinc.slave.calls.call_runner import CALLS_BUDGET
+from pyboinc.slave.calls import CALLS_BUDGET
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Worker

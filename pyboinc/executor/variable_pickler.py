@@ -28,9 +28,9 @@ from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.executor.program_files import is_users_path
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Reached, closure_of, is_importable
-from pyboinc.slave.calls import by_value
+from pyboinc.slave.calls import SIGNED_BUDGET, by_value
 from pyboinc.slave.calls.portable_paths import encode_path
-from pyboinc.slave.calls.random_streams import (
+from pyboinc.slave.calls.random_generators import (
     generator_class_names,
     is_generator,
     module_of_generator,
@@ -119,7 +119,7 @@ class _Pickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
             try:
-                data = codec.encode(value, "a variable", None, by_value.SIGNED_BUDGET)
+                data = codec.encode(value, "a variable", None, SIGNED_BUDGET)
             except codec.EncodeError:
                 return NotImplemented
             return by_value.decode_array, (data,)

@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.slave.calls import PLAIN_TYPES
-from pyboinc.slave.calls.random_streams import is_generator
+from pyboinc.slave.calls.random_generators import is_generator
 from pyboinc.users_files import users_file
 
 _KEY_BYTES = 16

@@ -14,12 +14,7 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.errors import EncodeError
-from pyboinc.slave.calls.random_streams import (
-    is_generator,
-    module_of_generator,
-    restore_state,
-    state_of,
-)
+from pyboinc.slave.calls.random_generators import adapt, is_generator, module_of_generator
 from pyboinc.users_files import users_file
 
 
@@ -32,7 +27,7 @@ def random_states() -> dict[str, Any]:
     states: dict[str, Any] = {"python": [version, _encode_words(words), gauss]}
     for name, generator in _generators_in_variables():
         with suppress(EncodeError):  # the codec does not know this package's generator
-            encoded = codec.encode(state_of(generator), name, codec.Registry({}))
+            encoded = codec.encode(adapt(generator).state(), name, codec.Registry({}))
             states.setdefault("own", {})[name] = b64encode(encoded).decode()
     numpy_random = sys.modules.get("numpy.random")
     state = numpy_random.get_state(legacy=False) if numpy_random is not None else {}
@@ -56,7 +51,7 @@ def restore_random_states(states: dict[str, Any]) -> None:
     for name, generator in _generators_in_variables():
         if name in states["own"]:
             own_state = codec.decode(b64decode(states["own"][name]), codec.Registry({}))
-            restore_state(generator, own_state)
+            adapt(generator).restore(own_state)
 
 
 def _generators_in_variables() -> Iterator[tuple[str, Any]]:

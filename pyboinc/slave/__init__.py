@@ -31,7 +31,7 @@ from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` is too slow an import for a slave
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
     from typing import Any
 
     from pyboinc.codec.rebuilders import Rebuilder
@@ -60,11 +60,15 @@ MASTER_MARK = "_begins_a_master"
 class ModuleRegistry(codec.Registry):
     """A codec registry that allows the classes defined in the slave's own *modules*.
 
-    With *trust_all*, the ``__setstate__`` of every class may run.
+    *installed* are further classes, from installed packages.  With *trust_all*, the
+    ``__setstate__`` of every class may run.
     """
 
-    def __init__(self, modules: Iterable[str], trust_all: bool = False) -> None:
-        super().__init__({})
+    def __init__(
+        self, modules: Iterable[str], installed: Sequence[type] = (), trust_all: bool = False
+    ) -> None:
+        by_name = {(cls.__module__, cls.__qualname__): cls for cls in installed}
+        super().__init__(by_name, trusted=installed if trust_all else ())
         self.modules = frozenset(modules)
         self._trust_all = trust_all
         self._needed_module: str | None = None  # the data refers to it, but it is not imported yet

@@ -65,18 +65,18 @@ def modulus_of(public_key: str) -> int:
     match = _PUBLIC_KEY_PATTERN.match(public_key)
     if match is None:
         raise RejectedArchive(
-            f"this is no public key of PyBOINC (its first line is {KEY_FORMAT!r}); "
+            f"this is not a PyBOINC public key, whose first line would be {KEY_FORMAT!r}; "
             "pyboinc keygen makes one"
         )
     modulus, exponent = int(match.group(1), 16), int(match.group(2), 16)
     if not MIN_KEY_BITS <= modulus.bit_length() <= _MAX_KEY_BITS or modulus % 2 == 0:
         raise RejectedArchive(
-            f"a public key of {modulus.bit_length()} bits is not used; "
+            f"this public key of {modulus.bit_length()} bits is not supported; "
             f"pyboinc keygen makes one of {MIN_KEY_BITS}"
         )
     if exponent != _EXPONENT:
         raise RejectedArchive(
-            f"a public key with the exponent {exponent} is not used; "
+            f"a public key with the exponent {exponent} is not supported; "
             f"pyboinc keygen makes one with {_EXPONENT}"
         )
     return modulus
@@ -105,8 +105,8 @@ def open_archive(data: bytes, public_key: str) -> tuple[dict[str, Any], bytes]:
     header = _HEADER_PATTERN.match(data)
     if header is None:
         raise RejectedArchive(
-            f"this is no signed archive (its first line is {FORMAT!r}); "
-            "pyboinc sign makes one of a slave's archive"
+            f"this is not a signed archive, whose first line would be {FORMAT!r}; "
+            "pyboinc sign makes one from a slave's archive"
         )
     signer, signature = header.group(1).decode(), header.group(2).decode()
     if signer != key_id(public_key):
@@ -145,9 +145,9 @@ def _split_signed_part(signed: bytes) -> tuple[dict[str, Any], bytes]:
         fields = None
     if not isinstance(fields, dict) or fields.get("format") != FORMAT:
         raise RejectedArchive(
-            f"what was signed is no slave's archive of this version ({FORMAT}): "
+            f"what was signed is not a slave's archive of this version ({FORMAT}): "
             "build the app version and sign the archive with the same PyBOINC"
         )
     if not isinstance(fields.get("slave"), str):
-        raise RejectedArchive("what was signed does not say which slave is to be run: sign it anew")
+        raise RejectedArchive("what was signed does not say which slave to run: sign it again")
     return fields, zipped

@@ -116,7 +116,7 @@ def supervise_child(slot: str) -> None:
     The parent waits for the child, reports its exit to the client, and exits.
     """
     task = Task(slot)
-    status = system.run_child()
+    status = system.start_and_wait_for_slave()
     if status is not None:
         os._exit(task.report_exit(status))
 
@@ -192,10 +192,12 @@ class CriticalSection:
         self._task = task
         self._lock = _thread.RLock()
 
-    def __enter__(self) -> None:
+    def enter(self) -> None:
         self._lock.acquire()
         if self._task.is_orphan():
             os._exit(0)
+
+    __enter__ = enter
 
     def __exit__(self, *_: object) -> None:
         self._lock.release()
@@ -204,11 +206,11 @@ class CriticalSection:
 class Task:
     """This process's connection to the BOINC client that started it in the directory *slot*.
 
-    The reported CPU time includes previous runs of the task.  *is_child* marks a subprocess of the
-    slave, which does not report status to the client.
+    The reported CPU time includes previous runs of the task.  *is_subprocess* marks a process that
+    the slave has started, which does not report status to the client.
     """
 
-    def __init__(self, slot: str, is_child: bool = False) -> None:
+    def __init__(self, slot: str, is_subprocess: bool = False) -> None:
         self.slot = slot
         self.read_init_data()
         self.critical = CriticalSection(self)
@@ -219,16 +221,20 @@ class Task:
         self._last_checkpoint = -float("inf")
         # (function that writes the checkpoint, CPU time when it was requested)
         self._waiting_checkpoint: tuple[Callable[[], None], float] | None = None
-        self._pid = None if is_child else os.getpid()
+        self._reporting_pid = None if is_subprocess else os.getpid()
         self._parent_pid = system.parent_pid()
         self._memory_name = self.init_data["comm_obj_name"]
         self._channels = self._open_channels()
+
+    def _is_subprocess(self) -> bool:
+        """Return whether the slave started this process; a fork inherits this very object."""
+        return os.getpid() != self._reporting_pid
 
     def _open_channels(self) -> Channels | None:
         size = len(CHANNELS) * CHANNEL_SIZE
         try:
             return Channels(system.shared_memory(self.slot, self._memory_name, size))
-        except FileNotFoundError:  # without <api_version> progress can't be reported
+        except FileNotFoundError:  # the client offers none if the app version names no API version
             return None
 
     def read_init_data(self) -> None:
@@ -254,8 +260,6 @@ class Task:
                     self.exit_temporarily(_BUSY_SLOT_RETRY_SECONDS, reason)
                 time.sleep(0.1)
 
-    # -- messages to the client
-
     def cpu_time(self) -> float:
         """Return the CPU time of this task so far, including children that have ended."""
         return self._earlier_cpu_time + self.process_group.cpu_time()
@@ -264,6 +268,8 @@ class Task:
         """Return the real path of the task's file *name*; see :func:`resolve`."""
         return resolve(os.path.join(self.slot, name))
 
+    # -- messages to the client
+
     def report_progress(self, fraction: float) -> None:
         """Tell the client that *fraction* of the work is done (0.0 to 1.0)."""
         self.fraction_done = fraction
@@ -271,7 +277,7 @@ class Task:
 
     def report_status(self, overwrite: bool = False) -> None:
         """Report CPU time and progress.  An unread report is replaced only with *overwrite*."""
-        if self._channels is None or os.getpid() != self._pid:
+        if self._channels is None or self._is_subprocess():
             return
         # Both times are always sent, because the client reads a missing one as zero.  An unknown
         # fraction is omitted, so that a restarted task does not appear to start from scratch.
@@ -329,8 +335,8 @@ class Task:
 
     def is_orphan(self) -> bool:
         """Return whether the client or this process's parent has died."""
-        if os.getpid() != self._pid:
-            return False  # this is a subprocess of the slave
+        if self._is_subprocess():
+            return False
         if system.parent_pid() != self._parent_pid:
             return True
         client_pid = self._client_pid()
@@ -341,7 +347,8 @@ class Task:
     def time_to_checkpoint(self) -> bool:
         """Return whether the volunteer's preferences allow a checkpoint now."""
         period = self.init_data.number("checkpoint_period")
-        if self.init_data["checkpoint_period"] and period <= 0:
+        has_preference = self.init_data["checkpoint_period"] != ""  # otherwise any time is allowed
+        if has_preference and period <= 0:
             period = DEFAULT_CHECKPOINT_SECONDS
         return time.monotonic() - self._last_checkpoint >= period
 
@@ -373,7 +380,7 @@ class Task:
 
         The critical section is entered and never left, so the client's requests are now ignored.
         """
-        self.critical.__enter__()
+        self.critical.enter()
         self.report_status(overwrite=True)
         self._write_file(FINISHED_FILE, "0\n")
 
@@ -412,5 +419,5 @@ class Task:
                 file.write(text)
         except OSError as error:
             raise SlaveError(
-                f"can not tell the BOINC client that the task is finished: {path}: {error}"
+                f"cannot tell the BOINC client how the task ended: {path}: {error}"
             ) from error

@@ -1,13 +1,17 @@
 """Sets up the ``multiprocessing`` children of a slave (the user's program that computes a job).
 
-With the start methods "spawn" and "forkserver", a child first imports the main program by name.  A
-slave's name is a submodule of this module, so Python imports this module first.  The rest of the
-name encodes the program's location (:func:`pyboinc.slave.program.name_for_children`), which lets
-the child find the slave's modules and read the same input.
+With the start methods "spawn" and "forkserver", a child is a fresh interpreter.  Of the slave it is
+told only the module name of its main program, which it imports.  That name therefore has to carry
+the program's location, in hexadecimal, and to lead here:
+
+    pyboinc.slave.child.2f702f2f732e7079        the file s.py in the directory /p ("/p//s.py")
+
+To import such a name, Python first imports this module, which installs a finder for the rest.
 """
 
 from __future__ import annotations
 
+import builtins
 import os
 import sys
 
@@ -24,7 +28,7 @@ if TYPE_CHECKING:
 __path__: list[str] = []  # makes this module a package, so that Python looks for submodules
 
 
-class Finder:
+class _Finder:
     """An import finder that locates the slave's main program from its encoded module name."""
 
     @staticmethod
@@ -38,19 +42,19 @@ class Finder:
         directory, _, slave_name = os.fsdecode(bytes.fromhex(encoded_path)).rpartition("//")
         program = Program(directory, slave_name)
         sys.meta_path.insert(0, program)
-        join(program, os.environ[IN_SLOT])
-        program.add_builtins_for_child()
+        _attach_to_slot(program, slot=os.environ[IN_SLOT])
+        program.add_implicit_imports(vars(builtins))  # multiprocessing creates the module itself
         return program.find_spec(name)
 
 
-def join(program: Program, slot: str) -> None:
-    """Give this process access to the input of the slave that runs *program* in *slot*."""
+def _attach_to_slot(program: Program, slot: str) -> None:
+    """Give this process the input of *program*, whose job runs in the directory *slot*."""
     task = None
     if os.path.exists(slot + "/init_data.xml"):
         from pyboinc.slave.boinc_api import Task
 
-        task = Task(slot, is_child=True)
+        task = Task(slot, is_subprocess=True)
     slave.set_current(slave.create_instance(slot, program.classes, task))
 
 
-sys.meta_path.append(Finder)
+sys.meta_path.append(_Finder)

@@ -16,7 +16,7 @@ nobody is waiting for the result, and the process exits immediately.
 
 from __future__ import annotations
 
-import _thread
+import _thread  # `threading` takes longer to import
 import os
 import sys
 import time
@@ -72,12 +72,7 @@ class Watcher:
     def poll(self) -> None:
         """Handle a pending order; periodically report status and check the client and limits."""
         task = self._task
-        task.receive("heartbeat")  # discarded: is_orphan() detects a dead client instead
-        order = task.receive("process_control_request")
-        if "<reread_app_info/>" in order:
-            self._reread_init_data()
-        self._exit_if_ordered(order)
-        if "<suspend/>" in order:
+        if "<suspend/>" in self._handle_next_order():
             with task.critical:
                 self._stay_suspended()
         now = time.monotonic()
@@ -102,7 +97,12 @@ class Watcher:
                 sys.stderr.write(f"{reason}\n")
                 self._flush_and_exit(status)
 
-    def _exit_if_ordered(self, order: str) -> None:
+    def _handle_next_order(self) -> str:
+        """Receive an order and return it; carry it out, unless it is to suspend or resume."""
+        self._task.receive("heartbeat")  # discarded: is_orphan() detects a dead client instead
+        order = self._task.receive("process_control_request")
+        if "<reread_app_info/>" in order:
+            self._reread_init_data()
         if "<quit/>" in order:
             with self._task.critical:
                 try:
@@ -113,6 +113,7 @@ class Watcher:
         if "<abort/>" in order:
             with self._task.critical:
                 self._flush_and_exit(EXIT_ABORTED)
+        return order
 
     def _flush_and_exit(self, status: int) -> NoReturn:
         for stream in (sys.stdout, sys.stderr):
@@ -124,7 +125,7 @@ class Watcher:
 
     def _exit(self, status: int) -> NoReturn:
         """Exit immediately, and terminate the slave's subprocesses."""
-        self._task.process_group.end()
+        self._task.process_group.end_on_exit()
         os._exit(status)
 
     def _reread_init_data(self) -> None:
@@ -144,6 +145,4 @@ class Watcher:
                 nap = min(2 * nap, LONGEST_NAP_SECONDS)
             if self._task.is_orphan():
                 self._exit(0)
-            self._task.receive("heartbeat")
-            order = self._task.receive("process_control_request")
-            self._exit_if_ordered(order)
+            order = self._handle_next_order()

@@ -1,4 +1,8 @@
-"""Reads, writes, copies and unpacks the files of a job."""
+"""Reads, writes, copies and unpacks the files of a job.
+
+A job's code and data arrive in a zip, the *archive*.  The *slave* is the program that computes the
+job.  It may be killed at any moment and restarted, so files appear under their names only complete.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import BinaryIO
 
 OUTSIDE_DIRECTORY = ".outside"
-"""The archive folder with digests of files that the slave uses locally but that are not sent."""
+"""The archive directory with digests of files that the slave uses locally but that are not sent."""
 
 EXECUTOR_DIRECTORY = ".parts"
 """The archive directory with everything that the jobs of an ``Executor`` need."""
@@ -23,7 +27,7 @@ _MAX_COPY_BYTES = 1 << 20
 """Data files up to this size are copied into the working directory; larger ones are linked."""
 
 _ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
-"""Unpacked files are made writable on Windows, which can not delete read-only files."""
+"""Unpacked files are made writable on Windows, which cannot delete read-only files."""
 
 
 def read_bytes(path: str) -> bytes:
@@ -71,7 +75,7 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
 
     Files are read-only, because jobs share them, and keep their executable bit.  Several processes
     may unpack concurrently.  A killed process may leave ``.unpacked.PID.tmp`` next to *directory*.
-    Raises :class:`~pyboinc.errors.ConfigurationError` if the archive can not be extracted.
+    Raises :class:`~pyboinc.errors.ConfigurationError` if the archive cannot be extracted.
     """
     import zipfile
 
@@ -86,12 +90,12 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
                 _unpack_file(directory, member.filename, zip_file.read(member), mode)
     except OSError as error:
         raise ConfigurationError(
-            f"the slave's archive {archive} can not be used: {error}; mend that and run it again"
+            f"the slave's archive {archive} cannot be used: {error}; fix that and run it again"
         ) from error
     except (zipfile.BadZipFile, ValueError) as error:
         raise ConfigurationError(
-            f"the slave's archive {archive} can not be used: {error}; remove it, and run the same "
-            "command: it will be packed anew"
+            f"the slave's archive {archive} cannot be used: {error}; remove it and run the same "
+            "command, which recreates it"
         ) from error
 
 

@@ -33,14 +33,14 @@ _FUTURE_FLAGS = sum(
 )
 
 
-def run_rest(module: ModuleType, code: CodeType, error: BaseException) -> None:
+def resume_after_error(module: ModuleType, code: CodeType, error: BaseException) -> None:
     """Execute the rest of *module*, a master's file, after its *code* raised *error*."""
     path, failed_line = code.co_filename, _line_of(code, error)
-    is_past_master_call = isinstance(error, NoMasterHere)
-    _record_error(module, failed_line, error)
+    _handle_error(module, failed_line, error)
     for statement in ast.parse(read_bytes(path)).body:
         if statement.lineno <= failed_line:
             continue
+        is_past_master_call = MASTER_MARK in vars(module)
         if is_past_master_call and not _is_definition(statement):
             continue
         tree = ast.Module([statement], [])
@@ -48,19 +48,17 @@ def run_rest(module: ModuleType, code: CodeType, error: BaseException) -> None:
         try:
             exec(compiled, module.__dict__)
         except (Exception, SystemExit, NoMasterHere) as next_error:  # noqa: BLE001  # any user error
-            if not is_past_master_call:
-                _record_error(module, statement.lineno, next_error)
-                is_past_master_call = isinstance(next_error, NoMasterHere)
+            if not is_past_master_call:  # later statements are expected to fail without results
+                _handle_error(module, statement.lineno, next_error)
 
 
-def _record_error(module: ModuleType, line: int, error: BaseException) -> None:
-    """Mark *module* if *error* comes from its call of ``pyboinc_master``; else print *error*."""
-    if isinstance(error, NoMasterHere):
+def _handle_error(module: ModuleType, line: int, error: BaseException) -> None:
+    if isinstance(error, NoMasterHere):  # what pyboinc_master raises in a slave
         setattr(module, MASTER_MARK, True)
         return
     sys.stderr.write(
-        f"{module.__name__} is a master, of which line {line} does not work in a slave; what it "
-        f"defines is missing here ({type(error).__name__}: {error})\n"
+        f"line {line} of the master {module.__name__} failed in a slave, so what it defines is "
+        f"missing here ({type(error).__name__}: {error})\n"
     )
 
 
@@ -73,7 +71,7 @@ def _line_of(code: CodeType, error: BaseException) -> int:
 
 
 def _is_definition(statement: ast.stmt) -> bool:
-    """Return whether *statement* is an import, or defines a function, class or constant."""
+    """Return whether *statement* is an import, a definition, or an assignment without calls."""
     if isinstance(statement, (ast.Assign, ast.AnnAssign)):
         return not any(isinstance(node, (ast.Call, ast.Await)) for node in ast.walk(statement))
     return isinstance(statement, _DEFINING_STATEMENTS)

@@ -26,7 +26,7 @@ def parent_pid() -> int:
     return os.getppid()
 
 
-def run_child() -> int | None:
+def start_and_wait_for_slave() -> int | None:
     """Fork a child to run the slave, and return None in the child.
 
     In the parent, wait and return the child's exit status, or its negated signal number.  When
@@ -67,10 +67,10 @@ def _die_with_parent(parent: int, from_parent: int) -> None:
         os._exit(0)
 
 
-def shared_memory(slot: str, name: str, size: int) -> mmap:
-    """Map the file in *slot* that the task shares with its client; *name* is for Windows only.
+def shared_memory(slot: str, memory_name: str, size: int) -> mmap:
+    """Map the file in *slot* that the task shares with its client.
 
-    Raises ``FileNotFoundError`` if there is no such file.
+    Raises ``FileNotFoundError`` if there is no such file.  *memory_name* is for Windows only.
     """
     from mmap import mmap  # imported late, because slaves in the emulator do not need it
 
@@ -88,9 +88,9 @@ def lock(path: str) -> None:
         raise
 
 
-def is_alive(process: int) -> bool:
+def is_alive(pid: int) -> bool:
     try:
-        os.kill(process, 0)
+        os.kill(pid, 0)
     except ProcessLookupError:
         return False
     except PermissionError:
@@ -98,33 +98,33 @@ def is_alive(process: int) -> bool:
     return True
 
 
-def memory_used(process: int | None = None) -> int:
-    """Return the resident bytes of *process* (by default this one) and its descendants.
+def memory_used(pid: int | None = None) -> int:
+    """Return the resident bytes of *pid* (by default this one) and its descendants.
 
     Returns 0 on systems without /proc, such as macOS.
     """
-    process = os.getpid() if process is None else process
+    pid = os.getpid() if pid is None else pid
     try:
-        with open(f"/proc/{process}/statm", "rb") as file:
+        with open(f"/proc/{pid}/statm", "rb") as file:
             pages = int(file.read().split()[1])
     except OSError:
         return 0
-    return pages * _PAGE_BYTES + sum(map(memory_used, children(process)))
+    return pages * _PAGE_BYTES + sum(map(memory_used, children(pid)))
 
 
-def children(process: int) -> list[int]:
-    """Return the processes whose parent is *process* (Linux)."""
+def children(pid: int) -> list[int]:
+    """Return the processes whose parent is *pid* (Linux)."""
     pids: list[int] = []
     try:
-        for thread in os.listdir(f"/proc/{process}/task"):
-            with open(f"/proc/{process}/task/{thread}/children", "rb") as file:
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with open(f"/proc/{pid}/task/{thread}/children", "rb") as file:
                 pids += map(int, file.read().split())
     except OSError:
-        return list(children_by_search(process))
+        return list(children_by_search(pid))
     return pids
 
 
-def children_by_search(process: int) -> Iterator[int]:
+def children_by_search(pid: int) -> Iterator[int]:
     """Like :func:`children`, but scans /proc; for kernels without CONFIG_PROC_CHILDREN."""
     if not os.path.isdir("/proc"):
         return
@@ -136,7 +136,7 @@ def children_by_search(process: int) -> Iterator[int]:
                     fields = file.read().rpartition(b")")[2].split()
             except OSError:
                 continue  # the process has just exited
-            if int(fields[1]) == process:
+            if int(fields[1]) == pid:
                 yield int(name)
 
 
@@ -162,15 +162,16 @@ class ProcessGroup:
         children_time = times.children_user + times.children_system - self._shells_cpu_time
         return time.process_time() + children_time
 
-    def pause(self, seconds: float, name: str, client: int) -> None:
-        """Pause the group for *seconds*; *name* and *client* are for Windows only.
+    def pause(self, seconds: float, memory_name: str, client_pid: int) -> None:
+        """Pause the group for *seconds*; *memory_name* and *client_pid* are for Windows only.
 
         The calling thread is paused too, so a separate shell stops and resumes the group.  A fork
         would not do, because it would run libraries' fork handlers in the middle of their work.
         """
         target = os.getpid() if self._group_id is None else -self._group_id
         # One shell sends both signals in order, and has exited before we continue.  However the
-        # signals are delayed, no stray signal can therefore arrive afterwards.
+        # signals are delayed, no stray signal can therefore arrive afterwards.  "sleep 2" is for
+        # systems whose sleep takes no fractions.
         shell_pid = self._start_shell(
             f"exec 2> /dev/null; kill -s STOP -- {target}; sleep {seconds:.1f} || sleep 2; "
             f"kill -s CONT -- {target}"
@@ -181,7 +182,7 @@ class ProcessGroup:
         except ChildProcessError:
             pass  # the slave was waiting for any child, and reaped the shell
 
-    def end(self) -> None:
+    def end_on_exit(self) -> None:
         """Schedule the group to be killed in one second; the caller exits by itself."""
         if self._group_id is not None:
             try:

@@ -1,9 +1,8 @@
-"""Unpacks, compiles and runs a *slave*, the user's program that computes one job.
+"""Compiles and runs a *slave*, the user's program that computes one job.
 
-An *archive* is a zip of the slave and the local modules that it imports.  :func:`unpack` extracts
-it once, so that ``__file__``, tracebacks, ``inspect`` and data files next to a module work as they
-do on the author's computer.  :class:`Program` runs the extracted files.  A process that runs the
-same program in many forks compiles it only once.  The *master* is the program that submits jobs.
+The slave and its local modules arrive in a zip, the *archive*, which is unpacked into a directory
+so that ``__file__``, tracebacks and data files work as on the author's computer.  `Program` runs
+the slave from there.  A process that runs the same program in many forks compiles it only once.
 """
 
 from __future__ import annotations
@@ -28,22 +27,17 @@ PACKAGE_FILE = ".package"
 """The archive member that names the package containing the slave on the author's computer."""
 
 SEARCH_PATH_FILE = ".searched"
-"""The archive member that lists additional directories to search for modules."""
+"""The archive member that lists further directories with modules, one per line: ``lib/``."""
 
-SLAVE_NAMES = frozenset(
-    [
-        "pyboinc_get_input",
-        "pyboinc_return_output",
-        "pyboinc_fraction_done",
-        "pyboinc_save_checkpoint",
-        "pyboinc_load_checkpoint",
-        "pyboinc_send_trickle_up",
-    ]
+_SLAVE_API = (
+    "pyboinc_get_input",
+    "pyboinc_return_output",
+    "pyboinc_fraction_done",
+    "pyboinc_save_checkpoint",
+    "pyboinc_load_checkpoint",
+    "pyboinc_send_trickle_up",
 )
-"""The functions that a slave imports from pyboinc."""
-
-_TYPES_MODULE = "app_types"
-_READ_ERRORS = (SyntaxError, ValueError, OSError)
+_COMPILE_ERRORS = (SyntaxError, ValueError, OSError)
 
 
 class _Loader(SourceFileLoader):
@@ -66,16 +60,16 @@ class _Loader(SourceFileLoader):
 
 
 def _run_module(module: ModuleType, code: CodeType) -> None:
-    """Execute *code* in *module*.  If the module is a master, skip the statements that fail."""
+    """Execute *code* in *module*.  If it is the master, which submits the jobs, skip what fails."""
     try:
         exec(code, module.__dict__)
     except (Exception, SystemExit, NoMasterHere) as error:  # a master's set-up may raise anything
         is_master = isinstance(error, NoMasterHere) or "pyboinc_master" in names_in(code)
         if not is_master:
             raise
-        from pyboinc.slave.masters_file import run_rest
+        from pyboinc.slave.masters_file import resume_after_error
 
-        run_rest(module, code, error)
+        resume_after_error(module, code, error)
 
 
 class _MainSpec(ModuleSpec):
@@ -84,16 +78,11 @@ class _MainSpec(ModuleSpec):
     parent: str | None = None
 
 
-def name_for_children(directory: str, slave: str) -> str:
-    """Return the module name under which ``multiprocessing`` children import the program."""
-    return "pyboinc.slave.child." + os.fsencode(f"{directory}//{slave}").hex()
-
-
 class Program:
-    """A slave program and its local modules, unpacked in *directory*.
+    """A slave and its local modules, unpacked in *directory*.
 
     *slave* is the program's path relative to *directory*.  While installed, this object is an
-    import finder that serves the modules from ``specs``.  Raises ``OSError`` if *directory* can not
+    import finder that serves the modules from ``specs``.  Raises ``OSError`` if *directory* cannot
     be listed.
     """
 
@@ -102,24 +91,24 @@ class Program:
         self.slave = slave
         self.path = os.path.join(directory, *slave.split("/"))
         self.main = ModuleType("__main__")
-        self.code: CodeType | None = None
+        self.code: CodeType | None = None  # until the slave is compiled
+        self._omits_imports = False
+        search_path = _search_path(directory)
+        import_path = [os.path.dirname(self.path), directory, *search_path]
+        self._import_path = list(dict.fromkeys(import_path))  # without duplicates
         self.specs = dict(_find_modules(directory))
         self.specs.update(_find_modules_of_package(directory))
-        search_path = _search_path(directory)
-        folders = [os.path.join(directory, *name[:-1].split("/")) for name in search_path]
-        for folder in folders:
-            self.specs.update(_find_modules(folder))
-        import_path = [os.path.dirname(self.path), directory, *folders]
-        self._import_path = list(dict.fromkeys(import_path))  # without duplicates
-        modules = [name for name, spec in self.specs.items() if spec.origin != self.path]
-        # The search path is included, because the master needs it to decode the output.
-        self.classes = ModuleRegistry([*modules, *search_path])
+        for searched in search_path:
+            self.specs.update(_find_modules(searched))
+        self.classes = ModuleRegistry(
+            name for name, spec in self.specs.items() if spec.origin != self.path
+        )
         self._main_spec = self._make_main_spec()
         self.data_files = _data_files(self)
-        self._omits_imports = False  # it uses pyboinc's functions without importing them
 
     def _make_main_spec(self) -> _MainSpec:
-        name = name_for_children(self.directory, self.slave)
+        # Children of `multiprocessing` import the program by this name; see the module `child`.
+        name = "pyboinc.slave.child." + os.fsencode(f"{self.directory}//{self.slave}").hex()
         main = _MainSpec(name, _Loader(name, self.path), origin=self.path)
         main.has_location = True
         # The slave's file may be importable under several names; the longest has its package.
@@ -134,21 +123,17 @@ class Program:
             try:
                 if isinstance(spec.loader, _Loader):
                     spec.loader.get_code(name)
-            except _READ_ERRORS:
+            except _COMPILE_ERRORS:
                 pass
 
     def install(self) -> None:
-        """Prepare this process for the program, without running any user code."""
+        """Set this process up for the program, without running any user code."""
         self.main.__dict__.update(__file__=self.path, __builtins__=builtins, __cached__=None)
         self.main.__spec__ = self._main_spec
         self.main.__package__ = self._main_spec.parent  # for the slave's relative imports
         try:
-            if self.code is None:
-                self.code = compile_file(self.path)
-                if "pyboinc" not in names_in(self.code):
-                    self._omits_imports = True
-                    _add_slave_functions(self.main.__dict__)
-        except _READ_ERRORS:
+            self._compile_once()
+        except _COMPILE_ERRORS:
             pass  # execute() raises it again
         sys.modules["__main__"] = self.main
         sys.argv[:] = [self.path]
@@ -163,36 +148,31 @@ class Program:
 
     def execute(self) -> None:
         """Run the slave as ``__main__``; its exceptions propagate."""
+        self.add_implicit_imports(self.main.__dict__)
+        exec(self._compile_once(), self.main.__dict__)
+
+    def add_implicit_imports(self, namespace: dict[str, Any]) -> None:
+        """Put PyBOINC's functions and ``app_types`` into *namespace*, if the slave omits imports.
+
+        BOINC's documentation shows a slave that uses these names without any import statement.
+        """
+        self._compile_once()
+        if self._omits_imports:
+            namespace.update((name, getattr(pyboinc, name)) for name in _SLAVE_API)
+            if "app_types" in self.specs:
+                exec("from app_types import *", namespace)
+
+    def _compile_once(self) -> CodeType:
         if self.code is None:
             self.code = compile_file(self.path)
-        if self._omits_imports:
-            self._add_types(self.main.__dict__)
-        exec(self.code, self.main.__dict__)
-
-    def _add_types(self, namespace: dict[str, Any]) -> None:
-        if _TYPES_MODULE in self.specs:
-            exec(f"from {_TYPES_MODULE} import *", namespace)
-
-    def add_builtins_for_child(self) -> None:
-        """Put the names that the program uses without importing them into ``builtins``.
-
-        A ``multiprocessing`` child needs this, because it creates the program's module itself.
-        """
-        if "pyboinc" not in names_in(compile_file(self.path)):
-            _add_slave_functions(builtins.__dict__)
-            self._add_types(builtins.__dict__)
+            self._omits_imports = "pyboinc" not in names_in(self.code)
+        return self.code
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Return the spec of a module in the archive, or None (the import finder protocol)."""
         return self._main_spec if name == self._main_spec.name else self.specs.get(name)
-
-
-def _add_slave_functions(namespace: dict[str, Any]) -> None:
-    """Add pyboinc's functions for a slave that does not import them, as in BOINC's design page."""
-    for name in SLAVE_NAMES:
-        namespace[name] = getattr(pyboinc, name)
 
 
 def _raise(error: OSError) -> None:
@@ -202,20 +182,20 @@ def _raise(error: OSError) -> None:
 
 def _find_modules(directory: str, package: Sequence[str] = ()) -> Iterator[tuple[str, ModuleSpec]]:
     """Yield (name, spec) for each module under *directory*, with *package* as the name's prefix."""
-    for folder, subfolders, files in os.walk(directory, onerror=_raise):
-        subfolders[:] = [name for name in subfolders if name.isidentifier()]
-        relative = os.path.relpath(folder, directory)
-        parents = list(package) if relative == os.curdir else [*package, *relative.split(os.sep)]
+    for parent, subdirectories, files in os.walk(directory, onerror=_raise):
+        subdirectories[:] = [name for name in subdirectories if name.isidentifier()]
+        relative = os.path.relpath(parent, directory)
+        packages = list(package) if relative == os.curdir else [*package, *relative.split(os.sep)]
         for file in files:
             stem, extension = os.path.splitext(file)
             is_package = stem == "__init__"
-            name = ".".join(parents if is_package else [*parents, stem])
+            name = ".".join(packages if is_package else [*packages, stem])
             if extension == ".py" and stem.isidentifier() and name:
-                path = os.path.join(folder, file)
+                path = os.path.join(parent, file)
                 spec = ModuleSpec(name, _Loader(name, path), origin=path)
                 spec.has_location = True
                 if is_package:
-                    spec.submodule_search_locations = [folder]
+                    spec.submodule_search_locations = [parent]
                 yield name, spec
 
 
@@ -236,11 +216,12 @@ def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]
 
 
 def _search_path(directory: str) -> list[str]:
-    """Return the additional module folders in *directory*, each with a trailing slash."""
+    """Return the paths of the further directories with modules inside *directory*."""
     try:
-        return read_bytes(os.path.join(directory, SEARCH_PATH_FILE)).decode().split("\n")
+        names = read_bytes(os.path.join(directory, SEARCH_PATH_FILE)).decode().split("\n")
     except FileNotFoundError:
         return []
+    return [os.path.join(directory, *name.rstrip("/").split("/")) for name in names]
 
 
 def _is_installed(name: str) -> bool:
@@ -261,13 +242,13 @@ def _data_files(program: Program) -> list[str]:
     """
     module_paths = {spec.origin for spec in program.specs.values()} | {program.path}
     paths = []
-    for folder, subfolders, files in os.walk(program.directory, onerror=_raise):
-        subfolders[:] = [
-            name for name in subfolders if name not in ("__pycache__", EXECUTOR_DIRECTORY)
+    for parent, subdirectories, files in os.walk(program.directory, onerror=_raise):
+        subdirectories[:] = [
+            name for name in subdirectories if name not in ("__pycache__", EXECUTOR_DIRECTORY)
         ]
         for name in files:
             if name not in (PACKAGE_FILE, SEARCH_PATH_FILE):
-                paths.append(os.path.join(folder, name))
+                paths.append(os.path.join(parent, name))
     sources = [read_bytes(path) for path in paths if path in module_paths]
 
     def is_data(path: str) -> bool:
@@ -282,17 +263,16 @@ def _data_files(program: Program) -> list[str]:
 def place_data(program: Program, directory: str) -> None:
     """Put the data files of *program* into *directory*, the working directory of a slave.
 
-    A slave may refer to a file relative to the archive's root or to the slave's own folder, so the
+    A slave may refer to a file relative to the archive's root or to the slave's directory, so the
     file is placed under both names.  Existing files are kept.  Small files are copied, and the
     slave may modify them; larger ones are links to read-only files that jobs share.  Raises
     ``OSError`` if the disk is full.
     """
-    parents = [""]
-    for folder in program.slave.split("/")[:-1]:
-        parents.append(os.path.join(parents[-1], folder))
-    for parent in parents:
+    slave_directories = program.slave.split("/")[:-1]
+    for depth in range(len(slave_directories) + 1):
+        base = os.path.join(os.curdir, *slave_directories[:depth])
         for name in program.data_files:
-            relative = os.path.relpath(name, parent) if parent else name
+            relative = os.path.relpath(name, base) if depth else name
             if not relative.startswith(os.pardir):
                 source = os.path.join(program.directory, name)
                 copy_or_link(source, os.path.join(directory, relative))

@@ -5,8 +5,10 @@
 The current directory is the job's *slot*, which holds its input and output.  The exit status is 0
 only if the slave returned an output and exited without an error.  Otherwise stderr gives the
 reason, and a traceback shows only the slave's own frames.  Threads are joined, ``atexit`` handlers
-run and stdio is flushed, but the interpreter is not torn down, so ``__del__`` is not called for
-objects that still exist.
+run and stdio is flushed, but the interpreter is not torn down, because that would take longer than
+many jobs.  ``__del__`` is therefore not called for objects that still exist.
+
+`main` unpacks the archive and calls `run_unpacked`, which sets the process up and calls `run`.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 
     from pyboinc.slave.boinc_api import Task
 
-PROGRAM = "program"
+PROGRAM_DIRECTORY = "program"
 """The directory in a slot that an archive is unpacked into."""
 
 
@@ -41,7 +43,7 @@ def run(program: Program) -> int:
 
     0 means that it returned an output without error.  Any BOINC client has then been notified.
     """
-    ending = "ended"
+    called_exit = False
     instance = slave.current()
     try:
         os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
@@ -54,15 +56,16 @@ def run(program: Program) -> int:
         status = 0
     except SystemExit as exit_:
         status = _exit_status(exit_)
-        ending = "called sys.exit(0)"
+        called_exit = True
     except BaseException as error:  # noqa: BLE001  # whatever a slave raises ends the job
         status = 1
         _print_error(error, program.directory, instance.working_directory)
     if "threading" in sys.modules:
         _join_threads()
     if status == 0 and not instance.has_returned:
+        ended = "called sys.exit(0)" if called_exit else "ended"
         sys.stderr.write(
-            f"{program.slave} {ending} without an output: "
+            f"{program.slave} {ended} without an output: "
             "it must call pyboinc_return_output(output) once\n"
         )
         status = 1
@@ -111,7 +114,7 @@ def _print_error(error: BaseException, program_directory: str, working_directory
     finally:
         sys.stderr = stderr
     message = message.replace(program_directory + os.sep, "")
-    advice = remedy(error, (program_directory, working_directory))
+    advice = remedy(error, program_directory, working_directory)
     if advice:
         message = f"{message.rstrip()} ({advice})\n"
     stderr.write(message)
@@ -142,15 +145,17 @@ def main(arguments: Sequence[str]) -> int:
     archive, name = arguments[:2]
     slot = os.getcwd()
     task = slave.connect_to_client(slot)
-    unpack(archive if task is None else task.resolve(archive), os.path.join(slot, PROGRAM))
+    unpack(
+        archive if task is None else task.resolve(archive), os.path.join(slot, PROGRAM_DIRECTORY)
+    )
     max_output = int(arguments[2]) if len(arguments) == 3 else None
-    return start(slot, name, task, max_output)
+    return run_unpacked(slot, name, task, max_output)
 
 
-def start(slot: str, name: str, task: Task | None, max_output: int | None = None) -> int:
+def run_unpacked(slot: str, name: str, task: Task | None, max_output: int | None = None) -> int:
     """Run the slave *name* of the archive that was unpacked in *slot*; return the exit status."""
     os.environ[IN_SLOT] = slot
-    program = Program(os.path.join(slot, PROGRAM), name)
+    program = Program(os.path.join(slot, PROGRAM_DIRECTORY), name)
     program.install()
     instance = slave.create_instance(slot, program.classes, task)
     if max_output is not None:

@@ -14,10 +14,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-MAX_FIRST_BYTES = 1 << 20
+HEAD_BYTES = 1 << 20
 """How many bytes are passed on to stderr immediately."""
 
-LAST_BYTES = 1 << 14
+TAIL_BYTES = 1 << 14
 """How many bytes of the tail are kept beyond that."""
 
 
@@ -28,42 +28,42 @@ class _ToStderr(io.RawIOBase):
 
     def __init__(self) -> None:
         super().__init__()
-        self._first_bytes_left = MAX_FIRST_BYTES
-        self._last_bytes = b""
+        self._head_bytes_left = HEAD_BYTES
+        self._tail = b""
         self._dropped_bytes = 0
 
     def writable(self) -> bool:
         return True
 
     def fileno(self) -> int:
-        """Return the descriptor that subprocesses should use as their stdout."""
+        """Return the descriptor for subprocesses, whose output is not redirected or limited."""
         return 1
 
     def write(self, data: Any) -> int:
         """Write *data* to stderr up to the limit, and buffer the tail of the rest."""
         written = bytes(data)
-        first, rest = written[: self._first_bytes_left], written[self._first_bytes_left :]
-        self._first_bytes_left -= len(first)
-        _write_to_stderr(first)
+        head, rest = written[: self._head_bytes_left], written[self._head_bytes_left :]
+        self._head_bytes_left -= len(head)
+        _write_to_stderr(head)
         if rest:
-            self._last_bytes += rest
-            if len(self._last_bytes) > 2 * LAST_BYTES:
+            self._tail += rest
+            if len(self._tail) > 2 * TAIL_BYTES:
                 self._drop_middle()
         return len(written)
 
     def _drop_middle(self) -> None:
-        self._dropped_bytes += max(0, len(self._last_bytes) - LAST_BYTES)
-        self._last_bytes = self._last_bytes[-LAST_BYTES:]
+        self._dropped_bytes += max(0, len(self._tail) - TAIL_BYTES)
+        self._tail = self._tail[-TAIL_BYTES:]
 
     def write_tail(self) -> None:
         """Write the buffered tail, preceded by the number of bytes that were dropped."""
-        if not self._last_bytes:
+        if not self._tail:
             return
         self._drop_middle()
         if self._dropped_bytes:
             _write_to_stderr(b"\n[... %d bytes left out ...]\n" % self._dropped_bytes)
-        _write_to_stderr(self._last_bytes)
-        self._last_bytes, self._dropped_bytes = b"", 0
+        _write_to_stderr(self._tail)
+        self._tail, self._dropped_bytes = b"", 0
 
 
 def _write_to_stderr(data: bytes) -> None:

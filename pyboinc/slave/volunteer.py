@@ -61,7 +61,7 @@ def run(public_key: str) -> int:
     task = slave.connect_to_client(slot)
     path = os.path.join(slot, ARCHIVE) if task is None else task.resolve(ARCHIVE)
     fields, zipped = open_archive(_read_archive(path), public_key)
-    directory = os.path.join(slot, runner.PROGRAM)
+    directory = os.path.join(slot, runner.PROGRAM_DIRECTORY)
     try:
         _clear(directory)
         unpack(io.BytesIO(zipped), directory)
@@ -69,8 +69,8 @@ def run(public_key: str) -> int:
         cause = error if isinstance(error, OSError) else error.__cause__
         if task is None or not isinstance(cause, OSError) or cause.errno == errno.EINVAL:
             raise  # retrying will not help; EINVAL means a file name that this system forbids
-        task.exit_temporarily(RETRY_SECONDS, f"can not unpack the slave's archive: {cause}")
-    return runner.start(slot, fields["slave"], task)
+        task.exit_temporarily(RETRY_SECONDS, f"cannot unpack the slave's archive: {cause}")
+    return runner.run_unpacked(slot, fields["slave"], task)
 
 
 def _read_archive(path: str) -> bytes:
@@ -79,7 +79,7 @@ def _read_archive(path: str) -> bytes:
             data = file.read(MAX_SIGNED_BYTES + 1)
     except OSError as error:
         raise SlaveError(
-            f"there is no signed archive to be run here: {path}: {error.strerror}"
+            f"there is no signed archive to run here: {path}: {error.strerror}"
         ) from None
     if len(data) > MAX_SIGNED_BYTES:
         raise RejectedArchive(f"the slave's archive is larger than {MAX_SIGNED_BYTES:,} bytes")

@@ -2,6 +2,7 @@
 
 The launcher (``launcher.c``) starts this interpreter and locks the *slot*, the task's directory.
 This process and all subprocesses of the *slave*, the user's program, share one Windows job object.
+The launcher also does the supervising that `posix` does itself, so some functions here do nothing.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ _WAIT_TIMEOUT = 0x102
 _ACCESS_DENIED = 5
 _BASIC_ACCOUNTING = 1  # JobObjectBasicAccountingInformation
 _SECONDS_PER_TICK = 1e-7
+_MEMORY_NAME_BYTES = 60  # in a request to the launcher
 
 _kernel = ctypes.WinDLL("kernel32", use_last_error=True)
 _kernel.OpenFileMappingW.restype = ctypes.c_void_p
@@ -40,7 +42,7 @@ def parent_pid() -> int:
     return 0
 
 
-def run_child() -> int | None:
+def start_and_wait_for_slave() -> int | None:
     """Return None in the process that is to run the slave.
 
     If the slave fails, the launcher starts a second process to inform the client.  In that process,
@@ -50,12 +52,12 @@ def run_child() -> int | None:
     return None if status is None else int(status)
 
 
-def shared_memory(slot: str, name: str, size: int) -> mmap.mmap:
-    """Map the shared memory that the client created as *name*; *slot* is for POSIX only.
+def shared_memory(slot: str, memory_name: str, size: int) -> mmap.mmap:
+    """Map the shared memory that the client created as *memory_name*.
 
-    Raises ``FileNotFoundError`` if there is none.
+    Raises ``FileNotFoundError`` if there is none.  *slot* is for POSIX only.
     """
-    return mmap.mmap(-1, size, tagname=_full_memory_name(name))
+    return mmap.mmap(-1, size, tagname=_full_memory_name(memory_name))
 
 
 def _full_memory_name(name: str) -> str:
@@ -72,8 +74,8 @@ def lock(path: str) -> None:
     """Do nothing: the launcher locked *path* before it unpacked Python."""
 
 
-def is_alive(process: int) -> bool:
-    handle = _kernel.OpenProcess(_SYNCHRONIZE, False, process)
+def is_alive(pid: int) -> bool:
+    handle = _kernel.OpenProcess(_SYNCHRONIZE, False, pid)
     if not handle:
         return ctypes.get_last_error() == _ACCESS_DENIED  # it exists, but belongs to another user
     try:
@@ -88,7 +90,7 @@ class _ProcessEntry(ctypes.Structure):
     _fields_ = (
         ("size", ctypes.c_uint32),
         ("usage", ctypes.c_uint32),
-        ("process", ctypes.c_uint32),
+        ("pid", ctypes.c_uint32),
         ("heap", ctypes.c_size_t),
         ("module", ctypes.c_uint32),
         ("threads", ctypes.c_uint32),
@@ -99,6 +101,18 @@ class _ProcessEntry(ctypes.Structure):
     )
 
 
+class _MemoryCounters(ctypes.Structure):
+    """PROCESS_MEMORY_COUNTERS."""
+
+    _fields_ = (
+        ("size", ctypes.c_uint32),
+        ("page_faults", ctypes.c_uint32),
+        ("peak_working_set", ctypes.c_size_t),
+        ("working_set", ctypes.c_size_t),
+        ("others", ctypes.c_size_t * 6),
+    )
+
+
 def memory_used() -> int:
     """Return the working set of this process and its descendants, in bytes."""
     children: dict[int, list[int]] = {}
@@ -106,26 +120,25 @@ def memory_used() -> int:
     snapshot = _kernel.CreateToolhelp32Snapshot(_SNAP_PROCESSES, 0)
     more = _kernel.Process32First(snapshot, ctypes.byref(entry))
     while more:
-        children.setdefault(entry.parent, []).append(entry.process)
+        children.setdefault(entry.parent, []).append(entry.pid)
         more = _kernel.Process32Next(snapshot, ctypes.byref(entry))
     _kernel.CloseHandle(snapshot)
     used, unvisited = 0, [os.getpid()]
     while unvisited:
-        process = unvisited.pop()
-        used += _memory_of(process)
-        unvisited += children.pop(process, ())  # pop() avoids cycles, as parent ids may be reused
+        pid = unvisited.pop()
+        used += _memory_of(pid)
+        unvisited += children.pop(pid, ())  # pop() avoids cycles, as parent ids may be reused
     return used
 
 
-def _memory_of(process: int) -> int:
-    # PROCESS_MEMORY_COUNTERS: [0] size and page faults, [1] peak and [2] current working set.
-    counters = (ctypes.c_size_t * 9)(ctypes.sizeof(ctypes.c_size_t * 9))
-    handle = _kernel.OpenProcess(_QUERY_INFORMATION, False, process)
+def _memory_of(pid: int) -> int:
+    counters = _MemoryCounters(ctypes.sizeof(_MemoryCounters))
+    handle = _kernel.OpenProcess(_QUERY_INFORMATION, False, pid)
     if not handle:
         return 0  # the process has just exited
-    _kernel.K32GetProcessMemoryInfo(handle, counters, ctypes.sizeof(counters))
+    _kernel.K32GetProcessMemoryInfo(handle, ctypes.byref(counters), ctypes.sizeof(counters))
     _kernel.CloseHandle(handle)
-    return counters[2]
+    return int(counters.working_set)
 
 
 class ProcessGroup:
@@ -139,7 +152,8 @@ class ProcessGroup:
         import msvcrt
 
         if isinstance(sys.stderr, io.TextIOWrapper):
-            sys.stderr.reconfigure(newline="\n")  # failures are grouped by text across systems
+            sys.stderr.reconfigure(newline="\n")  # so that equal errors read alike on all systems
+        # The launcher passes the handles of the request pipe and the reply pipe in this variable.
         pipes = [int(number) for number in os.environ.get("PYBOINC_SLOT_HOLD", "").split()]
         for pipe in pipes:
             os.set_handle_inheritable(pipe, False)
@@ -159,21 +173,20 @@ class ProcessGroup:
         )
         return max(time.process_time(), (times[0] + times[1]) * _SECONDS_PER_TICK)
 
-    def pause(self, seconds: float, name: str, client: int) -> None:
-        """Pause the group until the process *client* sends a request or dies.
+    def pause(self, seconds: float, memory_name: str, client_pid: int) -> None:
+        """Pause the group until the process *client_pid* sends a request or dies.
 
         The launcher does the pausing, because a thread that suspended all others would deadlock.
-        It watches the shared memory *name*.  *seconds* applies only if there is no launcher.
+        It watches *memory_name*.  *seconds* applies only if there is no launcher.
         """
         if self._launcher is None:  # the program was started by hand in a slot
             time.sleep(seconds)
             return
         request_pipe, reply_pipe = self._launcher
-        os.write(
-            request_pipe,
-            client.to_bytes(4, "little") + _full_memory_name(name).encode().ljust(60, b"\0"),
-        )
+        # The launcher reads a 32-bit pid and a zero-padded name, and replies with one byte.
+        padded_name = _full_memory_name(memory_name).encode().ljust(_MEMORY_NAME_BYTES, b"\0")
+        os.write(request_pipe, client_pid.to_bytes(4, "little") + padded_name)
         os.read(reply_pipe, 1)
 
-    def end(self) -> None:
+    def end_on_exit(self) -> None:
         """Do nothing: the slave's subprocesses are terminated when the launcher exits."""

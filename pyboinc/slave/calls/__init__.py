@@ -1,13 +1,15 @@
-"""Runs the function calls of a ``pyboinc.Executor`` (a *pool*) on a volunteer's computer.
+"""Runs the function calls of a ``pyboinc.Executor`` on a volunteer's computer.
 
-This package is shipped in each function's archive, along with the rest of PyBOINC's volunteer-side
-code.  A project set up with an older PyBOINC can therefore run these jobs too (see ``begin.py``).
+The executor sends each function as an *archive*: a signed zip with the user's code and data, and
+with a copy of this package.  A project set up with an older PyBOINC can therefore run these jobs
+too (see ``begin.py``).  The constants below are paths in an archive; stored archives fix them.
 """
 
+from pyboinc.codec import Budget
 from pyboinc.slave.files import EXECUTOR_DIRECTORY
 
 MANIFEST_FILE = f"{EXECUTOR_DIRECTORY}/about"
-"""Describes how to import the script: folders, arguments, environment and modules."""
+"""Describes how to import the script: directories, arguments, environment and modules."""
 
 VARIABLES_FILE = f"{EXECUTOR_DIRECTORY}/state"
 """The pickled function, and the variables that the program has set."""
@@ -29,6 +31,12 @@ LIBRARY_DIRECTORY = f"{EXECUTOR_DIRECTORY}/library"
 
 EDITION_FILE = f"{EXECUTOR_DIRECTORY}/edition"
 """Hashes of everything that the function depends on, which identify its version (*edition*)."""
+
+CALLS_BUDGET = Budget(opcodes=1 << 24, integer=1 << 20)
+"""Decoding limits for calls and results, which allow a million items or digits."""
+
+SIGNED_BUDGET = Budget(opcodes=1 << 31, unfolded=1 << 31)
+"""Generous decoding limits for data from a signed archive."""
 
 PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 """Immutable types whose values contain no other objects."""

@@ -17,15 +17,13 @@ from types import CellType, CodeType, FunctionType
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
 
+from . import SIGNED_BUDGET
 from .portable_paths import decode_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from collections.abc import Callable, Iterator, Mapping
     from typing import Any
-
-SIGNED_BUDGET = codec.Budget(opcodes=1 << 31, unfolded=1 << 31)
-"""Generous decoding limits for data from a signed archive."""
 
 _ALLOW_TOP_LEVEL_AWAIT = 0x2000
 """``ast.PyCF_ALLOW_TOP_LEVEL_AWAIT``, for notebooks; the module ``ast`` takes long to import."""
@@ -60,9 +58,9 @@ def _codes_within(code: CodeType) -> Iterator[CodeType]:
             yield from _codes_within(constant)
 
 
-def code_from_source(source: str | bytes, name: str, line: int, number: int) -> CodeType:
-    """Return the code object at index *number* of :func:`codes_in_line`."""
-    return codes_in_line(source, name, line)[number]
+def code_from_source(source: str | bytes, name: str, line: int, index: int) -> CodeType:
+    """Return the code object at index *index* of :func:`codes_in_line`."""
+    return codes_in_line(source, name, line)[index]
 
 
 def code_from_bytes(data: bytes, version: list[int]) -> CodeType:
@@ -72,18 +70,18 @@ def code_from_bytes(data: bytes, version: list[int]) -> CodeType:
     """
     if version != list(sys.version_info[:2]):
         raise ImportError(
-            "a function without a text of its own needs Python " + ".".join(map(str, version))
+            "a function without source code needs Python " + ".".join(map(str, version))
         )
     return marshal.loads(data)  # type: ignore[no-any-return]
 
 
-def make_function(code: CodeType, module: str, name: str, is_in_module: bool) -> FunctionType:
+def make_function(code: CodeType, module: str, name: str, shares_globals: bool) -> FunctionType:
     """Create a function with an empty closure, for :func:`fill_function` to complete.
 
-    If *is_in_module*, it shares the globals of *module*; otherwise it gets globals of its own.
+    If *shares_globals*, it shares the globals of *module*; otherwise it gets globals of its own.
     """
     variables: dict[str, Any] = {"__name__": module, "__builtins__": builtins}
-    if is_in_module:
+    if shares_globals:
         __import__(module)
         variables = vars(sys.modules[module])
     closure = tuple(CellType() for _ in code.co_freevars)
@@ -92,7 +90,7 @@ def make_function(code: CodeType, module: str, name: str, is_in_module: bool) ->
     return function
 
 
-def function_of_script(name: str, code: CodeType, *defaults: Any) -> Any:
+def function_of_script(name: str, code: CodeType, defaults: Any, keyword_defaults: Any) -> Any:
     """Return the function *name* of the user's script.
 
     A function defined under ``if __name__ == "__main__"`` is missing, and is rebuilt from *code*.
@@ -100,13 +98,14 @@ def function_of_script(name: str, code: CodeType, *defaults: Any) -> Any:
     function = imported_attribute("__main__", name)
     if function is None:
         function = make_function(code, "__main__", name, True)
-        function.__defaults__, function.__kwdefaults__ = defaults
+        function.__defaults__, function.__kwdefaults__ = defaults, keyword_defaults
     return function
 
 
 def fill_function(function: Any, state: Any) -> None:
-    """Set the defaults, attributes, globals and closure of a new *function* from *state*."""
-    function.__defaults__, function.__kwdefaults__, attributes, variables, closure = state
+    """Complete a function from :func:`make_function`; the two steps let it refer to itself."""
+    defaults, keyword_defaults, attributes, variables, closure = state
+    function.__defaults__, function.__kwdefaults__ = defaults, keyword_defaults
     vars(function).update(attributes)
     function.__globals__.update(variables)
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
@@ -141,12 +140,12 @@ def decode_array(data: bytes) -> Any:
 class Unpickler(pickle.Unpickler):
     """Loads a trusted pickle from the submitting program, resolving its persistent ids.
 
-    Paths are resolved relative to *program_folder*, and random generators through *generators*.
+    Paths are resolved relative to *program_directory*, and random generators through *generators*.
     """
 
-    def __init__(self, data: bytes, program_folder: str, generators: Mapping[Any, Any]) -> None:
+    def __init__(self, data: bytes, program_directory: str, generators: Mapping[Any, Any]) -> None:
         super().__init__(io.BytesIO(data))
-        self._program_folder = program_folder
+        self._program_directory = program_directory
         self._generators = generators
 
     def find_class(self, module: str, name: str) -> Any:
@@ -158,9 +157,14 @@ class Unpickler(pickle.Unpickler):
             raise AttributeError(str(error) + ": " + advice) from None
 
     def persistent_load(self, reference: Any) -> Any:
-        """Resolve a path (a string), a module (a 1-tuple) or a generator (a longer tuple)."""
+        """Resolve a *reference*, which has one of three forms.
+
+        "path data/a.csv"                   a path
+        ("rng", "Generator", "PCG64")       a random generator: its name and classes
+        ("numpy",)                          a module
+        """
         if type(reference) is str:
-            return decode_path(reference, self._program_folder)
+            return decode_path(reference, self._program_directory)
         if len(reference) > 1:
             return self._generators[reference]
         (module,) = reference

@@ -1,8 +1,8 @@
 """Lets a script be imported even if it imports missing packages that its function does not use.
 
 For example, a script imports matplotlib to plot results, but volunteers do not have matplotlib.
-The script then gets a stand-in module that tolerates any use during the import.  Using the stand-in
-later, from a function call, raises ``ModuleNotFoundError``.
+The script then gets a stand-in module that tolerates attribute access, calls, subclassing and
+iteration during the import.  Using it later raises ``ModuleNotFoundError``.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ class _StandIn(ModuleType):
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__") and name.endswith("__"):
             raise AttributeError(name)
-        self._check_import_time()
+        self._raise_if_import_finished()
         return _StandIn(f"{self.__name__}.{name}")
 
     def __call__(self, *arguments: Any, **_: Any) -> Any:
-        self._check_import_time()
+        self._raise_if_import_finished()
         is_decorator = len(arguments) == 1 and callable(arguments[0])
         return arguments[0] if is_decorator else _StandIn(self.__name__)
 
-    def _check_import_time(self) -> None:
+    def _raise_if_import_finished(self) -> None:
         if _StandIn._is_script_imported:
             package = self.__name__.partition(".")[0]
             raise ModuleNotFoundError(f"No module named {package!r}", name=package)
@@ -51,7 +51,7 @@ class _StandIn(ModuleType):
         pass
 
     def __iter__(self) -> Iterator[Any]:
-        self._check_import_time()
+        self._raise_if_import_finished()
         return iter(())
 
 

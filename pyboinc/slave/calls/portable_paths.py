@@ -1,8 +1,7 @@
 """Encodes paths so that they refer to the same files on the user's and a volunteer's computer.
 
-A path is encoded relative to the program's folder: ``data/a.csv``, ``../tools``.  Within a job's
-folder, the copy of the program's folder is nested deeply enough that every such path, including one
-with ``..``, can be resolved.
+A path is encoded relative to the program's directory, after a prefix that gives its type:
+``"path data/a.csv"`` for a ``str``, and ``"Path ../tools"`` for a ``Path``.
 """
 
 from __future__ import annotations
@@ -16,30 +15,30 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any
 
 _STR_PREFIX, _PATH_PREFIX = "path ", "Path "
-"""The prefixes of an encoded ``str`` and an encoded ``Path``; both have the same length."""
+"""The prefixes of an encoded ``str`` and an encoded ``Path``; stored jobs fix them."""
 
 
-def relative_name(path: str, folder: str) -> str:
-    """Return *path* relative to *folder*, with forward slashes on every system."""
-    return os.path.relpath(path, folder).replace(os.sep, "/")
+def relative_name(path: str, directory: str) -> str:
+    """Return *path* relative to *directory*, with forward slashes on every system."""
+    return os.path.relpath(path, directory).replace(os.sep, "/")
 
 
-def absolute_path(name: str, folder: str) -> str:
-    """Resolve *name* against *folder*; the inverse of :func:`relative_name`."""
-    return os.path.normpath(os.path.join(folder, name))
+def absolute_path(name: str, directory: str) -> str:
+    """Resolve *name* against *directory*; the inverse of :func:`relative_name`."""
+    return os.path.normpath(os.path.join(directory, name))
 
 
-def encode_path(value: Any, folder: str, travels: Callable[[str], bool]) -> str | None:
-    """Encode *value* relative to *folder* if it is an absolute path; otherwise return None.
+def encode_path(value: Any, directory: str, is_sent: Callable[[str], bool]) -> str | None:
+    """Encode *value* relative to *directory* if it is an absolute path; otherwise return None.
 
-    *travels* decides whether the path belongs to the job's files, and so should be encoded.
+    *is_sent* decides whether the path is among the job's files, and so should be encoded.
     """
     if type(value) is not str and not isinstance(value, Path):
         return None
     path = str(value)
-    if not os.path.isabs(path) or not travels(path):
+    if not os.path.isabs(path) or not is_sent(path):
         return None
-    return (_STR_PREFIX if type(value) is str else _PATH_PREFIX) + relative_name(path, folder)
+    return (_STR_PREFIX if type(value) is str else _PATH_PREFIX) + relative_name(path, directory)
 
 
 def is_encoded_path(text: str) -> bool:
@@ -47,7 +46,7 @@ def is_encoded_path(text: str) -> bool:
     return text.startswith((_STR_PREFIX, _PATH_PREFIX))
 
 
-def decode_path(text: str, folder: str) -> str | Path:
+def decode_path(text: str, directory: str) -> str | Path:
     """Return the local path for *text*, a result of :func:`encode_path`."""
-    path = absolute_path(text[len(_STR_PREFIX) :], folder)
+    path = absolute_path(text.partition(" ")[2], directory)
     return path if text.startswith(_STR_PREFIX) else Path(path)

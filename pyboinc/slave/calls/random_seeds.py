@@ -1,10 +1,12 @@
 """Detects whether a random generator was seeded by the program ("chosen") or by the system.
 
-Stored results that used a chosen seed are valid only for that seed.  A system seed differs on every
-run, so stored results must stay valid regardless, or a killed program could never resume.
+PyBOINC stores the results of calls, and reuses them when the program is run again.  A result that
+used a chosen seed is valid only for that seed.  A system seed differs on every run, so a result
+must stay valid regardless of it, or a killed program could never resume.
 
-System seeds are longer than those that people choose, and a generator's state reveals the length.
-Detection fails in these cases, so the seed counts as chosen and results are recomputed:
+Generators do not record who seeded them, and a program may seed them before it imports PyBOINC.
+However, system seeds are longer than those that people choose, and a generator's state reveals the
+length.  Detection fails in these cases, so the seed counts as chosen and results are recomputed:
 
 * more than 100,000 numbers were drawn since seeding;
 * the program drew from `random` or numba before this module was imported;
@@ -29,15 +31,18 @@ _MAX_NUMBERS_DRAWN = 100_000
 _STATE_WORDS = 624  # of a Mersenne Twister; the position follows them
 _MAX_CHOSEN_SEED_WORDS = 600  # the system seeds with 624 words
 _WORD_MASK = 0xFFFFFFFF
+_STATE_VERSION = 3  # the first item of Random.getstate()
+_MIN_NUMPY_SYSTEM_SEED = 1 << 64  # numpy draws 128 random bits
+_MIN_TORCH_SYSTEM_SEED = 1 << 48
 
 
 def numba_state(address: int) -> Any:
     """Return the state of numba's generator at *address*, in the form of ``Random.getstate()``."""
     position, words = sys.modules["numba._helperlib"].rnd_get_state(address)
-    return 3, (*words, position), None
+    return _STATE_VERSION, (*words, position), None
 
 
-def numba_generators() -> dict[str, Any]:
+def numba_address_getters() -> dict[str, Any]:
     """Return functions that return the addresses of numba's generators, by name."""
     library = sys.modules.get("numba._helperlib")
     getters = {"numba": "rnd_get_py_state_ptr", "numba.numpy": "rnd_get_np_state_ptr"}
@@ -50,12 +55,17 @@ def numba_generators() -> dict[str, Any]:
 
 _STATES_AT_IMPORT = [
     random.getstate(),
-    *(numba_state(get_address()) for get_address in numba_generators().values()),
+    *(numba_state(get_address()) for get_address in numba_address_getters().values()),
 ]
+"""The states of the global generators, taken before the program is likely to have used them."""
 
 
 def is_python_seed_chosen(state: Any) -> bool:
-    """Return whether the program chose the seed of a ``random.Random`` with this *state*."""
+    """Return whether the program chose the seed of a ``random.Random`` with this *state*.
+
+    A system seed is recognisable only until the first number is drawn.  The seed is therefore the
+    system's if the next numbers occur in the output of a recognisable state, now or at import.
+    """
     copy = random.Random()
     copy.setstate(state)
     next_numbers = copy.getrandbits(128).to_bytes(16, "little")
@@ -66,45 +76,22 @@ def is_python_seed_chosen(state: Any) -> bool:
 @lru_cache(maxsize=4)
 def _output_after_system_seed(state: Any) -> bytes:
     """Return the output that follows *state* if it is fresh from a system seed; otherwise b""."""
-    if not _was_just_seeded_with_many_words(state[1]):
+    _version, words, _next_gaussian = state
+    if not _was_just_seeded_with_many_words(words):
         return b""
     copy = random.Random()
     copy.setstate(state)
     return copy.getrandbits(32 * _MAX_NUMBERS_DRAWN).to_bytes(4 * _MAX_NUMBERS_DRAWN, "little")
 
 
-def is_numpy_seed_chosen(bit_generator: Any) -> bool:
-    """Return whether the program chose the seed of a numpy bit generator."""
-    sequence = numpy_seed_sequence(bit_generator)
-    if type(getattr(sequence, "entropy", None)) is not int or sequence.entropy < 1 << 64:
-        return True
-    system_sequence = sys.modules["numpy"].random.SeedSequence()
-    if sys.getrefcount(sequence.entropy) > sys.getrefcount(system_sequence.entropy):
-        return True  # the program holds another reference to this integer, so it supplied it
-    copy = type(bit_generator)(sequence)
-    numbers = copy.random_raw(_MAX_NUMBERS_DRAWN).tobytes()
-    copy.state = bit_generator.state
-    return copy.random_raw(4).tobytes() not in numbers  # True if the state was set directly
-
-
-def is_torch_seed_chosen(seed: int) -> bool:
-    """Return whether a ``torch.Generator`` *seed* looks chosen; torch stores -1 as 2**64 - 1."""
-    return min(seed, (1 << 64) - seed) < 1 << 48
-
-
-def numpy_seed_sequence(bit_generator: Any) -> Any:
-    """Return the ``SeedSequence`` of a numpy bit generator, or None."""
-    return getattr(bit_generator, "seed_seq", None) or getattr(bit_generator, "_seed_seq", None)
-
-
-def _was_just_seeded_with_many_words(state: Any) -> bool:
-    """Return whether a Mersenne Twister *state* is fresh from a very long seed.
+def _was_just_seeded_with_many_words(words: Any) -> bool:
+    """Return whether the *words* of a Mersenne Twister are fresh from a very long seed.
 
     Seeding (``init_by_array``, whose constants appear below) adds the seed's words to 624 fixed
     words, repeating a short seed, and mixes them in two rounds.  This undoes both rounds and counts
     the distinct words.
     """
-    if state[0] != 1 << 31 or state[_STATE_WORDS] != _STATE_WORDS:
+    if words[0] != 1 << 31 or words[_STATE_WORDS] != _STATE_WORDS:
         return False  # numbers were drawn, or it was seeded in another way
     seed_words = set()
     fixed_word = 19650218
@@ -112,7 +99,7 @@ def _was_just_seeded_with_many_words(state: Any) -> bool:
     for i in range(1, _STATE_WORDS):
         fixed_word = (_scramble(fixed_word, 1812433253) + i) & _WORD_MASK
         # Undo the second round, and then the first.
-        mixed = ((state[i] + i) ^ _scramble(state[i - 1], 1566083941)) & _WORD_MASK
+        mixed = ((words[i] + i) ^ _scramble(words[i - 1], 1566083941)) & _WORD_MASK
         seed_word = (mixed - (fixed_word ^ _scramble(previous_mixed, 1664525))) & _WORD_MASK
         seed_words.add(seed_word)
         previous_mixed = mixed
@@ -121,3 +108,31 @@ def _was_just_seeded_with_many_words(state: Any) -> bool:
 
 def _scramble(word: int, multiplier: int) -> int:
     return (word ^ (word >> 30)) * multiplier
+
+
+def is_numpy_seed_chosen(bit_generator: Any) -> bool:
+    """Return whether the program chose the seed of a numpy bit generator."""
+    sequence = numpy_seed_sequence(bit_generator)
+    if (
+        type(getattr(sequence, "entropy", None)) is not int
+        or sequence.entropy < _MIN_NUMPY_SYSTEM_SEED
+    ):
+        return True
+    # If the program supplied the long seed, it has a reference that a fresh system seed lacks.
+    system_sequence = sys.modules["numpy"].random.SeedSequence()
+    if sys.getrefcount(sequence.entropy) > sys.getrefcount(system_sequence.entropy):
+        return True
+    copy = type(bit_generator)(sequence)
+    numbers = copy.random_raw(_MAX_NUMBERS_DRAWN).tobytes()
+    copy.state = bit_generator.state
+    return copy.random_raw(4).tobytes() not in numbers  # True if the state was set directly
+
+
+def is_torch_seed_chosen(seed: int) -> bool:
+    """Return whether a ``torch.Generator`` *seed* looks chosen; torch stores -1 as 2**64 - 1."""
+    return min(seed, (1 << 64) - seed) < _MIN_TORCH_SYSTEM_SEED
+
+
+def numpy_seed_sequence(bit_generator: Any) -> Any:
+    """Return the ``SeedSequence`` of a numpy bit generator, or None."""
+    return getattr(bit_generator, "seed_seq", None) or getattr(bit_generator, "_seed_seq", None)

@@ -1,9 +1,8 @@
 """Imports the user's script on a volunteer's computer, so that a job can call its functions.
 
 As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``__main__`` during the
-import.  Afterwards, the variables of the script and the user's other modules are set to their
-values in the submitting program (:mod:`pyboinc.slave.calls.by_value`).  The constants below are
-paths inside the *archive*, the zip of code and data that an ``Executor`` sends with its jobs.
+import.  Afterwards, a `VariableReader` sets the variables of the script and of the user's other
+modules to their values in the submitting program.
 """
 
 from __future__ import annotations
@@ -26,8 +25,9 @@ from pyboinc.slave.program import compile_file
 from . import FILES_DIRECTORY, MANIFEST_FILE
 from .by_value import Unpickler
 from .missing_packages import stand_in_for
-from .portable_paths import absolute_path, relative_name
-from .random_streams import Streams, new_generator
+from .portable_paths import absolute_path, encode_path, relative_name
+from .random_generators import new_generator
+from .random_streams import Streams
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -36,44 +36,68 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from typing import Any
 
 
-def import_program(archive: str, job_folder: str) -> tuple[dict[str, Any], str]:
-    """Import the user's script and modules from the unpacked *archive*.
+class ImportedProgram:
+    """The user's program from the unpacked *archive*, copied into the job's directory *root*.
 
-    Their files are first copied into *job_folder*.  Returns the archive's manifest and the
-    program's folder, which corresponds to the job directory on the user's computer.
+    ``directory`` corresponds to the program's directory on the user's computer.  It is nested
+    deeply enough in *root* for the program's paths that begin with "..".  ``manifest`` describes
+    how the program was run there, with paths relative to ``directory``.
     """
-    manifest = codec.decode(read_bytes(os.path.join(archive, MANIFEST_FILE)), codec.Registry({}))
-    _copy_files(os.path.join(archive, FILES_DIRECTORY), job_folder, manifest["executable"])
-    program_folder = absolute_path(manifest["job_directory"], job_folder)
 
-    def path_of(name: str) -> str:
-        return absolute_path(name, program_folder)
+    def __init__(self, archive: str, root: str) -> None:
+        self.archive = archive
+        self.root = root
+        data = read_bytes(os.path.join(archive, MANIFEST_FILE))
+        self.manifest: dict[str, Any] = codec.decode(data, codec.Registry({}))
+        self.directory = absolute_path(self.manifest["job_directory"], root)
+        self.module_names = {*self.manifest["modules"], "__main__"}
 
-    working_directory = path_of(manifest["working_directory"])
-    for folder in (working_directory, *map(path_of, manifest["output_folders"])):
-        os.makedirs(folder, exist_ok=True)
-    os.chdir(working_directory)
-    os.environ.update(manifest["environment"])
-    if hasattr(time, "tzset"):
-        time.tzset()
-    script = path_of(manifest["script"]) if manifest["script"] else ""  # a notebook has none
-    sys.argv[:] = [script, *manifest["arguments"]]
-    sys.path[:0] = map(path_of, manifest["import_path"])
-    sys.dont_write_bytecode = True
-    modules = {name: path_of(file) for name, file in manifest["modules"].items()}
-    sys.meta_path.insert(0, _Finder(modules))
-    with stand_in_for(manifest["packages"]):
-        import_script(script, manifest["package"])
-        for module in modules:
-            __import__(module)
-    return manifest, program_folder
+    def path_of(self, name: str) -> str:
+        """Return the absolute path of *name*, which is relative to the program's directory."""
+        return absolute_path(name, self.directory)
+
+    def encode_path(self, value: Any) -> str | None:
+        """Return the portable form of *value* if it is a path within ``root``, otherwise None."""
+        return encode_path(value, self.directory, self._is_within_root)
+
+    def _is_within_root(self, path: str) -> bool:
+        return path == self.root or path.startswith(self.root + os.sep)
+
+    def import_modules(self) -> None:
+        """Make this process resemble the user's, and import the script and the user's modules."""
+        manifest = self.manifest
+        script = self.path_of(manifest["script"]) if manifest["script"] else ""  # "" in a notebook
+        self._create_files()
+        self._set_up_process(script)
+        modules = {name: self.path_of(file) for name, file in manifest["modules"].items()}
+        sys.meta_path.insert(0, _Finder(modules))
+        imported_libraries, package_of_script = manifest["packages"], manifest["package"]
+        with stand_in_for(imported_libraries):
+            import_script(script, package_of_script)
+            for module in modules:
+                __import__(module)
+
+    def _create_files(self) -> None:
+        source = os.path.join(self.archive, FILES_DIRECTORY)
+        _copy_files(source, self.root, self.manifest["executable"])
+        for name in (self.manifest["working_directory"], *self.manifest["output_folders"]):
+            os.makedirs(self.path_of(name), exist_ok=True)
+
+    def _set_up_process(self, script: str) -> None:
+        os.chdir(self.path_of(self.manifest["working_directory"]))
+        os.environ.update(self.manifest["environment"])
+        if hasattr(time, "tzset"):
+            time.tzset()
+        sys.argv[:] = [script, *self.manifest["arguments"]]
+        sys.path[:0] = map(self.path_of, self.manifest["import_path"])
+        sys.dont_write_bytecode = True
 
 
 def _copy_files(source: str, target: str, executable: Sequence[str]) -> None:
-    """Copy all files of the folder *source*, which jobs share, into the job's folder *target*."""
-    for folder, _, names in os.walk(source):
+    """Copy all files of the directory *source*, which jobs share, into *target*."""
+    for directory, _, names in os.walk(source):
         for name in names:
-            path = os.path.join(folder, name)
+            path = os.path.join(directory, name)
             copy = os.path.join(target, os.path.relpath(path, source))
             copy_or_link(path, copy)
             if relative_name(path, source) in executable:
@@ -95,33 +119,35 @@ class _Loader(SourceFileLoader):
     """Loads a module, skipping the top-level statements that fail on this computer."""
 
     def exec_module(self, module: ModuleType) -> None:
-        run_statements(module, self.path)
+        _run_statements(module, self.path)
 
 
 _FUTURE_FLAGS = sum(
     getattr(__future__, name).compiler_flag for name in __future__.all_feature_names
 )
 
-skipped_lines: list[str] = []
-"""The location and error of each statement that `run_statements` skipped."""
+_MISSING = object()
+
+skipped_statements: list[str] = []
+"""The location and error of each statement that `_run_statements` skipped."""
 
 
-def run_statements(module: ModuleType, path: str) -> None:
+def _run_statements(module: ModuleType, path: str) -> None:
     """Execute the file *path* in *module*, up to the statement that creates an executor.
 
     A statement that fails, for example by reading a file that only the user's computer has, is
     skipped.  The variables that it would have set are supplied by the archive.
     """
-    flags = compile_file(path).co_flags & _FUTURE_FLAGS
+    flags = compile_file(path).co_flags & _FUTURE_FLAGS  # these apply to every statement
     for statement in ast.parse(read_bytes(path)).body:
         code = compile(ast.Module([statement], []), path, "exec", flags, dont_inherit=True)
         try:
             exec(code, module.__dict__)
-        except NoMasterHere:
+        except NoMasterHere:  # raised by Executor() inside a job
             break  # the rest of the script processes results
         except (Exception, SystemExit) as error:  # noqa: BLE001  # user code may raise anything
             location = f"{os.path.basename(path)}, line {statement.lineno}"
-            skipped_lines.append(f"{location}: {type(error).__name__}: {error}")
+            skipped_statements.append(f"{location}: {type(error).__name__}: {error}")
 
 
 def import_script(path: str, package: str = "") -> None:
@@ -131,7 +157,7 @@ def import_script(path: str, package: str = "") -> None:
     main.__package__ = package
     if path:
         main.__file__ = path
-        run_statements(main, path)
+        _run_statements(main, path)
     _move_to_main(main, set())
 
 
@@ -153,36 +179,36 @@ def _move_to_main(owner: Any, seen: set[int]) -> None:
 class VariableReader:
     """Loads pickles from the submitting program, and applies the variable assignments in them.
 
-    *program_folder* is the local copy of the user's job directory.  ``generators`` collects the
+    Paths are resolved against *program_directory*.  ``generators`` collects the
     random generators in the loaded values.  A variable is left alone if *is_same* says that it
     already has the right value, because other objects may refer to that existing value.
     """
 
     def __init__(
         self,
-        program_folder: str,
+        program_directory: str,
         is_same: Callable[[Any, Any], bool] = operator.is_,
     ) -> None:
-        self._program_folder = program_folder
+        self._program_directory = program_directory
         self._is_same = is_same
         self.generators = _Generators()
 
     def read(self, data: bytes) -> Any:
         """Return the value in *data*, and set the variables that come with it."""
-        value, variables = Unpickler(data, self._program_folder, self.generators).load()
+        value, variables = Unpickler(data, self._program_directory, self.generators).load()
         for (module, dotted_name), new_value in variables.items():
             *owner_names, name = dotted_name.split(".")
             owner = sys.modules[module]
             for owner_name in owner_names:
                 owner = getattr(owner, owner_name)
-            if not self._is_same(getattr(owner, name, self), new_value):
+            if not self._is_same(getattr(owner, name, _MISSING), new_value):
                 setattr(owner, name, new_value)
         return value
 
-    def streams(self, states: Mapping[str, str]) -> Streams:
-        """Return the `Streams` of the loaded generators, with the submitter's *states*."""
+    def streams(self, digests: Mapping[str, str]) -> Streams:
+        """Return the `Streams` of the loaded generators, with the submitter's *digests*."""
         streams = Streams({name: item for (name, *_), item in self.generators.items()})
-        streams.digests.update(states)
+        streams.digests.update(digests)
         return streams
 
 

@@ -1,0 +1,181 @@
+"""Collects the results of an ``Executor``'s calls on a volunteer's computer, as a job's output.
+
+The output is a pair (results, exceptions by call index); a call that raised has the result None:
+
+    ([4, None], {1: ("builtins", "ValueError", ("too large",), {}, "Traceback ...")})
+
+An exception is (module, class name, arguments, attributes, traceback).  A validator must be able to
+read the output without the user's classes.  If the results contain objects, their list is therefore
+replaced with its encoding.  Likewise, an exception's arguments are replaced with the encoding of
+(arguments, attributes).
+"""
+
+from __future__ import annotations
+
+import os
+
+from pyboinc import codec, slave
+from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.codec.load_context import Refusal
+from pyboinc.errors import EncodeError, RejectedResult
+from pyboinc.slave.remedies import remedy
+
+from . import CALLS_BUDGET, PLAIN_TYPES, SIGNED_BUDGET, portable_paths
+from .script import ImportedProgram, skipped_statements
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:  # `typing` is too slow an import for a slave
+    from collections.abc import Sequence
+    from typing import Any
+
+    EncodedException = tuple[str, str, Any, dict[str, Any], str]
+
+
+class _ObjectRegistry(slave.ModuleRegistry):
+    """Allows the objects that the submitter accepts, and makes the job's paths portable."""
+
+    def __init__(self, program: ImportedProgram, installed: Sequence[type]) -> None:
+        super().__init__(program.module_names, installed)
+        self._program = program
+
+    def persistent_id(self, item: Any) -> str | None:
+        return self._program.encode_path(item)
+
+    def persistent_load(self, name: str) -> Any:
+        return portable_paths.decode_path(name, self._program.directory)
+
+
+class _PlainRegistry(codec.Registry):
+    """Allows neither objects nor the job's paths, which are valid only on this computer."""
+
+    def __init__(self, program: ImportedProgram) -> None:
+        super().__init__({})
+        self._program = program
+
+    def persistent_id(self, item: Any) -> None:
+        if self._program.encode_path(item) is not None:
+            raise Refusal("a path in the job's directory")
+
+
+class CallResults:
+    """The outcomes of a job's calls so far.  *installed* are the allowed classes of packages."""
+
+    def __init__(self, program: ImportedProgram, installed: Sequence[type]) -> None:
+        self._program = program
+        self._objects = _ObjectRegistry(program, installed)
+        self._plain = _PlainRegistry(program)
+        self._results: list[Any] = []
+        self._exceptions: dict[int, EncodedException] = {}
+
+    def add_result(self, result: Any) -> None:
+        self._results.append(_copy_if_mutable(result))
+
+    def add_exception(self, error: BaseException) -> None:
+        self._exceptions[len(self._results)] = self._encode_exception(error)
+        self._results.append(None)
+
+    def may_outgrow(self, max_bytes: int) -> bool:
+        """Return whether twice as many results might not fit into an output of *max_bytes*.
+
+        To save time, the results are measured only after 1, 2, 4, 8, ... calls.
+        """
+        count = len(self._results)
+        is_power_of_two = count & (count - 1) == 0
+        if not is_power_of_two:
+            return False
+        half = codec.Budget(bytes=max_bytes // 2, opcodes=codec.DEFAULT.opcodes // 2)
+        try:
+            data = codec.encode(self._results, "the results", self._objects, SIGNED_BUDGET)
+            codec.decode(data, self._objects, half)
+        except EncodeError:  # a result is unsendable regardless of size; `output` reports that
+            return False
+        except RejectedResult:
+            return True
+        return False
+
+    def output(self) -> tuple[list[Any] | bytes, dict[int, EncodedException]]:
+        """Return the job's output.  A result that cannot be sent becomes an ``EncodeError``."""
+        try:
+            return self._encode_results(), self._exceptions
+        except EncodeError:
+            self._replace_unsendable_results()
+            return self._encode_results(), self._exceptions
+
+    def _encode_results(self) -> list[Any] | bytes:
+        results = self._results
+        if _can_encode(results, self._plain):
+            return results
+        return codec.encode(results, "the results", self._objects, CALLS_BUDGET, in_order=True)
+
+    def _replace_unsendable_results(self) -> None:
+        what = f"the result of {self._program.manifest['name']}()"
+        for index, result in enumerate(self._results):
+            try:
+                codec.encode(result, what, self._objects, CALLS_BUDGET)
+            except EncodeError as error:
+                self._results[index] = None
+                self._exceptions[index] = self._encode_exception(error)
+
+    def _encode_exception(self, error: BaseException) -> EncodedException:
+        """Encode *error* so that it can be raised again, without whatever cannot be sent."""
+        traceback = _format_traceback(error, self._program.directory)
+        args = self._arguments_of(error)
+        if not _can_encode(args, self._objects):
+            args = (str(error),)
+        attributes = {
+            name: value for name, value in vars(error).items() if _can_encode(value, self._objects)
+        }
+        cls = type(error)
+        if _can_encode((args, attributes), self._plain):
+            return cls.__module__, cls.__qualname__, args, attributes, traceback
+        data = codec.encode((args, attributes), "the exception", self._objects, in_order=True)
+        return cls.__module__, cls.__qualname__, data, {}, traceback
+
+    def _arguments_of(self, error: Any) -> tuple[Any, ...]:
+        """Return the arguments from which the submitting program rebuilds *error*."""
+        group_class = imported_attribute("builtins", "BaseExceptionGroup")  # since Python 3.11
+        if group_class is not None and isinstance(error, group_class):
+            return (error.message, *map(self._encode_exception, error.exceptions))
+        if isinstance(error, OSError):  # its `args` omit the file name
+            return tuple(OSError.__reduce__(error)[1])
+        return tuple(error.args)
+
+
+def _can_encode(value: Any, registry: codec.Registry) -> bool:
+    try:
+        codec.encode(value, "value", registry)
+    except EncodeError:
+        return False
+    return True
+
+
+def _copy_if_mutable(result: Any) -> Any:
+    """Return *result*, or a copy if a later call could change it, for example a shared buffer."""
+    cls = type(result)
+    if cls in PLAIN_TYPES:
+        return result
+    if cls in (list, tuple) and PLAIN_TYPES.issuperset(map(type, result)):
+        return cls(result)  # about 100 times faster than deepcopy
+    from copy import deepcopy
+
+    try:
+        return deepcopy(result)
+    except MemoryError:
+        raise
+    except Exception:  # noqa: BLE001  # user code may raise anything; encoding will likely fail too
+        return result
+
+
+def _format_traceback(error: BaseException, program_directory: str) -> str:
+    """Return the traceback of *error* without our frames and long paths, followed by any advice."""
+    from traceback import format_exception
+
+    trace = None if isinstance(error, EncodeError) else error.__traceback__
+    while trace is not None and trace.tb_frame.f_globals.get("__package__") == __package__:
+        trace = trace.tb_next
+    text = "".join(format_exception(type(error), error, trace))
+    text = text.replace(program_directory + os.sep, "")
+    advice = remedy(error, program_directory, os.getcwd(), from_executor=True)
+    if skipped_statements and isinstance(error, (NameError, AttributeError)):
+        advice = "these lines failed on this computer: " + "; ".join(skipped_statements)
+    return f"{text.rstrip()} ({advice})\n" if advice else text

@@ -1,0 +1,267 @@
+"""Finds, reads and reseeds the random generators of Python, numpy, torch and numba.
+
+Each library has its own interface, so `adapt` wraps a generator in an `Adapter`.  None of these
+libraries is imported unless the program uses it.  A module's *global generator* is the one behind
+its functions, such as ``random.random()``.
+"""
+
+from __future__ import annotations
+
+import random
+import sys
+from ctypes import string_at
+from operator import attrgetter
+from types import FunctionType, ModuleType
+
+from . import PLAIN_TYPES, random_seeds
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:  # `typing` is too slow an import for a slave
+    from typing import Any
+
+
+class Adapter:
+    """A common interface to one random *generator*."""
+
+    def __init__(self, generator: Any) -> None:
+        self.generator = generator
+
+    def state(self) -> Any:
+        """Return the generator's state as plain numbers and arrays."""
+        raise NotImplementedError
+
+    def restore(self, state: Any) -> None:
+        """Restore a state returned by `state`."""
+        raise NotImplementedError
+
+    def is_seed_chosen(self) -> bool:
+        """Return whether the program, rather than the system, chose the seed."""
+        raise NotImplementedError
+
+    def seed(self, key: bytes) -> None:
+        """Reseed the generator with a 16-byte *key*."""
+        raise NotImplementedError
+
+    def fingerprint(self) -> Any:
+        """Return a value that changes whenever a number is drawn; ten times faster than `state`."""
+        raise NotImplementedError
+
+
+class _PythonGenerator(Adapter):
+    """Adapts a ``random.Random``."""
+
+    def state(self) -> Any:
+        return random.Random.getstate(self.generator)
+
+    def restore(self, state: Any) -> None:
+        self.generator.setstate(state)
+
+    def is_seed_chosen(self) -> bool:
+        return random_seeds.is_python_seed_chosen(self.state())
+
+    def seed(self, key: bytes) -> None:
+        self.generator.seed(int.from_bytes(key, "little"))
+
+    def fingerprint(self) -> Any:
+        return _bytes_in_memory(self.generator)
+
+
+class _NumpyGenerator(Adapter):
+    """Adapts a numpy ``Generator``, ``RandomState`` or bit generator."""
+
+    def __init__(self, generator: Any) -> None:
+        super().__init__(generator)
+        self._is_random_state = hasattr(generator, "get_state")
+        self._bit_generator = getattr(generator, "_bit_generator", generator)
+
+    def state(self) -> Any:
+        if self._is_random_state:
+            return self.generator.get_state(legacy=False)
+        return self._bit_generator.state
+
+    def restore(self, state: Any) -> None:
+        if self._is_random_state:
+            self.generator.set_state(state)
+        else:
+            self._bit_generator.state = state
+
+    def is_seed_chosen(self) -> bool:
+        return random_seeds.is_numpy_seed_chosen(self._bit_generator)
+
+    def seed(self, key: bytes) -> None:
+        numpy = sys.modules["numpy"]
+        words = numpy.frombuffer(key, "<u4")
+        if self._is_random_state and hasattr(self._bit_generator, "_legacy_seeding"):
+            self.generator.seed(words)  # ten times faster than reinitialising
+            return
+        self._bit_generator.__init__(numpy.random.SeedSequence(words))
+        if self._is_random_state:
+            # This discards the cached Gaussian value.
+            self.generator.__init__(self._bit_generator)
+
+    def fingerprint(self) -> Any:
+        sequence = random_seeds.numpy_seed_sequence(self._bit_generator)
+        children = getattr(sequence, "n_children_spawned", 0)
+        return _bytes_in_memory(self._bit_generator), children
+
+
+class _TorchGenerator(Adapter):
+    """Adapts a ``torch.Generator``."""
+
+    def state(self) -> Any:
+        return self.generator.get_state()
+
+    def restore(self, state: Any) -> None:
+        self.generator.set_state(state)
+
+    def is_seed_chosen(self) -> bool:
+        return random_seeds.is_torch_seed_chosen(self.generator.initial_seed())
+
+    def seed(self, key: bytes) -> None:
+        self.generator.manual_seed(int.from_bytes(key[:8], "little"))
+
+    def fingerprint(self) -> Any:
+        state = self.generator.get_state()
+        return string_at(state.data_ptr(), state.numel())
+
+
+class _NumbaGenerator(Adapter):
+    """Adapts one of the two generators that numba's compiled functions use.
+
+    They are not objects, so ``generator`` is a function that returns the address of the state.
+    No variable can refer to them, and therefore they are never restored.
+    """
+
+    def state(self) -> Any:
+        return random_seeds.numba_state(self.generator())
+
+    def is_seed_chosen(self) -> bool:
+        return random_seeds.is_python_seed_chosen(self.state())  # numba seeds as Python does
+
+    def seed(self, key: bytes) -> None:
+        sys.modules["numba._helperlib"].rnd_seed(self.generator(), key)
+
+    def fingerprint(self) -> Any:
+        return string_at(self.generator(), 4 * 625)  # a position and 624 words, 4 bytes each
+
+
+_ADAPTERS: dict[str, type[Adapter] | None] = {
+    "random.SystemRandom": None,
+    "random.Random": _PythonGenerator,
+    "numpy.Generator": _NumpyGenerator,
+    "numpy.RandomState": _NumpyGenerator,
+    "numpy.BitGenerator": _NumpyGenerator,
+    "torch.Generator": _TorchGenerator,
+}
+"""Adapters by "package.Class".  The first match along an object's MRO applies."""
+
+_MAX_OBJECTS_SEARCHED = 10_000
+"""How many objects in the arguments of a call are searched for generators."""
+
+_MODULE_GENERATORS = {
+    "random": "_inst",
+    "numpy": "random.mtrand._rand",
+    "torch": "default_generator",
+}
+"""For each module, the attribute holding the global generator behind its functions."""
+
+_ATTRIBUTES_OF_CALLABLES = ("__self__", "func", "args", "keywords")
+"""The attributes through which bound methods and partials refer to other objects."""
+
+
+def adapt(generator: object) -> Adapter:
+    """Return the adapter for *generator*; ``TypeError`` if it is not supported."""
+    adapter_class = _adapter_class(generator)
+    if adapter_class is None:
+        raise TypeError(f"{type(generator).__name__} is not a random generator")
+    return adapter_class(generator)
+
+
+def is_generator(value: object) -> bool:
+    """Return whether *value* is a supported random generator, with a state that can be set."""
+    return _adapter_class(value) is not None
+
+
+def _adapter_class(value: object) -> type[Adapter] | None:
+    for cls in type(value).__mro__:
+        package = str(cls.__module__).partition(".")[0]
+        name = f"{package}.{cls.__name__}"
+        if name in _ADAPTERS:
+            return _ADAPTERS[name]
+    return None
+
+
+def generators_in(value: object) -> list[Any]:
+    """Return the random generators reachable from *value*, including *value* itself."""
+    generators: list[Any] = []
+    seen: dict[int, object] = {}
+    unvisited = [value]
+    while unvisited and len(seen) < _MAX_OBJECTS_SEARCHED:
+        item = unvisited.pop()
+        if type(item) in PLAIN_TYPES or id(item) in seen:
+            continue
+        seen[id(item)] = item
+        if is_generator(item):
+            generators.append(item)
+        elif issubclass(type(item), (dict, list, tuple, set)):  # isinstance() could run user code
+            contents: Any = item
+            unvisited += contents.values() if issubclass(type(item), dict) else contents
+        elif not issubclass(type(item), (type, FunctionType, ModuleType)):
+            try:
+                unvisited += getattr(item, "__dict__", {}).values()
+                unvisited += [getattr(item, name, None) for name in _ATTRIBUTES_OF_CALLABLES]
+            except Exception:  # noqa: BLE001  # attribute access may raise anything, as in numba
+                continue
+    return generators
+
+
+def global_generators() -> dict[str, Adapter]:
+    """Return adapters for the global generators of the imported modules, by name."""
+    generators = {module: generator_of_module(module) for module in _MODULE_GENERATORS}
+    adapters = {module: adapt(item) for module, item in generators.items() if is_generator(item)}
+    for name, get_address in random_seeds.numba_address_getters().items():
+        adapters[name] = _NumbaGenerator(get_address)
+    return adapters
+
+
+def generator_of_module(name: str) -> Any:
+    """Return the global generator of the module *name*; None if it is not imported."""
+    try:
+        return attrgetter(_MODULE_GENERATORS[name])(sys.modules[name])
+    except (KeyError, AttributeError):  # not imported, or another module of that name
+        return None
+
+
+def module_of_generator(generator: object) -> str | None:
+    """Return the name of the module whose global generator is *generator*, or None."""
+    for name in _MODULE_GENERATORS:
+        if generator_of_module(name) is generator:
+            return name
+    return None
+
+
+def generator_class_names(generator: Any) -> tuple[str, str]:
+    """Return the class names of *generator* and of its bit generator ("" if it has none)."""
+    bit_generator = getattr(generator, "_bit_generator", None)
+    bit_generator_name = "" if bit_generator is None else type(bit_generator).__name__
+    return type(generator).__name__, bit_generator_name
+
+
+def new_generator(name: str, class_name: str, bit_generator_name: str) -> Any:
+    """Return the global generator of the module *name*, or else a new one of the given classes."""
+    if name in _MODULE_GENERATORS:
+        __import__(name)
+        return generator_of_module(name)
+    if class_name == "Random":
+        return random.Random()
+    if class_name == "Generator" and not bit_generator_name:  # numpy's always has one
+        return __import__("torch").Generator()
+    numpy_random: Any = __import__("numpy.random").random
+    cls = getattr(numpy_random, class_name)
+    return cls(getattr(numpy_random, bit_generator_name)()) if bit_generator_name else cls()
+
+
+def _bytes_in_memory(item: object) -> bytes:
+    """Return the raw memory of *item* without its header; in CPython, `id` is the address."""
+    header_size = object.__basicsize__  # the reference count and the type
+    return string_at(id(item) + header_size, type(item).__basicsize__ - header_size)
