@@ -141,7 +141,7 @@ def _start(command: Sequence[str], beside: str) -> None:
 def program(command: Sequence[str]) -> Callable[[], object]:
     """What Python does when it is called by *command*: a program's file, or ``-m`` and a module."""
     from pyboinc import config
-    from pyboinc.master.random_start import restore_first_states
+    from pyboinc.master.random_start import restore_initial_random_states
     from pyboinc.reuse.listener import LISTENER
 
     sys.modules["__main__"] = main = ModuleType("__main__")
@@ -157,7 +157,7 @@ def program(command: Sequence[str]) -> Callable[[], object]:
         source = Path(path).read_bytes()
         if b"pyboinc_master" in source:
             # As the import of the master's half does, which has been done.
-            restore_first_states()
+            restore_initial_random_states()
             config.strip_flags_from_argv()
             LISTENER.watch_folder(os.path.dirname(path))
         exec(compile(source, path, "exec", dont_inherit=True), main.__dict__)

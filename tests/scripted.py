@@ -21,7 +21,7 @@ from pyboinc.config import Settings
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master import exits, functions
 from pyboinc.master.caller import Caller, find_caller
-from pyboinc.reuse import origin
+from pyboinc.reuse import fingerprint
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.users_files import users_file
@@ -147,7 +147,7 @@ def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     PROGRAM_READS.forget()  # what other tests of this process have read
     monkeypatch.setattr(LISTENER, "recorder", PROGRAM_READS)
     # Nor does a program import the modules of all tests, to be compared from run to run.
-    monkeypatch.setattr(origin, "users_file", lambda module: "")
+    monkeypatch.setattr(fingerprint, "users_file", lambda module: "")
     _hide_other_tests(monkeypatch)
     return project
 

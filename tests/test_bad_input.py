@@ -640,7 +640,7 @@ def test_a_program_that_was_refused(place: Place) -> None:
     squares = (place / "app_master.py").read_text()
     (place / "other_master.py").write_text(squares.replace("range(4)", "range(50, 54)"))
     other = (sys.executable, "other_master.py", "--workers=1")
-    stops(place.run(command=other), 4, "the program is other_master.py, and was app_master.py")
+    stops(place.run(command=other), 4, "the program was app_master.py, now other_master.py")
     status = place.run("status", command=(sys.executable, "-m", "pyboinc")).stdout
     assert status.startswith(f"app_master.py in {place.path} (not running)\n")
     assert "to go on:     python app_master.py\n" in status
@@ -770,12 +770,12 @@ def test_a_call_that_can_not_be(place: Place, what: str) -> None:
 FUNCTIONS = {
     "none": ("None, print", "make_calls is None"),
     "result": ("make_calls, make_calls()", "handle_result is 7"),
-    "too few": ("make_calls, lambda: 0", "handle_result() can not be called with 1 arg"),
+    "too few": ("make_calls, lambda: 0", "handle_result() cannot be called with 1 arg"),
     "too many": (
         "make_calls, lambda a, b, c: 0",
-        "handle_result(a, b, c) can not be called with 2",
+        "handle_result(a, b, c) cannot be called with 2",
     ),
-    "error": ("make_calls, print, lambda: 0", "handle_error() can not be called with 1 arg"),
+    "error": ("make_calls, print, lambda: 0", "handle_error() cannot be called with 1 arg"),
     "async": ("make_calls, coroutine", "handle_result would do nothing"),
     "yield": ("generator, print", "make_calls would do nothing"),
 }
@@ -864,7 +864,7 @@ def test_another_backend_on_resume(half_done: Place) -> None:
     run_json = half_done / ".pyboinc/run.json"
     text = run_json.read_text()
     run_json.write_text(text.replace('"backend": "local"', '"backend": "elsewhere"'))
-    stops(half_done.run(), 4, "begun with the backend 'elsewhere'", "--backend elsewhere")
+    stops(half_done.run(), 4, "started with the backend 'elsewhere'", "--backend elsewhere")
     run = half_done.run("--fresh")
     assert "are not cancelled: there is no backend 'elsewhere'" in run.stderr
     assert run.code == 0
@@ -934,7 +934,7 @@ def test_interrupted_once(place: Place) -> None:
     assert "pyboinc: stopping; press ^C again to stop at once" in run.stderr
     last = run.stderr.splitlines()[-1]
     assert re.fullmatch(
-        "pyboinc: stopped with 1 of 4 handled; to go on: python app_master.py", last
+        "pyboinc: stopped with 1 of 4 handled; to resume: python app_master.py", last
     )
     assert "Traceback" not in run.stderr
     assert len(place.handled()) == 1
@@ -945,7 +945,7 @@ def test_interrupted_twice(place: Place) -> None:
     """^C: pressed twice, it stops now; what was at hand will be handled by the next run."""
     run = place.run(environ=crash("handle", what="interrupt twice"))
     assert run.code == 130, run
-    assert "stopped with 0 of 4 handled; to go on: python app_master.py" in run.stderr
+    assert "stopped with 0 of 4 handled; to resume: python app_master.py" in run.stderr
     assert "Traceback" not in run.stderr
     assert place.handled() == []
     goes_on(place)

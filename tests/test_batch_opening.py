@@ -223,8 +223,8 @@ def test_another_backend(project: Project, directory: Path) -> None:
     with pytest.raises(CheckpointMismatch) as caught:
         run(directory, two_calls, ignore, backend="local")
     assert str(caught.value) == (
-        "this batch was begun with the backend 'scripted', not with 'local': "
-        "go on with --backend scripted, or start a new batch with --fresh"
+        "this batch was started with the backend 'scripted', not with 'local': "
+        "continue with --backend scripted, or start a new batch with --fresh"
     )
 
 
@@ -235,7 +235,7 @@ def test_a_moved_directory(
     run(directory, two_calls, ignore)
     moved = directory.rename(directory.with_name("elsewhere"))
     run(moved, two_calls, ignore)
-    assert f"this job directory was {directory} before; going on here" in capsys.readouterr().err
+    assert f"this job directory was {directory} before; continuing here" in capsys.readouterr().err
     run(moved, two_calls, ignore)
     assert "before" not in capsys.readouterr().err
 
@@ -247,13 +247,11 @@ def test_a_changed_program(project: Project, directory: Path) -> None:
     with pytest.raises(CheckpointMismatch) as caught:
         run(directory, two_calls, ignore)
     cause, _, advice = str(caught.value).partition(". Choose:\n")
-    assert cause == (
-        "the slave is not the one that the results here came from: app_slave.py changed"
-    )
+    assert cause == ("the slave has changed since its results were computed: app_slave.py changed")
     program = path_from_here(Path(scripted_program.__file__))
     assert advice == (
         f"  python {program} --accept-changes\n"
-        "      keep the results that are here; the changed slave does what is not done yet\n"
+        "      keep the existing results; the changed slave does the remaining jobs\n"
         f"  python {program} --fresh\n"
         "      set all results aside; the changed slave does every job\n"
         "  or put the files back as they were, and run the same command"
@@ -302,7 +300,7 @@ def test_another_master_beside_it(
     run(directory, lambda: [pyboinc_call("app_slave.py", value) for value in (1, 2)], given.append)
     assert given == [1, 2]
     assert (
-        "the program is two.py, and was one.py: "
+        "the program was one.py, now two.py: "
         "1 of 2 calls were made before, 1 is a new job" in capsys.readouterr().err
     )
     assert record(directory).program == "two.py"
@@ -310,9 +308,7 @@ def test_another_master_beside_it(
     with pytest.raises(CheckpointMismatch) as caught:
         run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore)
     message = str(caught.value)
-    wanted = (
-        "the program is three.py, and was two.py. Choose:\n  put three.py, and its slave, into a"
-    )
+    wanted = "the program was two.py, now three.py. Choose:\n  put three.py, and its slave, into a"
     assert wanted in message and "\n  python three.py --fresh\n" in message
     assert "--accept-changes" not in message  # it would get what the other one has called for
     with pytest.raises(CheckpointMismatch, match="put three.py, and its slave"):

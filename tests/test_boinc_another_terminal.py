@@ -73,7 +73,7 @@ def test_a_project_that_is_gone(place: Elsewhere) -> None:
 def test_a_master_finds_the_project_of_its_batch(place: Elsewhere) -> None:
     """Masters: the backend must be named, so nobody's jobs go to volunteers unasked."""
     place.verb("rerun", "--failed")
-    assert "go on with --backend boinc" in place.run().stderr
+    assert "continue with --backend boinc" in place.run().stderr
     assert place.run("--backend=boinc").code == 0
 
 

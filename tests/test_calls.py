@@ -54,8 +54,9 @@ def test_calls_count_from_0_in_phase_1(calls: Calls, directory: JobDirectory) ->
     assert calls.record_call("two_slave.py", 7, {"quorum": 2}) == 2
     assert [directory.program.phase_of(number) for number in range(3)] == [1, 1, 2]
     assert [calls.input_of(number) for number in range(3)] == [5, 6, 7]
-    assert calls.slaves == ["two_slave.py"], "a later phase packs its slaves anew"
-    assert calls.modules == ["types_of_calls"]
+    calls.archives.save_to_run_record()
+    assert directory.run_record.slaves == ["two_slave.py"], "a later phase packs its slaves anew"
+    assert directory.run_record.modules == ["types_of_calls"]
     assert (directory.spool.call(2).slave, directory.spool.call(2).limits) == (
         "two_slave.py",
         {"quorum": 2},
@@ -79,7 +80,7 @@ def test_a_slave_is_packed_once(
     """Archives: a thousand calls of a slave pack it once, by either way to write its name."""
     packed: list[str] = []
     monkeypatch.setattr(
-        "pyboinc.master.calls.pack",
+        "pyboinc.master.slave_archives.pack",
         lambda path, slave, *more: (packed.append(slave), pack(path, slave, *more))[1],
     )
     for value in range(10):
@@ -87,13 +88,13 @@ def test_a_slave_is_packed_once(
         calls.record_call("one_slave.py", value, {})
     assert packed == ["./one_slave.py"]
     digest = directory.spool.call(0).bundle
-    assert directory.bundle_path(digest).read_bytes() == calls.pack_slave("one_slave.py").data
+    assert directory.bundle_path(digest).read_bytes() == calls.archives.pack("one_slave.py").data
 
 
 def test_included_files_travel(directory: JobDirectory) -> None:
     """Archives: what the settings include is in every slave's archive."""
     (directory.path / "data.csv").write_text("1,2\n")
-    packed = Calls(directory, ("*.csv",)).pack_slave("one_slave.py")
+    packed = Calls(directory, ("*.csv",)).archives.pack("one_slave.py")
     with zipfile.ZipFile(io.BytesIO(packed.data)) as archive:
         assert {"one_slave.py", "data.csv"} <= set(archive.namelist())
 
@@ -138,7 +139,7 @@ def test_a_class_that_the_slave_knows(calls: Calls, directory: JobDirectory) -> 
     other = Input(5)
     other.number = int("5")
     assert again.record_call("one_slave.py", other, {}) == 0
-    with pytest.raises(ReplayMismatch, match="call 0 differs .* its input has another value now"):
+    with pytest.raises(ReplayMismatch, match="call 0 differs .* its input has changed"):
         Calls(directory, ()).record_call("one_slave.py", Input(6), {})
 
 
@@ -159,11 +160,11 @@ def test_how_large_an_output_may_be(calls: Calls) -> None:
 def test_names_the_packages_that_inputs_need(calls: Calls) -> None:
     """Speed: a slave need not import numpy for its input to have something of it."""
     calls.record_call("one_slave.py", {"steps": 5}, {})
-    assert calls.preload == []
+    assert calls.archives.preload() == []
     calls.record_call("one_slave.py", {"rate": numpy.float64(0.5)}, {})
-    assert calls.preload == ["numpy"]
+    assert calls.archives.preload() == ["numpy"]
     calls.record_call("one_slave.py", pandas.DataFrame({"rate": [0.5]}), {})
-    assert calls.preload[:2] == ["numpy", "pandas"]
+    assert calls.archives.preload()[:2] == ["numpy", "pandas"]
 
 
 def test_inputs_need_the_same_packages_in_a_later_run(
@@ -172,5 +173,16 @@ def test_inputs_need_the_same_packages_in_a_later_run(
     """Speed: their recorded inputs are not read again."""
     calls.record_call("one_slave.py", numpy.float64(0.5), {})
     later = Calls(directory, ())
-    later.keep_modules_of_inputs(["torch", *calls.preload])
-    assert later.preload == ["numpy"], "torch was the slave's, which may have been changed"
+    later.archives.preload_for_earlier_inputs(["torch", *calls.archives.preload()])
+    assert later.archives.preload() == ["numpy"], (
+        "torch was the slave's, which may have been changed"
+    )
+
+
+def test_a_mismatch_names_the_call_and_not_its_job(calls: Calls, directory: JobDirectory) -> None:
+    """Calls: the two numbers differ once a changed program reuses earlier jobs."""
+    for value in (5, 6):
+        calls.record_call("one_slave.py", value, {})
+    directory.program.swap(0, 1)
+    with pytest.raises(ReplayMismatch, match="^call 0 differs"):
+        Calls(directory, ()).record_call("one_slave.py", 7, {})

@@ -116,7 +116,7 @@ def test_other_arguments(tmp_path: Path) -> None:
     assert study.go("2")[:2] == (squares(range(2)), [0, 1])
     printed, computed, said = study.go("3")
     assert (printed, computed) == (squares(range(3)), [2])
-    assert "it has other arguments: 2 of 3 calls were made before" in said
+    assert "its arguments changed: 2 of 3 calls were made before" in said
 
 
 def test_two_sets_of_inputs_in_turn(tmp_path: Path) -> None:
@@ -455,7 +455,7 @@ def test_inputs_drawn_at_random(tmp_path: Path) -> None:
     study.write(draw.replace("10**9", "10**8"), "label")
     printed, computed, said = study.go()
     assert (printed, computed) == ("", [])
-    assert "none of the 3 calls that the program makes now fits a result that is here" in said
+    assert "none of the 3 calls that the program makes now matches an earlier result" in said
     assert study.go("--accept-changes")[:2] == (first.replace("squares", "label"), [])
     assert study.go()[:2] == (first.replace("squares", "label"), [])
 
@@ -505,7 +505,7 @@ def test_files_for_results_that_arguments_and_settings_name(tmp_path: Path) -> N
     assert place.run("table", "a", "-o", "b").stdout == ran.stdout != ""
     (place / "table").write_text("1")
     asked = place.run("table", "a", "-o", "b")
-    assert "now fits a result that is here: table changed. Choose" in asked.stderr
+    assert "now matches an earlier result: table changed. Choose" in asked.stderr
 
 
 POOL_BEFORE = """
@@ -542,7 +542,7 @@ def test_a_pool_in_a_directory_of_its_own(tmp_path: Path) -> None:
     (study / "rate.txt").write_text("5")
     other = study.run()
     assert (other.code, other.stdout) == (4, ""), other
-    assert "none of the 2 calls that the program makes now fits" in other.stderr
+    assert "none of the 2 calls that the program makes now matches" in other.stderr
 
 
 def test_another_slave(tmp_path: Path) -> None:
@@ -584,7 +584,7 @@ def test_a_class_that_was_renamed(tmp_path: Path) -> None:
         (tmp_path / name).write_text(text.replace("Output", "Square"))
     said = study.go("--accept-changes")[2]
     assert "the class app_types.Output, which is gone." in said
-    assert "write into app_types.py below it: Output = NEW_NAME. " in said
+    assert "add this line to app_types.py: Output = NEW_NAME. " in said
     with open(tmp_path / "app_types.py", "a") as types:
         types.write("Output = Square\n")
     assert study.go("--accept-changes")[:2] == (first, [])
@@ -601,7 +601,7 @@ def test_a_slave_that_no_job_was_done_by(tmp_path: Path) -> None:
     slave.write_text(study.slave)
     answer, computed, said = study.go()
     assert (answer, computed) == ("squares 0 1 4", [0, 1, 2])
-    assert "app_slave.py changed: no job was done before, so all are tried again" in said
+    assert "app_slave.py changed: no job has succeeded yet, so all are tried again" in said
     slave.write_text(study.slave.replace("** 2", "** 3"))
     assert "--accept-changes" in study.go()[2]
 
@@ -801,7 +801,7 @@ def test_flags_beside_those_of_a_parser(tmp_path: Path) -> None:
     assert asked.code == 4 and "python app_master.py 5 --accept-changes" in asked.stderr
     accepted = place.run("5", "--accept-changes")
     assert accepted.stdout == "0 1 4\n"
-    assert "it has other arguments: going on with the calls that were" in accepted.stderr
+    assert "its arguments changed: continuing with the recorded calls" in accepted.stderr
     assert place.run("--fresh", "5").stdout == "25 36 49\n"
     both = place.run("5", "--seed", "1")  # a flag of the program's stays one
     assert both.stdout == "36 49 64\n"
@@ -1042,7 +1042,7 @@ def test_a_handler_that_calls_for_something_else(tmp_path: Path) -> None:
         (place / "app_master.py").write_text(SEARCHING.format(best=best))
         run = place.run()
         assert run.code == 0, run
-        assert ("makes its calls anew" in run.stderr) == bool(answers)
+        assert ("its calls are made again" in run.stderr) == bool(answers)
         answers.append(run.stdout.split())
         assert answers[-1][3] == str(2 * best)
     assert answers[0] == answers[2] and answers[0][:3] == answers[1][:3]
@@ -1292,7 +1292,7 @@ def test_a_slave_that_reads_the_masters_environment(tmp_path: Path) -> None:
     files = {"app_slave.py": f"import os{slave}", "options.py": SHARED_OPTIONS.format(args="")}
     place = Place(tmp_path / "job", {"app_master.py": SHARING_MASTER, **files})
     runs = [place.run("--fresh", environ=environ) for environ in ({}, {"RATE": "3"})]
-    said = "app_slave.py, or a module of it, reads RATE from the environment; hosts have another"
+    said = "app_slave.py, or a module of it, reads RATE from the environment; hosts have their"
     assert [said in run.stderr for run in runs] == [False, True], runs
 
 

@@ -187,11 +187,11 @@ def test_new_data_with_a_changed_slave(tmp_path: Path) -> None:
     (place / "numbers.csv").write_text("3\n20\n30\n")
     (place / "app_slave.py").write_text(f"{SQUARE}print('squared')\n")
     asked = place.run(command=ALONE)
-    assert (asked.code, "Inputs may be others, too: numbers.csv changed" in asked.stderr) == (4, 1)
+    assert (asked.code, "Inputs may differ too: numbers.csv changed" in asked.stderr) == (4, 1)
     (advised,) = (line for line in asked.stderr.splitlines() if "--accept-changes" in line)
     ran = place.run(command=(*ALONE, *advised.split()[2:]))
     assert ran.stdout == "1309\n", ran
-    assert "keeps 3 results of the slave before its change" in ran.stderr
+    assert "keeping 3 results from before the slave changed" in ran.stderr
     assert place.run(command=ALONE).stdout == "1309\n"
 
 

@@ -387,7 +387,7 @@ def test_cancelled_jobs_are_failures_that_can_be_undone(tmp_path: Path) -> None:
     assert verb("cancel", app).stdout.startswith("8 jobs were cancelled.\n")
     run = python("app_master.py", cwd=app)
     assert "8 x cancelled" in run.stderr
-    assert run.stderr.endswith("\nTo have them done after all: pyboinc rerun --failed\n")
+    assert run.stderr.endswith("\nTo run them after all: pyboinc rerun --failed\n")
     assert verb("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
     run = python("app_master.py", cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr

@@ -318,7 +318,7 @@ def test_errors_shows_each_cause_with_the_slaves_own_lines_first(done: Path) -> 
     ]
     assert "  jobs:    3" in lines
     assert f"  replay:  pyboinc replay 3 {where}" in lines
-    assert lines[-1] == f"Mend the cause, then: pyboinc rerun --failed {where}"
+    assert lines[-1] == f"Fix the cause, then: pyboinc rerun --failed {where}"
     assert re.search(
         r"  where:   host-\d+.*; Linux.*, Python 3\.\d+.*; at most 2 attempts", result.stdout
     )

@@ -169,7 +169,7 @@ def test_first_jobs_that_fail_alike(program: Program) -> None:
     # Quick volunteers may have tried all of them once.
     assert re.search(r"jobs all failed alike, so .* tried( again)?\. Nothing is lost", run.stderr)
     assert "x ValueError: no data for station" in run.stderr
-    assert "Mend the cause, then: python app_master.py" in run.stderr
+    assert "Fix the cause, then: python app_master.py" in run.stderr
     failed = "select count(*) from result where outcome = 3"
     assert program.place.select(failed)[0][0] < 12 * 9  # type: ignore[operator]  # a number
     errors = program.verb("errors")

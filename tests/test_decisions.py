@@ -165,7 +165,7 @@ def test_fewer_calls_keep_the_other_results(tmp_path: Path) -> None:
     """Changed programs: the results that are said to be kept are there for a later run."""
     place = Place(tmp_path, {"app_slave.py": SQUARE})
     program(TEN)(place)
-    kept = "; the other results are kept for a run that calls for them again"
+    kept = "; the other results are kept for a run that needs them"
     for numbers, line in (
         ("range(5)", f"5 of 5 calls were made before, 0 are new jobs{kept}"),
         (TEN, "10 of 10 calls were made before, 0 are new jobs"),

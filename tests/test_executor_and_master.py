@@ -96,7 +96,7 @@ def test_a_pool_between_two_phases(tmp_path: Path) -> None:
     for made_before in ("3 of 5", "3 of 3", "3 of 3"):
         run = there.run(command=[sys.executable, "both.py"])
         assert (run.code, run.stdout) == (0, wanted), run
-        assert f"others of this program: {made_before} calls were made before" in run.stderr
+        assert f"another phase of this program: {made_before} calls were made before" in run.stderr
 
 
 def test_a_later_phase_whose_inputs_are_always_others(tmp_path: Path) -> None:

@@ -45,7 +45,7 @@ def test_typed_again_it_tries_every_job(tmp_path: Path) -> None:
     errors = there.run(command=[sys.executable, "-m", "pyboinc", "errors"])
     told = re.search(r"(\d+) of 20 jobs have failed, and will be tried again", errors.stdout)
     assert told and f"{told[1]} jobs have failed, and will be tried again" in status.stdout
-    assert errors.stdout.endswith("Mend the cause, then: python app_master.py\n")
+    assert errors.stdout.endswith("Fix the cause, then: python app_master.py\n")
     errors = there.run(command=[sys.executable, "-m", "pyboinc", "errors", "--json"])
     data = json.loads(errors.stdout)
     assert (data["failed"], data["tried_again"]) == (0, int(told[1]))
@@ -59,9 +59,9 @@ KILLED_BETWEEN_TWO_FILES = """
 import os, signal
 from app_types import Input
 from pyboinc import disk, pyboinc_call, pyboinc_master
-from pyboinc.master.first_jobs import FirstJobs
+from pyboinc.master.first_jobs import EarlyFailureWatch
 
-def postpone(*arguments, as_always=FirstJobs._postpone):
+def postpone(*arguments, as_always=EarlyFailureWatch._postpone):
     changed = set()
 
     def kill_at_the_second(step, subject):
@@ -72,7 +72,7 @@ def postpone(*arguments, as_always=FirstJobs._postpone):
     disk.before_step = kill_at_the_second
     as_always(*arguments)
 
-FirstJobs._postpone = postpone
+EarlyFailureWatch._postpone = postpone
 values = []
 
 def make_calls():

@@ -111,7 +111,7 @@ def test_what_jobs_failed_says(tmp_path: Path) -> None:
     assert re.search(r"jobs: +1, 3", text)
     assert "host-" in text and "Python 3." in text
     assert "pyboinc replay 1" in text
-    assert "Mend the cause, then: pyboinc rerun --failed" in text
+    assert "Fix the cause, then: pyboinc rerun --failed" in text
 
 
 APPENDS = """
@@ -147,7 +147,7 @@ def test_a_handler_that_appends_to_a_file(tmp_path: Path, program: str, lines: i
     assert "twice" not in there.run().stderr
     again = there.run()
     assert (again.code, again.stdout) == (0, f"{lines}\n"), again
-    assert ("results.csv may have results twice now" in again.stderr) == (lines == 6)
+    assert ("results.csv may now hold results twice" in again.stderr) == (lines == 6)
     assert "log.txt" not in again.stderr
 
 
@@ -158,8 +158,8 @@ def test_a_handler_that_appends_to_many_files(tmp_path: Path) -> None:
     )
     there = place(tmp_path, f"{handler}pyboinc_master(make_calls, handle_result, print)\n")
     assert "twice" not in there.run().stderr
-    said = [line for line in there.run().stderr.splitlines() if "results twice now" in line]
-    assert [".csv may have" in line for line in said] == [True, True, True, False], said
+    said = [line for line in there.run().stderr.splitlines() if "hold results twice" in line]
+    assert [".csv may now" in line for line in said] == [True, True, True, False], said
 
 
 KEEPS = """
@@ -216,9 +216,9 @@ def test_a_handler_that_keeps_a_sum_in_a_file(tmp_path: Path) -> None:
         (there / "app_master.py").write_text(program)
         again = there.run()
         assert (again.code, again.stdout) == (0, f"{total}\n"), again
-        said = [line for line in again.stderr.splitlines() if "results twice now" in line]
+        said = [line for line in again.stderr.splitlines() if "hold results twice" in line]
         assert len(said) == 1, said
-        assert "sum.json, renamed.json, in_place.json may have results twice now" in said[0]
+        assert "sum.json, renamed.json, in_place.json may now hold results twice" in said[0]
 
 
 ADDS_UP = """
@@ -252,7 +252,7 @@ def test_a_handler_that_adds_up_in_a_database(
     assert "twice" not in there.run().stderr
     again = there.run()
     assert (again.code, again.stdout) == (0, f"{total}\n"), again
-    assert ("sums.db may have results twice now" in again.stderr) == (total == 40)
+    assert ("sums.db may now hold results twice" in again.stderr) == (total == 40)
 
 
 STORES = """
@@ -290,7 +290,7 @@ def test_the_rows_tell_whether_a_database_has_results_twice(
     assert "twice" not in there.run().stderr
     again = there.run()
     assert (again.code, again.stdout) == (0, f"{rows}\n"), again
-    assert again.stderr.count("results.db may have results twice now") == (rows == 6)
+    assert again.stderr.count("results.db may now hold results twice") == (rows == 6)
     if key:
         (there / "app_master.py").write_text(PROGRAM.replace("range(5)", "range(7)") + program)
         more = there.run()

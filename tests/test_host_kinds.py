@@ -101,7 +101,7 @@ def test_a_project_that_mixes_them_is_told_both_ways(tmp_path: Path) -> None:
     project, directory = Project(), JobDirectory(tmp_path)
     calls = Calls(directory, ())
     (line,) = notes_on_hosts(project, calls, directory, 2)  # type: ignore[arg-type]
-    assert "close_to() into app_types.py, or let the project send all instances" in line
+    assert "close_to() to app_types.py, or let the project send all instances" in line
     assert list(notes_on_hosts(project, calls, directory, 1)) == []  # type: ignore[arg-type]
 
 

@@ -371,7 +371,7 @@ def test_a_master_in_a_handler(project: Project, directory: Path) -> None:
         run(directory, calls(1), handle)
     assert str(caught.value) == (
         "pyboinc_master was called inside make_calls or a handler of another one; "
-        "call it when that has returned, as the next phase"
+        "call it after that has returned, as the next phase"
     )
 
 
@@ -470,7 +470,7 @@ def test_a_handler_that_bears_no_result_twice(project: Project, directory: Path)
     with pytest.raises(ValueError, match="UNIQUE") as caught:
         run(directory, calls(3), insert)
     (note,) = caught.value.__notes__
-    assert "the output of job 0, which was handled before: a master that is run again" in note
+    assert "the output of job 0, which was handled before: a restarted master" in note
 
 
 def test_a_handler_that_raises_unmakes_its_calls(project: Project, directory: Path) -> None:
@@ -487,7 +487,7 @@ def test_a_handler_that_raises_unmakes_its_calls(project: Project, directory: Pa
     (note,) = caught.value.__notes__
     assert note == (
         "pyboinc: this happened while handling the output of job 1, which stays in new/1_1.out. "
-        "Mend the handler and run the same command; nothing is lost"
+        "Fix the handler and run the same command; nothing is lost"
     )
     assert names(directory / "old") == ["1_0.out"]
     assert len(_opened(directory).spool) == 4
@@ -506,7 +506,7 @@ def test_an_error_in_a_handler_is_shown_without_our_frames(
     sys.excepthook(caught.type, caught.value, caught.tb)
     shown = capsys.readouterr().err
     assert "run(directory, calls(1), lambda output: 1 // output)" in shown
-    assert "ZeroDivisionError" in shown and "Mend the handler" in shown
+    assert "ZeroDivisionError" in shown and "Fix the handler" in shown
     assert str(Path(master.__file__).parent) not in shown
 
 
@@ -539,7 +539,7 @@ def test_calls_belong_into_functions(project: Project) -> None:
         pyboinc_call("app_slave.py", 1)
     assert str(caught.value) == (
         "pyboinc_call was called outside make_calls and handle_result; "
-        "call it in the functions that you give to pyboinc_master, and give these by name: "
+        "call it in the functions that you give to pyboinc_master, and pass those by name: "
         "make_calls, not make_calls()"
     )
 
@@ -548,12 +548,12 @@ def test_calls_belong_into_functions(project: Project) -> None:
     ("functions", "message"),
     [
         ((1, print), "make_calls is 1; give pyboinc_master a function"),
-        ((lambda needed: None, print), "make_calls(needed) can not be called with 0 arguments"),
+        ((lambda needed: None, print), "make_calls(needed) cannot be called with 0 arguments"),
         ((calls(1), 2), "handle_result is 2; give pyboinc_master a function"),
-        ((calls(1), lambda: None), "handle_result() can not be called with 1 argument:"),
-        ((calls(1), lambda a, b, c: None), "handle_result(a, b, c) can not be called with 2 arg"),
+        ((calls(1), lambda: None), "handle_result() cannot be called with 1 argument:"),
+        ((calls(1), lambda a, b, c: None), "handle_result(a, b, c) cannot be called with 2 arg"),
         ((calls(1), print, 3), "handle_error is 3; give pyboinc_master a function"),
-        ((calls(1), print, lambda: None), "handle_error() can not be called with 1 argument:"),
+        ((calls(1), print, lambda: None), "handle_error() cannot be called with 1 argument:"),
     ],
 )
 def test_functions_that_can_not_be_called(
@@ -593,7 +593,7 @@ def test_a_replay_that_makes_fewer_calls(project: Project, directory: Path) -> N
         run(directory, no_calls, lambda output: None)
     assert str(caught.value) == (
         "handling job 0 made 1 calls when it was recorded, and 0 now (the first is call 1). "
-        "A restarted master must make the same calls again; mend that, or start anew with --fresh"
+        "A restarted master must make the same calls again; fix that, or start over with --fresh"
     )
 
 
@@ -602,7 +602,7 @@ def test_a_replay_that_makes_another_call(project: Project, directory: Path) -> 
     run(directory, calls(1), lambda output: output == 0 and pyboinc_call("app_slave.py", 7))
     advice = (
         "A restarted master must make the same calls again: seed random numbers, and do not read "
-        "the clock in handle_result. Mend that, or start anew with --fresh"
+        "the clock in handle_result. Fix that, or start over with --fresh"
     )
 
     def others(slave: str, value: int, **limits: int) -> str:
@@ -618,7 +618,7 @@ def test_a_replay_that_makes_another_call(project: Project, directory: Path) -> 
 
     begins = "call 1 differs from the recorded one: "
     assert others("app_slave.py", 8) == (
-        f"{begins}its input has another value now: input was 7 then, and is 8 now"
+        f"{begins}its input has changed: input was 7 then, and is 8 now"
     )
     assert others("other_slave.py", 7) == (
         f"{begins}it called app_slave.py then, and other_slave.py now"
@@ -647,7 +647,7 @@ def test_a_replay_that_makes_its_calls_in_another_order(project: Project, direct
     first, _ = dict(got), got.clear()
     run(directory, no_calls, make_more([9, 8, 10, 7, 8]))
     assert got == first == {7: 7, 8: 8, 9: 9, 10: 10}
-    with pytest.raises(ReplayMismatch, match="call 3 differs"):
+    with pytest.raises(ReplayMismatch, match="call 4 differs"):
         run(directory, no_calls, make_more([9, 8, 7, 7, 8]))
 
 
@@ -775,7 +775,7 @@ def test_a_lost_outcome_whose_job_fails_now(
         run(directory, no_calls, print)
     assert str(caught.value) == (
         "1_0.out was handled before and is lost, and doing its job again failed; "
-        "restore old/ from a backup, or start anew with --fresh"
+        "restore old/ from a backup, or start over with --fresh"
     )
     told = capsys.readouterr().err
     assert "1_0.out was handled before and is gone; doing it again\n" in told
@@ -893,7 +893,7 @@ def test_one_interrupt_finishes_what_is_at_hand(
         os.kill(os.getpid(), signal.SIGINT)
         handled.append(output)
 
-    with pytest.raises(Interrupted, match=r"stopped with 1 of 3 handled; to go on: "):
+    with pytest.raises(Interrupted, match=r"stopped with 1 of 3 handled; to resume: "):
         run(directory, calls(3), handle)
     assert handled == [0]
     assert "press ^C again" in capsys.readouterr().err
@@ -930,7 +930,7 @@ def test_two_interrupts_stop_now(project: Project, directory: Path) -> None:
 
     with pytest.raises(Interrupted) as caught:
         run(directory, calls(3), handle)
-    assert str(caught.value).startswith("stopped with 0 of 3 handled; to go on: python /")
+    assert str(caught.value).startswith("stopped with 0 of 3 handled; to resume: python /")
     assert names(directory / "new") == ["1_0.out", "1_1.out", "1_2.out"]
 
 

@@ -157,7 +157,7 @@ def test_a_stranger_names_no_file_of_the_users(tmp_path: Path, name: str) -> Non
     name = name.format(outside=tmp_path)
     (there.path / name).touch()
     assert suggested_settings([failure(missing(name))], there) == {}
-    assert advice_after_failures("python m.py", [failure(missing(name))], there).startswith("Mend")
+    assert advice_after_failures("python m.py", [failure(missing(name))], there).startswith("Fix")
 
 
 def test_a_slave_that_was_mended(tmp_path: Path) -> None:
@@ -167,7 +167,7 @@ def test_a_slave_that_was_mended(tmp_path: Path) -> None:
     assert typed(place, "python app_master.py")[0] == 1
     (place / "app_slave.py").write_text(slave.replace("> 4", "> 9"))
     code, said = typed(place, "python app_master.py")
-    assert (code, "have the 2 jobs that have failed done by the changed slave" in said) == (4, True)
+    assert (code, "redo 2 failed jobs with the changed slave" in said) == (4, True)
     command = re.search(r"pyboinc rerun.*", said)
     then = re.search(r"type: (.*?)(  |\n)", typed(place, command[0])[1]) if command else None
     assert then, said

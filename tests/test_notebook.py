@@ -15,7 +15,7 @@ from test_progress import Clock, Terminal, counts, display, run
 from pyboinc import pyboinc_call
 from pyboinc.backends import Counts
 from pyboinc.errors import ConfigurationError
-from pyboinc.reuse.function_keys import keys_of_function
+from pyboinc.reuse.function_keys import hash_function
 
 
 class Cell:
@@ -202,8 +202,8 @@ def test_a_cell_that_makes_other_calls_now(monkeypatch: pytest.MonkeyPatch, cell
     runs = []
     for text in (cell, cell, cell.replace("1", "2")):
         exec(compile(text, "<cell>", "exec", dont_inherit=True), vars(main))
-        keys, hides_files = keys_of_function(main.make)
-        assert not hides_files
+        keys, is_complete = hash_function(main.make)
+        assert is_complete
         runs.append((main.make(), keys))
     first, again, edited = runs
     assert again == first

@@ -224,3 +224,17 @@ def test_a_large_buffer_has_the_same_key_each_time() -> None:
     """Some packages pickle their arrays through buffers, which a pickler does not copy."""
     first, same, other = (key_of(pickle.PickleBuffer(byte * 2**20)) for byte in (b"a", b"a", b"b"))
     assert first == same != other
+
+
+@pytest.mark.parametrize(
+    "body", ["return list(x + 'a' for x in xs)", "return [x + 'a' for x in xs]", "'a'; return 'a'"]
+)
+def test_a_first_constant_that_is_used_is_no_docstring(body: str) -> None:
+    """A changed text in a comprehension changes the results."""
+
+    def key(text: str) -> bytes:
+        namespace = {"__name__": "__main__"}
+        exec(f"def function(xs): {body}".replace("'a'", text), namespace)
+        return key_of(namespace["function"])
+
+    assert key("'a'") == key("'a'") != key("'b'")

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 from masters import Place, crash
+
+from pyboinc.master import random_start
+from pyboinc.reuse.reachable_variables import reachable_variables
 
 SLAVE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output
@@ -454,8 +458,8 @@ def test_numbers_drawn_before_make_calls(tmp_path: Path) -> None:
     for _ in range(2):
         again = study.run()
         assert (again.code, again.stdout) == (0, first.stdout), again
-        assert "were set back to what the calls were made with" in again.stderr
-        assert "other values to large; these are not what the calls were made with" in again.stderr
+        assert "were reset to the values that the calls were made with" in again.stderr
+        assert "values to large; the values that the calls were made with cannot" in again.stderr
 
 
 MOVES_FILES = """
@@ -554,7 +558,7 @@ def test_a_folder_that_is_gone(tmp_path: Path) -> None:
     (study / "results").rmdir()
     again = study.run()
     assert (again.code, "0.142857142857142857142857142857142857" in again.stdout) == (0, True)
-    assert "make_calls had set the working directory, which this run does not" in again.stderr
+    assert "make_calls had set the working directory, which this run cannot" in again.stderr
 
 
 COUNTER = """
@@ -597,7 +601,7 @@ def test_a_variable_that_can_not_be_kept(
         again = study.run()
         assert (again.code, again.stdout) == (0, first.stdout), again
         assert len(study.workunits("1")) == 4
-        said = "make_calls had set stream, which this run does not get back" in again.stderr
+        said = "make_calls had set stream, which this run cannot restore" in again.stderr
         assert said == (drawn != "0"), again
 
 
@@ -628,3 +632,26 @@ def test_much_data(tmp_path: Path) -> None:
     for number in range(1, 4):
         assert study.run(*"abc"[:number]).code == 0
     assert len(list((study / ".pyboinc/variables").iterdir())) <= 4
+
+
+def test_two_closures_from_one_factory_are_both_found() -> None:
+    """Their variables have the same qualified name, and make_calls may change either."""
+    namespace: dict[str, Any] = {"__name__": "__main__"}
+    exec(
+        "def collector(items): return lambda item: items.append(item)\n"
+        "add_x, add_y = collector(['x']), collector(['y'])\n"
+        "def make_calls(): add_x(1), add_y(2)\n",
+        namespace,
+    )
+    values = [variable.value for variable in reachable_variables(namespace["make_calls"]).values()]
+    assert ["x"] in values
+    assert ["y"] in values
+
+
+@pytest.mark.parametrize(("value", "is_fresh"), [("1", True), ("0", False)])
+def test_a_variable_that_is_off_asks_for_no_new_draws(
+    monkeypatch: pytest.MonkeyPatch, value: str, is_fresh: bool
+) -> None:
+    """With PYBOINC_FRESH=0 the batch is resumed, so the program must draw what it drew before."""
+    monkeypatch.setenv("PYBOINC_FRESH", value)
+    assert random_start._asks_for_new_draws() == is_fresh

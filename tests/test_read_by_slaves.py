@@ -69,7 +69,7 @@ def assert_goes_on(place: Place, *flags: str) -> None:
 def assert_asks(place: Place, change: str) -> None:
     run = place.run()
     assert (run.code, run.stdout) == (4, "")
-    assert f"came from: {change}. " in run.stderr
+    assert f"were computed: {change}. " in run.stderr
 
 
 @pytest.mark.parametrize(

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pickle
+import shutil
 import sqlite3
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from contextlib import closing
 from hashlib import file_digest, sha256
 from pathlib import Path
@@ -15,8 +18,13 @@ import pytest
 from masters import Place
 
 from pyboinc.app import file_digests
+from pyboinc.reuse.call_reads import first_change
+from pyboinc.reuse.call_recorder import CallRecorder, _ReportingArgv
 from pyboinc.reuse.database_rows import committed_rows
 from pyboinc.reuse.handler_log import HandlerLog
+from pyboinc.reuse.listener import LISTENER
+from pyboinc.reuse.program_reads import ProgramReads
+from pyboinc.reuse.recorder import ReadKind
 
 WAYS = {
     "open('a.txt')": "a.txt",
@@ -44,7 +52,7 @@ def load(name):
     spec.loader.exec_module(module_from_spec(spec))
 
 def noted():
-    kinds = PROGRAM_READS.code, PROGRAM_READS.files, PROGRAM_READS.folders, PROGRAM_READS.patterns
+    kinds = [PROGRAM_READS.names[kind] for kind in ("code", "files", "folders", "patterns")]
     return {os.path.relpath(name).removesuffix("/**") for kind in kinds for name in kind}
 
 start_recording()
@@ -118,7 +126,7 @@ def test_a_database_that_was_changed_just_before_a_handler_is_called(tmp_path: P
     (tmp_path / ".pyboinc").mkdir()
     changes = HandlerLog(tmp_path, 0)
     path.touch()
-    changes.note_database(str(path))
+    changes.record_database(str(path))
     assert time.time() - path.stat().st_mtime >= 0.01
     changes.close()
 
@@ -132,7 +140,7 @@ def test_what_is_written_after_a_directory_was_moved(tmp_path: Path, is_replaced
     batch.rename(tmp_path / "moved")
     if is_replaced:
         (batch / ".pyboinc").mkdir(parents=True)
-    changes.note_change_between(str(tmp_path / "answer"))
+    changes.record_change_between_phases(str(tmp_path / "answer"))
     changes.close()
     assert [*tmp_path.rglob("changed_by_handlers")] == []
 
@@ -189,3 +197,41 @@ def test_a_large_file_is_read_once_in_many_runs(tmp_path: Path) -> None:
     (place / "data").write_text("1\nand more\n")
     assert place.run().stdout == f"1\n{[name]}\n"
     place.check()
+
+
+def test_a_tree_is_removed_by_relative_names(tmp_path: Path) -> None:
+    """shutil.rmtree names each file relative to its directory, not to the working directory."""
+    (tmp_path / "scratch").mkdir()
+    (tmp_path / "scratch/data.csv").touch()
+    recorder = ProgramReads()
+    with LISTENER.reporting_to(recorder):
+        shutil.rmtree(tmp_path / "scratch")
+    assert recorder.written == {str(tmp_path / "scratch"), str(tmp_path / "scratch/data.csv")}
+
+
+@pytest.mark.parametrize("name", ["written notes.txt", "the files x", "the link y", "$data"])
+def test_a_file_named_like_another_kind_of_read(tmp_path: Path, name: str) -> None:
+    """A call that read it is out of date when it changes."""
+    (tmp_path / name).write_text("1")
+    recorder = CallRecorder(str(tmp_path), None)
+    recorder.on_read(ReadKind.CONTENT, str(tmp_path / name))
+    reads = recorder.take()
+    assert first_change(reads, str(tmp_path), {}) is None
+    (tmp_path / name).write_text("22")
+    assert first_change(reads, str(tmp_path), {}) == f"./{name}"
+
+
+@pytest.mark.parametrize(
+    ("use", "is_read"),
+    [
+        (len, True),
+        (lambda argv: "-v" in argv, True),
+        (pickle.dumps, True),
+        (lambda argv: argv and argv[0], False),
+    ],
+)
+def test_uses_of_the_arguments(use: Callable[[list[str]], object], is_read: bool) -> None:
+    """A call depends on the program's arguments if it only counts or searches them, too."""
+    reports: list[bool] = []
+    use(_ReportingArgv(["program.py"], lambda: reports.append(True)))
+    assert bool(reports) == is_read

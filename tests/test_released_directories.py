@@ -166,7 +166,7 @@ def test_inputs_that_are_alike_by_chance_stay(commit: str, tmp_path: Path) -> No
     released.had({"range(12)": "range(3, 15)"})
     run = released.run()
     assert ended(run) == (0, SQUARES)
-    assert "makes others now; for these: python app_master.py --fresh" in run.stderr
+    assert "now makes different ones; to run those: python app_master.py --fresh" in run.stderr
     assert released.new_runs() == []
 
 

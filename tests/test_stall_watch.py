@@ -86,8 +86,8 @@ def test_a_job_that_does_not_end(tmp_path: Path) -> None:
     run = place.run()
     assert run.stdout == "0 1 2 3\n", run
     assert run.stderr.count("job 2 may never end") == 1
-    assert re.search(r"no result for .* s, while all before took .* s: job 2", run.stderr)
-    assert "such jobs). What it was given, and prints: pyboinc output 2\n" in run.stderr
+    assert re.search(r"no result for .* s, while all earlier ones took .* s: job 2", run.stderr)
+    assert "such jobs). To see its input and output: pyboinc output 2\n" in run.stderr
 
 
 def test_a_job_that_does_not_come_back(tmp_path: Path) -> None:
@@ -104,4 +104,4 @@ def test_a_job_that_does_not_come_back(tmp_path: Path) -> None:
     run = Crowd(place, process, work=work).run()
     assert run.stdout == "0 1 2 3\n", run
     assert "job 2 may never end, or the computer that has it is gone" in run.stderr
-    assert "type: pyboinc cancel && pyboinc rerun --failed\n" in run.stderr
+    assert "run: pyboinc cancel && pyboinc rerun --failed\n" in run.stderr

@@ -259,7 +259,7 @@ def test_an_upgraded_package_of_the_master(tmp_path: Path) -> None:
         runs.append(place.run(environ={"PYTHONPATH": str(site)}))
     assert [run.stdout for run in runs] == ["0 1\n", "0 1\n", "0 1 4\n"]
     assert "made before" not in runs[1].stderr
-    assert "the package pendulum is 2.0, and was 1.0: 2 of 3 calls" in runs[2].stderr
+    assert "the package pendulum changed from 1.0 to 2.0: 2 of 3 calls" in runs[2].stderr
 
 
 def test_an_upgraded_package_of_the_slave(tmp_path: Path) -> None:
@@ -272,7 +272,9 @@ def test_an_upgraded_package_of_the_slave(tmp_path: Path) -> None:
     assert place.run(environ=environ).stdout == "0 2 4\n"
     install(site, "2.0", 3)
     asked = place.run(environ=environ)
-    assert asked.code == 4 and "from: the package pendulum is 2.0, and was 1.0" in asked.stderr
+    assert (
+        asked.code == 4 and "computed: the package pendulum changed from 1.0 to 2.0" in asked.stderr
+    )
     assert place.run("--accept-changes", environ=environ).stdout == "0 2 4\n"
     assert place.run(environ=environ).stdout == "0 2 4\n"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyboinc.reuse.without_handlers import key_of_calls
+from pyboinc.reuse.calling_code import hash_of_calling_code
 
 PROGRAM = """
 import random
@@ -49,7 +49,11 @@ if __name__ == "__main__":
 def test_a_change_of_the_handling(then: str, now: str) -> None:
     """What comes after the results, and what only that uses, is not what the calls come from."""
     assert then in PROGRAM
-    assert key_of_calls(PROGRAM.replace(then, now)) == key_of_calls(PROGRAM) != ""
+    assert (
+        hash_of_calling_code(PROGRAM.replace(then, now))
+        == hash_of_calling_code(PROGRAM)
+        is not None
+    )
 
 
 @pytest.mark.parametrize(
@@ -66,7 +70,10 @@ def test_a_change_of_the_handling(then: str, now: str) -> None:
 def test_a_change_of_the_calls(then: str, now: str) -> None:
     """All that make_calls names, and what may change something unseen, is."""
     assert then in PROGRAM
-    assert key_of_calls(PROGRAM.replace(then, now)) not in ("", key_of_calls(PROGRAM))
+    assert hash_of_calling_code(PROGRAM.replace(then, now)) not in (
+        None,
+        hash_of_calling_code(PROGRAM),
+    )
 
 
 @pytest.mark.parametrize(
@@ -75,11 +82,31 @@ def test_a_change_of_the_calls(then: str, now: str) -> None:
 )
 def test_what_can_not_be_told(more: str) -> None:
     """A second phase may go by the results of the first, and names may be made of texts."""
-    assert key_of_calls(f"{PROGRAM}{more}\n") == ""
+    assert hash_of_calling_code(f"{PROGRAM}{more}\n") is None
 
 
 def test_a_formula_of_many_terms() -> None:
     """Algebra systems write formulas that are nested more deeply than people's code."""
     terms = " + ".join(f"{number} * output" for number in range(1_000))
     program = PROGRAM.replace("random.random()", f"random.random() + (lambda output: {terms})(1)")
-    assert key_of_calls(program.replace("squares", "my squares")) == key_of_calls(program) != ""
+    assert (
+        hash_of_calling_code(program.replace("squares", "my squares"))
+        == hash_of_calling_code(program)
+        is not None
+    )
+
+
+def test_a_star_import_may_define_what_the_calls_use() -> None:
+    """Nothing says which names come from it."""
+    small, large = (f"from {name} import *\n{PROGRAM}" for name in ("small", "large"))
+    assert hash_of_calling_code(small) != hash_of_calling_code(large)
+
+
+@pytest.mark.parametrize(
+    ("use", "is_known"),
+    [("step()", True), ("step(); step()", False), ("for _ in 'ab': step()", False)],
+)
+def test_a_master_in_a_function(use: str, is_known: bool) -> None:
+    """If the function is called again, the second phase may depend on the handler's work."""
+    program = f"def step():\n    pyboinc_master(make_calls, handle)\n{use}\n"
+    assert (hash_of_calling_code(program) is not None) == is_known

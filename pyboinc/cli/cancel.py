@@ -8,7 +8,7 @@ import click
 
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.cli.stored_batch import open_to_change
-from pyboinc.master.uncalled import redo_chosen_jobs
+from pyboinc.master.uncalled import reissue_reruns
 from pyboinc.printed import pluralize
 
 
@@ -25,7 +25,7 @@ def command(directory: Path) -> None:
             return
         batch.backend.begin_batch(batch.record.token)
         # Submit the jobs marked by `pyboinc rerun` first, so that they are cancelled too.
-        redo_chosen_jobs(batch.directory, batch.backend)
+        reissue_reruns(batch.directory, batch.backend)
         cancelled = batch.backend.cancel()
         echo(f"{pluralize(cancelled, 'job was', 'jobs were')} cancelled.")
         if cancelled:

@@ -23,7 +23,6 @@ from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.jobdir import JobDirectory, check_archive
 from pyboinc.master.changes_since_run import find_relevant_slave_changes
 from pyboinc.printed import printable, printable_line
-from pyboinc.reuse.slave_versions import Versions
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, key_id, open_archive
 from pyboinc.slave.calls import LIBRARY_DIRECTORY, SUMMARY_FILE
 
@@ -157,9 +156,8 @@ def _archives_in(place: Path, slave: str) -> Iterator[SignableArchive]:
                 f"no calls are made in {directory.path} yet, so there is nothing to sign; start "
                 "the master once: it says what it waits for"
             )
-        versions = Versions(directory)
         current = {
-            (program, versions.current(digest))
+            (program, directory.run_record.archive_to_run(digest))
             for program, digests in directory.spool.archives.items()
             for digest in digests
         }

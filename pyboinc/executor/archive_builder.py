@@ -28,7 +28,7 @@ from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.call_recorder import ARGUMENTS, first_change, state_of, without_written
+from pyboinc.reuse.call_reads import ARGUMENTS, first_change, state_of, without_written
 from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files_left import STAYS_THERE as FILES_LEFT_WARNING
 from pyboinc.worker.own_files import DIRECTORY

@@ -29,7 +29,7 @@ from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.executor.program_files import ProgramFiles
 from pyboinc.master.caller import program_arguments
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.call_recorder import Reads, state_of
+from pyboinc.reuse.call_reads import Reads, state_of
 from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name

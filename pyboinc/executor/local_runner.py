@@ -90,6 +90,7 @@ class LocalRunner:
         keys, job_input = job.get_input()
         calls, _ = calls_and_attachments(job_input)
         recorder = CallRecorder(os.path.dirname(self.state_directory), view)
+        recorder.install()
         if self.initializer is not None:
             self.initializer()
         records: list[CallRecord] = []
@@ -121,7 +122,7 @@ class LocalRunner:
             else:
                 function, arguments, keywords = self.function, content, {}
             if self.counts_named_files_as_read:
-                recorder.note_arguments([*arguments, *keywords.values()])
+                recorder.watch_arguments([*arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             if is_plain(result):
                 return PLAIN_RESULT, result

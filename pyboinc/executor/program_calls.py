@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, NamedTuple
 
 from pyboinc import codec
-from pyboinc.reuse.call_recorder import Reads
+from pyboinc.reuse.call_reads import Reads
 from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.worker.inherited_files import LogWrites
 

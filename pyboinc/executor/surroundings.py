@@ -16,7 +16,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from pyboinc.reuse.object_keys import Reached, digest, is_users, key_of, text_of
+from pyboinc.reuse.bytecode import digest, text_of
+from pyboinc.reuse.object_keys import Reached, is_users, key_of
 from pyboinc.reuse.process_settings import settings_of
 
 _FILE_NAME = "surroundings"

@@ -89,7 +89,7 @@ class VolunteerCallQueue(CallQueue):
         except ConfigurationError as refusal:
             self._refusal = refusal
             raise
-        self._store.store_function_bundle(archive.bundle)
+        self._store.archives.add_function(archive.bundle)
         archive.bundle = replace(archive.bundle, data=b"")  # it is on disk now: free the memory
         self._archives.append(archive)
         return archive

@@ -9,8 +9,7 @@ because :meth:`Batch.commit` always works in this order:
 * submit the calls as jobs;
 * move the handled outcomes to old/.
 
-A crash between any two steps leaves a directory that the next run can resume.  Labels such as M5
-refer to the table of steps in tests/steps.md.
+A crash between any two steps leaves a directory that the next run can resume.
 """
 
 from __future__ import annotations
@@ -30,24 +29,20 @@ from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.log import log, start_log
 from pyboinc.master import master_faults
-from pyboinc.master.batch_opening import BatchOpening
+from pyboinc.master.batch_opening import BatchOpener, save_replacements
 from pyboinc.master.caller import Caller
 from pyboinc.master.calls import Calls
-from pyboinc.master.exits import Interrupts
+from pyboinc.master.changed_slaves import update_slaves
+from pyboinc.master.interrupts import Interrupts
 from pyboinc.master.next_command import master_command
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
-from pyboinc.master.uncalled import UncalledJobs, redo_chosen_jobs
+from pyboinc.master.submitter import Submitter
+from pyboinc.master.uncalled import UncalledJobs
 from pyboinc.printed import exit_on_broken_pipe
 
 OUTCOMES_PER_COMMIT = 64
 """The maximum number of outcomes handled between two commits."""
-
-JOBS_PER_SUBMIT = 5_000
-"""The number of jobs submitted to the backend at a time.
-
-Creating a million jobs takes minutes; submitting in chunks lets hosts start on the first ones.
-"""
 
 WAIT_SECONDS = 0.2
 """The longest time that the master waits for the backend before it checks new/ again."""
@@ -73,20 +68,23 @@ class BatchOwner(Protocol):
 
 
 class Batch:
-    """The jobs in the job directory *path*, driven by *owner*.
+    """The jobs in the job directory *path*; *arguments* are the settings that *caller* passed.
 
-    *caller* identifies the user's program, and *arguments* are the settings that it passed.
+    Its *owner* runs each phase inside :meth:`next_phase`.  It calls :meth:`open` (in the first
+    phase only), records calls in ``calls``, commits them, and calls :meth:`make_jobs`.  It then
+    alternates between :meth:`handle_due_outcomes` and :meth:`wait_for_more`.
     """
+
+    interrupts: Interrupts  # set by next_phase()
+    uncalled: UncalledJobs  # this and the next two are set by open()
+    outcomes: OutcomeLoader
+    _submitter: Submitter
 
     def __init__(
         self, path: Path, arguments: Mapping[str, Any], caller: Caller, owner: BatchOwner
     ) -> None:
-        if config.asks_for_help(sys.argv[1:]):
-            with exit_on_broken_pipe():
-                print(config.usage(sys.argv[0]))
-            sys.exit()
         self.caller = caller
-        self.settings = config.load(path, arguments=arguments, argv=config.original_arguments())
+        self.settings = _load_settings_or_show_help(path, arguments)
         self.directory = JobDirectory(path)
         self.calls = Calls(self.directory, self.settings.include)
         self.display = Display(self.settings)
@@ -96,13 +94,15 @@ class Batch:
         """The jobs whose outcomes this process has handled."""
         self.must_stop = False
         """Whether to stop soon, as after ^C.  Another thread may set this flag."""
-        self.backend: Backend
-        self.outcomes: OutcomeLoader
-        self.uncalled: UncalledJobs
-        self.interrupts: Interrupts
+        self._backend: Backend | None = None
         self._owner = owner
-        self._submitted = 0  # the number of spooled calls passed to the backend
         self._notes_shown: set[str] = set()
+
+    @property
+    def backend(self) -> Backend:
+        """The connection to the project that runs the jobs."""
+        assert self._backend is not None, "the batch is not open"
+        return self._backend
 
     # Beginning and ending a phase.
 
@@ -127,30 +127,40 @@ class Batch:
         self.directory.write_checkpoint()
         self.directory.master_lock.suspend()
 
-    def open(self, compares_slaves: bool = True) -> None:
-        """Lock the directory, start or resume its batch, and sort its outcomes (M0 to M2).
-
-        If *compares_slaves* is false, changed slaves are ignored: see :class:`BatchOpening`.
-        """
-        directory, settings, run = self.directory, self.settings, self.caller.run
+    def open(self, for_executor: bool = False) -> None:
+        """Lock the directory, and start or resume its batch."""
+        directory, settings, run = self.directory, self.settings, self.caller.run_token
         fresh = settings.fresh and _runs_with_fresh.get(directory.path) is not run
-        opening = BatchOpening(
-            directory, settings, self.calls, self.display, self.caller.program, compares_slaves
+        opener = BatchOpener(
+            directory, settings, self.calls, self.display, self.caller.program, for_executor
         )
-        self.backend = opening.open(fresh)
+        self._backend = opener.resume_or_start(fresh)
         if fresh:
             _runs_with_fresh[directory.path] = run
         record = directory.run_record
         master_faults.install(settings.fault_plan(record.seed), record.restarts)
         self.uncalled = UncalledJobs(directory, self.backend)
-        self.outcomes = OutcomeLoader(directory, self.calls, self.backend, self.display)
+        self._submitter = Submitter(directory, self.backend, self.uncalled, self._show_jobs_made)
+        self.outcomes = OutcomeLoader(
+            directory, self.calls, self.backend, self._submitter, self.tell
+        )
         self.outcomes.forget_removed_failures()
+
+    def reopen(self) -> None:
+        """Lock the directory for a later phase; if an earlier run began that, update its slaves."""
+        directory = self.directory
+        directory.master_lock.resume()
+        if self.phase in directory.journal.phases:
+            self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
+            archives, program = self.calls.archives, self.caller.program
+            update_slaves(directory, archives, self.settings, program, self.phase)
+            save_replacements(directory, self.backend)
 
     def _release(self) -> None:
         """Close the display and the backend, and clean up if no batch was started."""
         self.display.close()
-        if hasattr(self, "backend"):
-            self.backend.close()
+        if self._backend is not None:
+            self._backend.close()
         cleaning.remove_if_unused(self.directory)
 
     def _interruption_error(self) -> Interrupted:
@@ -160,25 +170,18 @@ class Batch:
         handled, total = (0, 0) if record is None else self._owner.handled_and_total()
         if not total:
             return Interrupted(f"stopped before any job was made; run {command} to start")
-        return Interrupted(f"stopped with {handled} of {total} handled; to go on: {command}")
+        return Interrupted(f"stopped with {handled} of {total} handled; to resume: {command}")
 
     # Making jobs.
 
     def make_jobs(self) -> None:
-        """Submit every committed call and write the checkpoint (M5 to M7).
-
-        Submitting is idempotent, because a job's name is derived from its number.  It is skipped if
-        earlier runs already handled every outcome.
-        """
-        directory, record = self.directory, self.directory.run_record
-        self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
-        self._submitted = len(directory.spool)
+        """Submit every committed call, unless earlier runs have handled all their outcomes."""
+        record = self.directory.run_record
+        self.calls.continue_at(self.phase, self.directory.journal.phases[self.phase])
         if record.batch is not None and not record.reruns and self._is_all_handled():
-            # Keep hosts from starting on a later phase too: its slave may have changed.
-            self.outcomes.jobs_are_made = False
-            self.backend.all_is_handled()
-            return
-        self._submit_all()
+            self._submitter.defer()
+        else:
+            self._submitter.submit_all()
 
     def _is_all_handled(self) -> bool:
         """Whether earlier runs handled every job that the program needs up to this phase."""
@@ -186,33 +189,15 @@ class Batch:
         handled = JobSet(chain(journal.earlier_order, journal.handled.jobs))
         return all(job in handled for job in journal.program.jobs_up_to(self.phase))
 
-    def _submit_all(self) -> None:
-        """Submit all calls made so far, and let hosts start."""
-        directory, record = self.directory, self.directory.run_record
-        self.outcomes.jobs_are_made = True
-        self._begin_batch_at_backend()
-        if not (record.reruns or record.withdrawn or record.replacements):
-            self.backend.start_early()
-        crash_point("make jobs")
-        total = len(directory.spool)
-        for first in range(0, max(total, 1), JOBS_PER_SUBMIT):
-            end = min(first + JOBS_PER_SUBMIT, total)
-            self.backend.submit(first, end)
-            if total > JOBS_PER_SUBMIT:
-                self.display.show_jobs_made(end, total, self.backend.counts().done)
-                self.stop_if_requested()
-        redo_chosen_jobs(directory, self.backend)
-        if record.withdrawn:  # do this first, or hosts would get jobs with the old limits
-            self.uncalled.redo_withdrawn(self.directory.collect_arrivals())
-        directory.write_checkpoint()
-        self.backend.start()
+    def _show_jobs_made(self, made: int, total: int) -> None:
+        self.display.show_jobs_made(made, total, self.backend.counts().done)
+        self.stop_if_requested()
 
-    def _begin_batch_at_backend(self) -> None:
-        record = self.directory.run_record
-        crash_point("begin batch")
-        batch = self.backend.begin_batch(record.token)
-        if batch != record.batch:
-            self.directory.name_batch(batch)
+    def withdraw_uncalled(self) -> None:
+        """Cancel the unfinished jobs that the program no longer needs, and archive the others."""
+        if self.uncalled:
+            self.collect_due_outcomes()  # moves their outcomes to old/
+            self.uncalled.withdraw_unfinished(self.phase)
 
     # Handling outcomes.
 
@@ -221,18 +206,18 @@ class Batch:
         return self.directory.program.count_up_to(self.phase) - len(self.handled)
 
     def collect_due_outcomes(self) -> list[OutcomeFile]:
-        """Return the outcomes in new/ that this phase must handle, in order.
+        """Tidy up new/, and return the outcomes there that this phase must handle, in order.
 
-        Duplicate outcomes are quarantined, and outcomes that the program no longer needs are moved
-        to old/.
+        Duplicates are quarantined, outcomes that the program no longer needs move to old/, and
+        those that it needs again move back.  Jobs that it needs after all are reissued.
         """
-        self.uncalled.restore_called()
+        self.uncalled.unarchive_called()
         arrivals = self.directory.collect_arrivals()
         duplicates = [outcome.file for outcome in arrivals if outcome.sequence in self.handled]
         if duplicates:
             self.directory.quarantine("a second outcome of a job already handled", *duplicates)
         phase_of = self.directory.program.phase_of
-        self.uncalled.retire_uncalled(arrivals)
+        self.uncalled.archive_uncalled(arrivals)
         due = [
             outcome
             for outcome in arrivals
@@ -241,7 +226,7 @@ class Batch:
         # Keep the order of the previous run: floating-point sums depend on it.
         earlier_order = self.directory.journal.earlier_order
         due.sort(key=lambda outcome: earlier_order.get(outcome.sequence, len(earlier_order)))
-        return self.uncalled.redo_withdrawn(due)
+        return self.uncalled.reissue_withdrawn(due)
 
     def handle_due_outcomes(self, handle: OutcomeHandler) -> bool:
         """Call *handle* with each outcome that is due; return whether there were any."""
@@ -265,7 +250,7 @@ class Batch:
             self.commit(handled)
 
     def _handle_new(self, arrival: OutcomeFile, handle: OutcomeHandler) -> bool:
-        """Handle and record an outcome (M9 to M11); return False if it was skipped."""
+        """Handle and record an outcome; return False if it was skipped."""
         if arrival.sequence in self.handled:
             return False
         try:
@@ -284,7 +269,7 @@ class Batch:
         return True
 
     def call_handler(self, arrival: OutcomeFile, outcome: Any, handle: OutcomeHandler) -> None:
-        """Call *handle* with one outcome (M11).  All handler calls go through this method."""
+        """Call *handle* with one outcome.  All handler calls go through this method."""
         crash_point("handle", arrival.file)
         handle(arrival, outcome)
         self.handled.add(arrival.sequence)
@@ -296,42 +281,38 @@ class Batch:
         The module docstring explains why the order matters.
         """
         directory = self.directory
-        if not set(self.calls.slaves) <= set(directory.run_record.slaves):
-            self.calls.record_slaves()
+        if not self.calls.archives.are_saved():
+            self.calls.archives.save_to_run_record()
         directory.spool.sync()
         directory.journal.sync()
-        if len(directory.spool) > self._submitted:
-            if self.outcomes.jobs_are_made:
-                crash_point("make jobs")
-                self.backend.submit(self._submitted, len(directory.spool))
-            else:
-                self._submit_all()
-            self._submitted = len(directory.spool)
+        self._submitter.submit_new()
         directory.move_to_old(handled)
 
     # Waiting and reporting.
 
     def wait_for_more(self, seconds: float = WAIT_SECONDS) -> None:
         """Reissue jobs whose outcomes were lost, then wait up to *seconds* for an outcome."""
-        if not self.outcomes.jobs_are_made:  # an outcome was deleted, so jobs are needed after all
-            self._submit_all()
+        if self._submitter.is_deferred:  # an outcome was deleted, so jobs are needed after all
+            self._submitter.submit_all()
         self._reissue_missing()
         self.wait(seconds)
 
     def _reissue_missing(self) -> None:
-        """Reissue jobs that the project has finished but whose outcomes are missing.
+        """Reissue jobs that the backend has finished but whose outcomes are missing.
 
-        The project delivers an outcome before counting it, so new/ must be checked again after the
+        The backend delivers an outcome before counting it, so new/ must be checked again after the
         counts are read.
         """
         counts = self.backend.counts()
-        all_are_finished = counts.total > 0 and counts.done + counts.failed == counts.total
-        if all_are_finished and not self.collect_due_outcomes():
+        if not counts.total or counts.done + counts.failed != counts.total:
+            return
+        late_arrivals = self.collect_due_outcomes()
+        if not late_arrivals:
             called = self.directory.program.jobs_up_to(self.phase)
             self.outcomes.reissue_missing([job for job in called if job not in self.handled])
 
     def wait(self, seconds: float = WAIT_SECONDS) -> None:
-        """Wait up to *seconds* for activity in the project, then update the display."""
+        """Wait up to *seconds* for activity in the backend, then update the display."""
         self.stop_if_requested()
         self.backend.wait(seconds)
         self._owner.show()
@@ -339,7 +320,7 @@ class Batch:
     def show_final_counts(self) -> None:
         """Show the final counts, waiting briefly if the backend has yet to count an outcome."""
         counts = self.backend.counts()
-        if self.outcomes.jobs_are_made and counts.done + counts.failed < counts.total:
+        if not self._submitter.is_deferred and counts.done + counts.failed < counts.total:
             self.backend.wait(WAIT_SECONDS)
             self._owner.show()
 
@@ -358,3 +339,12 @@ class Batch:
         if note not in self._notes_shown:
             self._notes_shown.add(note)
             self.tell(note)
+
+
+def _load_settings_or_show_help(path: Path, arguments: Mapping[str, Any]) -> config.Settings:
+    """Return the settings for the job directory *path*; for ``--help``, print them and exit."""
+    if config.asks_for_help(sys.argv[1:]):
+        with exit_on_broken_pipe():
+            print(config.usage(sys.argv[0]))
+        sys.exit()
+    return config.load(path, arguments=arguments, argv=config.original_arguments())

@@ -1,12 +1,13 @@
-"""Starts a new batch in a job directory or resumes the existing one; used by ``Batch.open``.
+"""Starts a new batch in a job directory, or resumes the existing one.
 
-Labels such as M0 refer to the table of steps in tests/steps.md.
+A batch's settings and state are kept in its *run record*, ``run.json``.  A resumed batch keeps the
+recorded settings except those that this run gives explicitly.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -23,7 +24,7 @@ from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.log import say
 from pyboinc.master.caller import relative_program_name
 from pyboinc.master.calls import Calls
-from pyboinc.master.changed_slaves import apply_replacements, check_slaves
+from pyboinc.master.changed_slaves import update_slaves
 from pyboinc.master.next_command import (
     SERVING_SETTINGS,
     command_accepting_copy,
@@ -36,11 +37,10 @@ from pyboinc.printed import pluralize
 
 
 @dataclass(frozen=True, slots=True)
-class BatchOpening:
-    """The start-up of a master in *directory*; *calls* will record its program's calls.
+class BatchOpener:
+    """Opens *directory* for *program*, which is None in a notebook.
 
-    *program* is the master's file, or None in a notebook.  Executors set *compares_slaves* to
-    False, which ignores changed slaves and failed jobs, because they check each call individually.
+    An executor checks each of its calls itself, so *for_executor* skips the check of the slaves.
     """
 
     directory: JobDirectory
@@ -48,10 +48,10 @@ class BatchOpening:
     calls: Calls
     display: Display
     program: Path | None
-    compares_slaves: bool
+    for_executor: bool
 
-    def open(self, fresh: bool) -> Backend:
-        """Lock the directory, start or resume its batch (M0 and M1), and return the backend.
+    def resume_or_start(self, fresh: bool) -> Backend:
+        """Lock the directory, start or resume its batch, and return the backend.
 
         If *fresh* is true, the existing batch is abandoned.  Raises :class:`CheckpointMismatch` if
         the existing results came from a different slave or project.
@@ -67,15 +67,18 @@ class BatchOpening:
         elif must_discard:
             self._check_settings()
             self._abandon_batch()
-        backend = open_backend(directory, settings)
-        if directory.record is None or not directory.spool:
-            self._begin_batch()
-        else:
-            self._continue_batch()
-        if not settings.quiet:
-            say(self._describe_start())
-        if directory.spool:
-            apply_replacements(directory, backend)
+        with ExitStack() as on_error:
+            backend = on_error.enter_context(closing(open_backend(directory, settings)))
+            if directory.record is None or not directory.spool:  # it has no jobs yet
+                self._start_batch()
+            else:
+                self._check_backend_and_directory()
+                self._resume_batch()
+            if not settings.quiet:
+                say(self._banner())
+            if directory.spool:
+                save_replacements(directory, backend)
+            on_error.pop_all()
         return backend
 
     def _load_batch(self, fresh: bool) -> bool:
@@ -108,28 +111,25 @@ class BatchOpening:
         directory = self.directory
         original = None if self.settings.accept_copy else copies.original_of(directory)
         directory.abandon()
-        if original is None:
+        if original is None:  # the jobs of a copy are still those of its original
             self._cancel_jobs()
-        backup_folder = directory.set_batch_aside()
-        if backup_folder is not None:
+        backup = directory.set_batch_aside()
+        if backup is not None:
             clean_command = f"pyboinc clean{directory_suffix(directory.path)}"
-            self.display.note(
-                f"the earlier batch is kept in {backup_folder} ({clean_command} removes it)"
-            )
+            self.display.note(f"the earlier batch is kept in {backup} ({clean_command} removes it)")
 
     def _cancel_jobs(self) -> None:
         record = self.directory.record
         if record is None or record.batch is None:
             return
         try:
-            backend = find_backend(record.backend)(self.directory, self.settings)
-            backend.begin_batch(record.token)
-            backend.cancel()
-            backend.close()
+            with closing(find_backend(record.backend)(self.directory, self.settings)) as backend:
+                backend.begin_batch(record.token)
+                backend.cancel()
         except PyboincError as error:
             say(f"pyboinc: the unfinished jobs of batch {record.batch} are not cancelled: {error}")
 
-    def _begin_batch(self) -> None:
+    def _start_batch(self) -> None:
         """Start a batch, reusing the seed of any earlier run that died before its first call."""
         directory, settings = self.directory, self.settings
         earlier = directory.record
@@ -147,63 +147,69 @@ class BatchOpening:
             directory_inode=copies.inode_of(directory.state),
             restarts=0 if earlier is None else earlier.restarts + 1,
         )
-        self._record_settings(record)
+        self._merge_settings_into(record)
         directory.begin(record)
 
-    def _continue_batch(self) -> None:
-        """Check that the existing results match this slave and project, and resume the batch."""
-        directory, settings, calls = self.directory, self.settings, self.calls
-        record = directory.run_record
+    def _check_backend_and_directory(self) -> None:
+        """Raise if the batch belongs to another backend, or the directory is a copy."""
+        directory, settings, record = self.directory, self.settings, self.directory.run_record
         command = master_command(directory, self.program)
         if record.backend != settings.backend:
             raise CheckpointMismatch(
-                f"this batch was begun with the backend {record.backend!r}, not with "
-                f"{settings.backend!r}: go on with --backend {record.backend}, "
+                f"this batch was started with the backend {record.backend!r}, not with "
+                f"{settings.backend!r}: continue with --backend {record.backend}, "
                 "or start a new batch with --fresh"
             )
         if not settings.accept_copy:
             copies.refuse_copy(
                 directory, command_accepting_copy(command), command_for_new_batch(command, record)
             )
-        self._record_settings(record)
-        if self.compares_slaves or not settings.include:
-            calls.include = tuple(record.include)
-        calls.classes.add(record.modules)
-        if self.compares_slaves:
-            note = check_slaves(directory, calls, settings, self.program, phase=1)
+
+    def _resume_batch(self) -> None:
+        """Bring the run record and the slaves up to date; :func:`save_replacements` saves that."""
+        directory, settings, archives = self.directory, self.settings, self.calls.archives
+        record = directory.run_record
+        self._merge_settings_into(record)
+        if not (self.for_executor and settings.include):
+            archives.include = tuple(record.include)
+        self.calls.classes.add(record.modules)
+        if not self.for_executor:
+            note = update_slaves(directory, archives, settings, self.program, phase=1)
             if note:
                 self.display.note(note)
         if record.directory != str(directory.path):
-            self.display.note(f"this job directory was {record.directory} before; going on here")
-        record.directory, record.directory_inode = (
-            str(directory.path),
-            copies.inode_of(directory.state),
-        )
+            self.display.note(f"this job directory was {record.directory} before; continuing here")
+        record.directory = str(directory.path)
+        record.directory_inode = copies.inode_of(directory.state)
         record.program = relative_program_name(self.program, directory.path) or record.program
         if settings.seed is not None:
             record.seed = settings.seed
         record.restarts += 1
-        calls.keep_modules_of_inputs(record.preload)
-        record.preload = calls.preload or record.preload
+        archives.preload_for_earlier_inputs(record.preload)
+        record.preload = archives.preload() or record.preload
 
-    def _record_settings(self, record: RunRecord) -> None:
-        """Record the limits, files and project given for this run; keep all other recorded values.
-
-        ``Backend.submit`` later applies the new limits to unfinished jobs.  The files that an
-        executor includes are not recorded, because other scripts may share this directory.
-        """
+    def _merge_settings_into(self, record: RunRecord) -> None:
+        """Overwrite the recorded settings with those that were given for this run."""
         settings = self.settings
         record.limits = {**record.limits, **settings.given(settings.limits.asdict())}
+
+        # Suggested commands need not repeat the limits that the program passes as arguments.
         names = (*record.limits, "max_output")
         record.limits_in_program = [name for name in names if settings.origin(name) == "argument"]
+
+        # The limit on outputs never shrinks, or earlier outputs could no longer be loaded.
         max_output = settings.given(["max_output"]).get("max_output", 0)
         record.max_output = max(max_output, record.max_output) or settings.max_output
+
         project = settings.given(["project_dir", "app"])
         if "project_dir" in project:
             project["project_dir"] = os.path.abspath(project["project_dir"])
         record.project = {**record.project, **project}
         record.serve_settings = self._serving_flags() if settings.is_served else {}
-        if settings.include and (self.compares_slaves or settings.origin("include") != "argument"):
+
+        # Files passed to one Executor are not meant for other scripts that share the directory.
+        is_executors_own = self.for_executor and settings.origin("include") == "argument"
+        if settings.include and not is_executors_own:
             record.include = list(settings.include)
 
     def _serving_flags(self) -> dict[str, str]:
@@ -216,18 +222,27 @@ class BatchOpening:
                 flags[name] = os.path.abspath(value) if is_path else format_value(value)
         return flags
 
-    def _describe_start(self) -> str:
+    def _banner(self) -> str:
         """Return the banner that is printed at the start of a run."""
         directory, record = self.directory, self.directory.run_record
         total, handled = len(directory.program), directory.journal.handled
         if not total:
             state = "a new batch"
-        elif self.compares_slaves:
+        elif not self.for_executor:
             state = f"resume: {len(handled):,} of {total:,} handled"
         else:  # an executor's job may hold many calls
             state = f"resume: earlier calls, in {pluralize(total, 'job')}"
-        if self.compares_slaves and handled.failures:
+        if handled.failures and not self.for_executor:
             rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
             state += f", {handled.failures} of them failed (to try these again: {rerun})"
         backend = f"{record.backend} ({self.settings.origin('backend')})"
         return f"pyboinc {__version__}  backend={backend}  seed={record.seed}  {state}"
+
+
+def save_replacements(directory: JobDirectory, backend: Backend) -> None:
+    """Save the run record, and tell the backend which versions of the slaves its jobs must run.
+
+    Every run tells the backend, because the run that chose them may have been killed first.
+    """
+    directory.save(directory.run_record)
+    backend.use_archives(directory.run_record.replacement_archives())

@@ -14,14 +14,14 @@ from pyboinc.users_files import is_users_file
 
 
 class Caller(NamedTuple):
-    """A running program: its file, and a token whose identity distinguishes this run.
+    """A running program.  Two calls belong to one run if their *run_token* is the same object.
 
-    *program* is None in a notebook or at the interactive prompt, where every call counts as a
-    separate run.  It is also None for code read from standard input or passed with ``-c``.
+    The token is the module ``__main__`` for a script, the outermost frame of the user's code under
+    a test runner, and a new object each time in a notebook.  *program* is None if there is no file.
     """
 
     program: Path | None
-    run: object
+    run_token: object
 
 
 def absolute_path(path: str | os.PathLike[str]) -> Path:
@@ -67,7 +67,9 @@ def find_caller() -> Caller:
         file = os.path.abspath(frame.f_code.co_filename)
         if os.path.isfile(file) and is_users_file(file):
             outermost = Caller(Path(file), frame)
-    return outermost or Caller(None, main if pseudo_file_name() else object())
+    if outermost is not None:
+        return outermost
+    return Caller(None, main if pseudo_file_name() else object())
 
 
 def relative_program_name(program: Path | None, path: Path) -> str:
@@ -93,5 +95,5 @@ def arguments_if_running(program: str) -> list[str]:
 
 def program_arguments() -> list[str]:
     """Return the program's arguments without the flags that only PyBOINC reads."""
-    typed = original_arguments()
-    return split_argv(typed, not_ours=scan_program_flags().flags).others if typed else []
+    words = original_arguments()
+    return split_argv(words, not_ours=scan_program_flags().flags).others if words else []

@@ -1,20 +1,20 @@
 """Warns when replaying results may have duplicated them in the program's files or databases.
 
 A restarted master passes all earlier results to its handlers again.  A handler that appends them to
-a file, inserts them into a table or adds them to a stored sum then counts them twice.  Such a
-program should start with an empty file or table.
+a file, inserts them into a table or adds them to a stored sum then counts them twice.
+``PROGRAM_READS`` observes the program and collects the suspects; this module judges them.
 """
 
 from __future__ import annotations
 
 import atexit
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.master.next_command import path_from_here
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.database_rows import Rows, committed_rows
+from pyboinc.reuse.database_rows import RowHashes, committed_rows
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.slave.files_left import LOG_FILE_NAME
@@ -22,8 +22,15 @@ from pyboinc.slave.files_left import LOG_FILE_NAME
 _MAX_FILES_SHOWN = 3
 """The number of files to list by name; a handler may write one file per result."""
 
+_WARNING = "{} may now hold results twice: a restarted master handles the earlier results again, "
+_APPENDED = _WARNING + "and appends them. Overwrite the file in each run, or write it at the end"
+_SUMMED = _WARNING + "and adds them to what it reads there. Keep the sum in a variable instead"
+_INSERTED = _WARNING + (
+    "and inserts them. Give the table a key and use 'insert or replace', or empty it at the start"
+)
 
-class DoubledResults:
+
+class DoubledResultsCheck:
     """Detects files and databases with duplicated results, and reports them to *warn*.
 
     If *checks_at_exit* is true, databases are checked again at exit, to catch a late commit.
@@ -42,13 +49,12 @@ class DoubledResults:
     def before_new_result(self) -> None:
         """Check the replay one last time, since new results may legitimately add rows."""
         self.check_replay()
-        PROGRAM_READS.earlier.rows = None
+        PROGRAM_READS.databases.stop_keeping_rows()
 
     def check_replay(self) -> None:
         """Warn about files and tables that changed merely because results were replayed.
 
-        A handler that overwrites results leaves them unchanged; a handler that accumulates does
-        not.
+        A handler that overwrites results leaves them unchanged; one that accumulates does not.
         """
         if not self._has_replayed:
             return
@@ -61,60 +67,46 @@ class DoubledResults:
 
     def check_appended_files(self) -> None:
         """Warn about the first few files from earlier runs that handlers opened for appending."""
-        appended = PROGRAM_READS.earlier.appended_files
+        appended = PROGRAM_READS.earlier_contents.appended_files
         while appended:
-            name = path_from_here(Path(appended.pop()))
-            if LOG_FILE_NAME.search(name):
+            path = appended.pop()
+            if _is_log(path):
                 continue
             self._appended_count += 1
             if self._appended_count <= _MAX_FILES_SHOWN:
-                self._warn(
-                    f"{name} may have results twice now: it is appended to, and a master that is "
-                    "run again gets the earlier results again. Write the file anew in each run, or "
-                    "when all is handled"
-                )
+                self._warn_about([path], _APPENDED)
             elif self._appended_count == _MAX_FILES_SHOWN + 1:
-                self._warn("more files may have results twice now, for the same reason")
+                self._warn("more files may now hold results twice, for the same reason")
 
     def _check_rewritten_files(self) -> None:
-        earlier = PROGRAM_READS.earlier
-        rewritten, earlier.rewritten_files = earlier.rewritten_files, {}
-        changed = [
-            name
-            for name, key in rewritten.items()
-            if not LOG_FILE_NAME.search(path_from_here(Path(name)))
-            and file_fingerprint(name) not in (key, None)
-        ]
-        self._warn_of(
-            changed,
-            "adds them to what it reads there. Keep the sum in a variable that begins anew in each "
-            "run, and write that",
-        )
+        old_hashes = PROGRAM_READS.earlier_contents.rewritten_files
+        changed = []
+        for path, old_hash in old_hashes.items():
+            new_hash = None if _is_log(path) else file_fingerprint(path)
+            if new_hash is not None and new_hash != old_hash:
+                changed.append(path)
+        old_hashes.clear()
+        self._warn_about(changed, _SUMMED)
 
     def _check_databases(self) -> None:
-        earlier = PROGRAM_READS.earlier.rows or {}
-        with LISTENER.paused():
-            changed = [name for name, rows in earlier.items() if _has_new_rows(name, rows)]
-            for name in changed:
-                earlier[name] = {}  # warn once
-            self._warn_of(
-                changed,
-                "adds them. Give the table a key, and write 'insert or replace', or empty it in "
-                "the beginning",
-            )
+        initial_rows = PROGRAM_READS.databases.initial_rows
+        with LISTENER.paused():  # at exit, these reads would count as the program's
+            changed = [path for path, rows in initial_rows.items() if _has_new_rows(path, rows)]
+            for path in changed:
+                del initial_rows[path]  # warn only once
+            self._warn_about(changed, _INSERTED)
 
-    def _warn_of(self, files: list[str], explanation: str) -> None:
-        if names := [path_from_here(Path(file)) for file in files]:
-            self._warn(
-                f"{shorten_list(names, _MAX_FILES_SHOWN)} may have results twice now: a master "
-                f"that is run again gets the earlier results again, and {explanation}"
-            )
+    def _warn_about(self, paths: Iterable[str], template: str) -> None:
+        if names := [path_from_here(Path(path)) for path in paths]:
+            self._warn(template.format(shorten_list(names, _MAX_FILES_SHOWN)))
 
 
-def _has_new_rows(database: str, earlier: Rows) -> bool:
-    if not earlier:
-        return False
-    for table, rows in committed_rows(database).items():
-        if table in earlier and not LOG_FILE_NAME.search(table) and rows - earlier[table]:
-            return True
-    return False
+def _is_log(path: str) -> bool:
+    return LOG_FILE_NAME.search(path_from_here(Path(path))) is not None
+
+
+def _has_new_rows(database: str, initial: RowHashes) -> bool:
+    """Whether a table that had rows has gained some; tables named like logs may grow."""
+    tables = {table for table in initial if not LOG_FILE_NAME.search(table)}
+    current = committed_rows(database) if tables else {}
+    return any(current[table] - initial[table] for table in tables & current.keys())

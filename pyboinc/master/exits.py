@@ -1,4 +1,4 @@
-"""Handles the ways a master ends early: ^C, and errors shown as a message and an exit code.
+"""Presents the errors that end a master: as a message with advice, and an exit code.
 
 For an uncaught PyBOINC error, the user sees the message and the offending line of their program
 instead of a traceback through this package.  The exit code comes from the error's class
@@ -7,14 +7,11 @@ instead of a traceback through this package.  The exit code comes from the error
 
 from __future__ import annotations
 
-import signal
 import sys
-import threading
 import traceback
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import Any
 
 import pyboinc
@@ -24,58 +21,18 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.log import say
 from pyboinc.users_files import is_stdlib_file
 
-_PACKAGE_FOLDER = Path(pyboinc.__file__).parent
+_PACKAGE_DIRECTORY = Path(pyboinc.__file__).parent
 _FUTURES_MODULE = str(Path("concurrent", "futures", "_base.py"))
-
-
-class Interrupts:
-    """A context in which the first ^C requests a clean stop and the second stops immediately.
-
-    ``is_stop_requested`` tells whether ^C was pressed.  Only the main thread receives signals, so
-    in any other thread this context does nothing.
-    """
-
-    def __init__(self) -> None:
-        self.is_stop_requested = False
-        self._stops_at_once = False
-        self._earlier_handler: Any = None
-
-    def __enter__(self) -> Interrupts:
-        if threading.current_thread() is threading.main_thread():
-            self._earlier_handler = signal.signal(signal.SIGINT, self._on_interrupt)
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        if self._earlier_handler is not None:
-            signal.signal(signal.SIGINT, self._earlier_handler)
-
-    def _on_interrupt(self, number: int, frame: FrameType | None) -> None:
-        if self.is_stop_requested or self._stops_at_once:
-            raise KeyboardInterrupt
-        self.is_stop_requested = True
-        say("\npyboinc: stopping; press ^C again to stop at once")
-
-    @contextmanager
-    def stopping_at_once(self) -> Iterator[None]:
-        """Let a single ^C stop immediately, for code that has nothing to finish first."""
-        self._stops_at_once = True
-        try:
-            yield
-        finally:
-            self._stops_at_once = False
-
 
 _earlier_hook: list[Any] = []
 """Holds the excepthook that ours replaced; empty until ours is installed."""
-
-_IPYTHON_METHOD = "_render_traceback_"
-"""The method that IPython calls on an exception to display it, bypassing the excepthook."""
 
 
 def show_errors_briefly() -> None:
     """Install an excepthook that shows PyBOINC errors without a traceback."""
     if not _earlier_hook:
-        setattr(PyboincError, _IPYTHON_METHOD, _render_for_ipython)
+        # IPython bypasses the excepthook, and calls this method on the exception instead.
+        setattr(PyboincError, "_render_traceback_", _render_for_ipython)  # noqa: B010
         _earlier_hook.append(sys.excepthook)
         sys.excepthook = _show_error
 
@@ -107,7 +64,8 @@ def _hide_own_frames(trace: TracebackType | None) -> None:
     non_stdlib_files = [file for file in files if not is_stdlib_file(file)]
     if not non_stdlib_files:
         return
-    if _is_in_this_package(non_stdlib_files[-1]) and not files[-1].endswith(_FUTURES_MODULE):
+    is_from_future = files[-1].endswith(_FUTURES_MODULE)
+    if _is_in_this_package(non_stdlib_files[-1]) and not is_from_future:
         return
     while trace is not None:
         inner = trace.tb_next
@@ -118,10 +76,10 @@ def _hide_own_frames(trace: TracebackType | None) -> None:
 
 
 def _is_in_this_package(file: str) -> bool:
-    return _PACKAGE_FOLDER in Path(file).parents
+    return _PACKAGE_DIRECTORY in Path(file).parents
 
 
-def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
+def raise_if_disk_error(error: BaseException, directory: JobDirectory) -> None:
     """Re-raise an ``OSError`` from PyBOINC's own code as an error with advice.
 
     If *directory* was moved, that is reported as the cause, whatever failed.  An error whose
@@ -129,7 +87,7 @@ def explain_disk_error(error: BaseException, directory: JobDirectory) -> None:
     """
     if not isinstance(error, OSError):
         return
-    directory.master_lock.verify()
+    directory.master_lock.verify()  # raises if the directory was moved
     if isinstance(error, PyboincError):
         return
     for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):

@@ -25,7 +25,8 @@ from pyboinc.backends.jobs import INCONCLUSIVE
 from pyboinc.printed import excerpt, excerpt_line, pluralize, shorten_list
 
 _MAX_LINES_SHOWN = 30
-_MAX_NAMES_SHOWN = 12
+_MAX_JOBS_SHOWN = 12
+_MAX_EXAMPLES_IN_DATA = 12
 _MAX_EXAMPLES_SHOWN = 3
 _MAX_HOSTS_SHOWN = 4
 _MAX_SYSTEMS_SHOWN = 3
@@ -34,6 +35,9 @@ _OUTCOMES_WITHOUT_ERROR = ("success", "in progress", "not needed", WITHDRAWN, IN
 # In the traceback of an exception group, lines start with "| ".
 _FRAME_PATTERN = re.compile(r' *(?:\| )?  File "([^"]*)", line ([0-9]{1,9})(?:, in (.*))?')
 _LIBRARY_FRAME_PATTERN = re.compile(r'^ *(?:\| )?  File "[/<]', re.MULTILINE)
+
+_INCLUDE_ADVICE_PATTERN = re.compile(r" \(a slave has the files that are sent with it: .*\)$")
+"""The advice that a slave appends to its error when a file was not sent; shown only once."""
 
 
 class Frame(NamedTuple):
@@ -99,12 +103,14 @@ def _explaining_stderr(failure: Failure) -> str:
 def _summary(failure: Failure) -> str:
     """Return one line that says why a job failed.
 
-    This is the slave's last line of stderr or, if it wrote none, how the last attempt ended.
+    ``failure.cause`` is the slave's last line of stderr or, if there is none, ``failure.reason``:
+    the project's verdict.  That verdict alone says little, so the last attempt's ending is added.
     """
-    last = _last_ending(failure)
-    if _explaining_stderr(failure).strip() or failure.cancelled or last in failure.reason:
+    if failure.cancelled or failure.stderr.strip():
         return failure.cause
-    return f"{failure.reason}; last: {last}"
+    ending = _last_ending(failure)
+    adds_something = ending and ending not in failure.reason
+    return f"{failure.reason}; last: {ending}" if adds_something else failure.cause
 
 
 def _last_ending(failure: Failure) -> str:
@@ -151,12 +157,11 @@ def group_by_cause(failures: Iterable[Failure]) -> list[Cause]:
     return sorted(causes, key=lambda cause: -len(cause.failures))
 
 
-_INCLUDE_ADVICE_PATTERN = re.compile(r" \(a slave has the files that are sent with it: .*\)$")
-"""The advice that a slave appends to its error when a file was not sent; shown only once."""
-
-
 def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
-    """Return a paragraph about one cause: where it is, the traceback, which jobs, how to replay."""
+    """Return a paragraph about one cause: where it is, the traceback, which jobs, how to replay.
+
+    *directory_suffix* is appended to the replay command: " DIRECTORY", or "" for the current one.
+    """
     first = cause.failures[0]
     lines = [f"{len(cause.failures)} x {cause.text}"]
     stderr = _explaining_stderr(first)
@@ -169,7 +174,7 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
     facts = {
         "also": shorten_list(other_messages, _MAX_EXAMPLES_SHOWN, "; "),
         "project": excerpt_line(first.reason),
-        "jobs": shorten_list([str(index) for index in cause.jobs], _MAX_NAMES_SHOWN),
+        "jobs": shorten_list([str(index) for index in cause.jobs], _MAX_JOBS_SHOWN),
         "last": excerpt_line(_last_ending(first)),
         "where": _hosts_text(cause.failures),
         "replay": f"{first.replay}{directory_suffix}",
@@ -227,7 +232,7 @@ def cause_as_data(cause: Cause, directory_suffix: str = "") -> Mapping[str, Any]
     attempts = [attempt for failure in cause.failures for attempt in failure.attempts]
     return {
         "cause": cause.text,
-        "examples": cause.examples[:_MAX_NAMES_SHOWN],
+        "examples": cause.examples[:_MAX_EXAMPLES_IN_DATA],
         "count": len(cause.failures),
         "jobs": cause.jobs,
         "reason": first.reason,
@@ -250,7 +255,7 @@ def failures_before_success(
     An attempt that the project withdrew, because the job was cancelled or finished elsewhere, does
     not count as failed.
     """
-    from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
+    from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT  # slow, and rarely needed
 
     for attempt in attempts:
         if (

@@ -31,34 +31,37 @@ def patterns_to_include(failures: Iterable[Failure], directory: JobDirectory) ->
     return _join_into_patterns(directory.path, [*included, *missed])
 
 
-def _join_into_patterns(directory: Path, names: Iterable[str]) -> list[str]:
+def _join_into_patterns(root: Path, names: Iterable[str]) -> list[str]:
     """Return *names*, with files of the same directory and suffix merged into a glob pattern.
 
     If each job reads its own file, the jobs not yet tried will need similar files.
     """
     names_by_pattern: dict[str, list[str]] = {}
     for name in dict.fromkeys(names):
-        names_by_pattern.setdefault(_pattern_for(directory, name), []).append(name)
+        names_by_pattern.setdefault(_pattern_for(root, name), []).append(name)
     return [
         similar[0] if len(similar) == 1 else pattern
         for pattern, similar in names_by_pattern.items()
     ]
 
 
-def _pattern_for(directory: Path, name: str) -> str:
+def _pattern_for(root: Path, name: str) -> str:
     """Return a glob pattern for the files with the same directory and suffix as *name*.
 
-    Return *name* itself if it is a pattern already, or has no suffix.
+    Return *name* itself if it has no suffix, has wildcards in its directory, or may not be sent.
     """
-    folder, suffix = os.path.split(name)[0], Path(name).suffix
-    if not suffix or set(folder) & set("*?[") or not _may_be_sent(directory, name):
+    parent, suffix = os.path.split(name)[0], Path(name).suffix
+    if not suffix or set(parent) & set("*?[") or not _may_be_sent(root, name):
         return name
-    return os.path.join(folder, f"*{suffix}")
+    return os.path.join(parent, f"*{suffix}")
 
 
-def _may_be_sent(directory: Path, name: str) -> bool:
-    """Whether *name*, which came from an untrusted host, is a file that may be sent to hosts."""
-    path = directory / name
+def _may_be_sent(root: Path, name: str) -> bool:
+    """Whether *name*, which came from an untrusted host, is a file that may be sent to hosts.
+
+    The user has not named it, so it must pass the strict rules for files that are merely matched.
+    """
+    path = root / name
     return (
         is_safe_relative_path(name)
         and path.is_file()

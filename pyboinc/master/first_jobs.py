@@ -1,10 +1,10 @@
 """Stops a batch whose first jobs all fail in the same way.
 
-A slave with a typo fails on every host, and each of ten thousand jobs would be tried nine times.
+A slave with a typo fails on every host, and each of ten thousand jobs would be retried in vain.
 The master therefore stops if no job has succeeded and at least :data:`MIN_FAILED_JOBS` have failed
 at the same line with the same kind of message.  The jobs are withdrawn from the project, and the
 next run reissues them with its own slave and limits.  That run does not stop again if the slave is
-unchanged.
+unchanged.  An *instance* is one attempt at a job on one host.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ from pyboinc.master.next_command import (
     with_settings,
 )
 from pyboinc.master.uncalled import withdraw_jobs
-from pyboinc.reuse.slave_versions import Versions
 
 MIN_FAILED_JOBS = 5
 """The number of jobs that must fail alike; fewer may simply have had bad inputs."""
@@ -38,50 +37,41 @@ _MAX_JOBS_COMPARED = 100
 """The maximum number of jobs whose failures are compared."""
 
 
-class FirstJobs:
-    """Watches the first jobs until one succeeds or two fail in different ways."""
+class EarlyFailureWatch:
+    """Watches the first jobs; ``is_on`` turns false once one succeeds or two fail differently."""
 
-    def __init__(
-        self, directory: JobDirectory, backend: Backend, failures: Sequence[Failure]
-    ) -> None:
-        """*failures* is the master's list of failures, which grows while it waits for results."""
+    def __init__(self, directory: JobDirectory, backend: Backend) -> None:
         self._directory = directory
         self._backend = backend
-        versions = Versions(directory)
+        record, counts = directory.run_record, backend.counts().as_known()
         archives = chain.from_iterable(directory.spool.archives.values())
-        self._archives = sorted(set(map(versions.current, archives)))
-        self._failures = failures
-        self._failures_before = len(failures)
-        counts = backend.counts().as_known()
-        self._retries_before = counts.retries
-        was_stopped_before = directory.run_record.failing_archives == self._archives
-        self._is_watching = counts.done == 0 and not was_stopped_before
-        self._next_check = MIN_FAILED_JOBS  # a number of failed instances (executions of a job)
+        self._slave_versions = sorted(set(map(record.archive_to_run, archives)))
+        was_stopped_before = record.failing_archives == self._slave_versions
+        self.is_on = counts.done == 0 and not was_stopped_before
+        self._next_check = MIN_FAILED_JOBS  # a number of failed instances
         # Ignore instances from earlier runs: they may have used a different slave or limits.
-        self._instances_before: dict[str, int] = {}
-        if self._is_watching and directory.run_record.restarts:
-            names = map(self._job_name, range(min(len(directory.program), _MAX_JOBS_COMPARED)))
-            self._instances_before = {name: len(backend.describe(name)) for name in names}
+        self._earlier_retries = counts.retries
+        self._earlier_instances: dict[str, int] = {}  # by job name
+        if self.is_on and record.restarts > 0:
+            for job in directory.program.jobs(0, min(len(directory.program), _MAX_JOBS_COMPARED)):
+                name = f"{record.batch}_{job}"
+                self._earlier_instances[name] = len(backend.describe(name))
 
-    def _job_name(self, call: int) -> str:
-        return f"{self._directory.run_record.batch}_{self._directory.program.job_of(call)}"
+    def check(self, given_up: Sequence[Failure]) -> None:
+        """Raise :class:`FirstJobsFailed` if the first jobs have all failed in the same way.
 
-    def check(self) -> None:
-        """Raise :class:`FirstJobsFailed` if the first jobs have all failed in the same way."""
-        if not self._is_watching:
-            return
+        *given_up* are the jobs that have failed for good during this run.
+        """
         counts = self._backend.counts().as_known()
-        given_up = self._failures[self._failures_before :]
-        failed_instances = counts.retries - self._retries_before + len(given_up)
         if counts.done:
-            self._is_watching = False
+            self.is_on = False
             return
+        failed_instances = counts.retries - self._earlier_retries + len(given_up)
         if failed_instances < self._next_check:
             return
         self._next_check = failed_instances * 5 // 4 + 1  # after a quarter more failures
-        failures = [*given_up, *self._retried_failures()]
-        causes = group_by_cause(self._failures_of_this_run(failures))
-        self._is_watching = len(causes) < 2
+        causes = group_by_cause(self._failures_of_this_run([*given_up, *self._retried_failures()]))
+        self.is_on = len(causes) < 2
         if len(causes) == 1 and len(causes[0].jobs) >= MIN_FAILED_JOBS:
             self._postpone(causes[0].failures, {failure.index for failure in given_up})
             raise self._first_jobs_error(causes[0])
@@ -94,19 +84,19 @@ class FirstJobs:
         suffix = directory_suffix(self._directory.path)
         failed, total = len(cause.jobs), len(self._directory.program)
         consequence = (
-            f"the rest of the {total} is not tried" if failed < total else "none is tried again"
+            f"the rest of the {total} are not tried" if failed < total else "none is tried again"
         )
         return FirstJobsFailed(
             f"the first {failed} jobs all failed alike, so {consequence}. Nothing is lost.\n\n"
             f"{describe_cause(cause, suffix)}\n\n"
-            f"{advice} {command}\n(if the slave is the same, it tries every job)",
+            f"{advice} {command}\n(with an unchanged slave, that command tries every job)",
             cause.failures,
         )
 
     def _retried_failures(self) -> Iterator[Failure]:
         """Yield a failure for each of the first jobs that is being retried after an error."""
         for name, attempts in islice(self._backend.retried(), _MAX_JOBS_COMPARED):
-            job = int(name.rpartition("_")[2])
+            job = int(name.rpartition("_")[2])  # the name is BATCH_JOB
             index = self._directory.program.call_of(job)
             if index is not None:
                 yield Failure(index, name, "", attempts=attempts)
@@ -114,7 +104,7 @@ class FirstJobs:
     def _failures_of_this_run(self, failures: Iterable[Failure]) -> Iterator[Failure]:
         """Yield the failures that the slave's own code caused during this run."""
         for failure in failures:
-            attempts = failure.attempts[self._instances_before.get(failure.name, 0) :]
+            attempts = failure.attempts[self._earlier_instances.get(failure.name, 0) :]
             if is_program_at_fault(attempts):
                 yield replace(failure, attempts=attempts)
 
@@ -129,7 +119,7 @@ class FirstJobs:
         # reverse order, the next run would reissue the jobs while the journal still listed their
         # reports.
         self._directory.journal.forget(map(program.job_of, given_up))
-        self._directory.run_record.failing_archives = self._archives
+        self._directory.run_record.failing_archives = self._slave_versions
         withdraw_jobs(self._directory, self._backend, sorted(program.jobs()))
         for failure in failures:
             if failure.index not in given_up:

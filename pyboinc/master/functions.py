@@ -14,9 +14,10 @@ from pyboinc.backends import Failure
 from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.master.caller import Caller, absolute_path, find_caller
 from pyboinc.master.calls import current_calls
-from pyboinc.master.exits import explain_disk_error, show_errors_briefly
+from pyboinc.master.exits import raise_if_disk_error, show_errors_briefly
 from pyboinc.master.handlers import check_functions
-from pyboinc.master.master import Handler, Master
+from pyboinc.master.master import Master
+from pyboinc.master.outcome_handling import Handler
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 
@@ -41,7 +42,7 @@ def pyboinc_call(slave: str, input: Any, **limits: Any) -> int:
         show_errors_briefly()
         raise ConfigurationError(
             "pyboinc_call was called outside make_calls and handle_result; "
-            "call it in the functions that you give to pyboinc_master, and give these by name: "
+            "call it in the functions that you give to pyboinc_master, and pass those by name: "
             "make_calls, not make_calls()"
         )
     with LISTENER.paused():
@@ -74,23 +75,24 @@ def pyboinc_master(
     A program may call this function again, even after catching JobsFailed.  Each call is a *phase*,
     and a restart replays all phases in order.  In a notebook, each call is a separate run.
     """
-    check_master_may_start()
-    with LISTENER.paused():
+    check_master_may_start()  # not while a slave is importing the master program
+    with LISTENER.paused():  # PyBOINC's own reads are no dependencies of the program
         show_errors_briefly()
         _refuse_nested_master()
         check_functions(make_calls, handle_result, handle_error)
         caller = find_caller()
-        if caller.program is None:
+        if caller.program is None:  # what a notebook's earlier cells read is not part of this run
             PROGRAM_READS.forget()
         path = _job_directory(directory, caller)
-        master = _open_master(path, settings, caller)
+        master = _masters[path] = _master_for(path, settings, caller)
         try:
             master.run(make_calls, handle_result, handle_error)
         except JobsFailed:
             raise  # all other results were handled, so the program may catch this and continue
         except BaseException as error:
-            with closing(_masters.pop(path).directory) as job_directory:
-                explain_disk_error(error, job_directory)
+            del _masters[path]
+            with closing(master.directory):
+                raise_if_disk_error(error, master.directory)
             raise
 
 
@@ -98,7 +100,7 @@ def _refuse_nested_master() -> None:
     if current_calls() is not None:
         raise ConfigurationError(
             "pyboinc_master was called inside make_calls or a handler of another one; call it "
-            "when that has returned, as the next phase"
+            "after that has returned, as the next phase"
         )
 
 
@@ -108,34 +110,32 @@ def _job_directory(directory: str | os.PathLike[str] | None, caller: Caller) -> 
     return caller.program.parent if caller.program is not None else Path.cwd()
 
 
-def _open_master(path: Path, settings: Mapping[str, Any], caller: Caller) -> Master:
+def _master_for(path: Path, settings: Mapping[str, Any], caller: Caller) -> Master:
     """Return the master for the job directory *path*, normally the same one in every phase.
 
-    A new master is created for each run of a notebook cell, and when executors have changed the
-    batch since the previous phase.
+    A new master is created for each run of a notebook cell, and when the program has changed the
+    batch through a ``pyboinc.Executor`` since the previous phase.
     """
     had_executors = _wait_for_executors(path)
-    if path in _masters and _masters[path].caller.run is not caller.run:
+    master = _masters.get(path)
+    if master is None:
+        return Master(path, settings, caller)
+    if master.caller.run_token is not caller.run_token:
         _masters.pop(path).directory.close()
-    if (
-        path in _masters
-        and had_executors
-        and _masters[path].directory.master_lock.has_batch_changed()
-    ):
-        earlier = _masters.pop(path)
-        earlier.directory.close()
-        _masters[path] = Master(path, earlier.arguments, caller, follows_executors=True)
-    if path not in _masters:
-        _masters[path] = Master(path, settings, caller)
-    elif settings:
+        return Master(path, settings, caller)
+    if settings:
         raise ConfigurationError(
             "only the first pyboinc_master of a program takes settings; "
             f"move {', '.join(sorted(settings))} there"
         )
-    return _masters[path]
+    if had_executors and master.directory.master_lock.has_batch_changed():
+        _masters.pop(path).directory.close()
+        return Master(path, master.arguments, caller, follows_executors=True)
+    return master
 
 
 def _wait_for_executors(path: Path) -> bool:
     """Wait for the program's executors in *path* to finish; return whether there were any."""
-    session = sys.modules.get("pyboinc.executor.session")  # imported only if there are executors
+    # Executors are built on this package, so their module cannot be imported here.
+    session = sys.modules.get("pyboinc.executor.session")
     return session is not None and session.finish_at(path)

@@ -30,9 +30,8 @@ def wants_job(handler: Callable[..., object]) -> bool:
         parameters = inspect.signature(handler).parameters.values()
     except (TypeError, ValueError):
         return False
-    positional = [
-        parameter for parameter in parameters if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD
-    ]
+    kinds = inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD
+    positional = [parameter for parameter in parameters if parameter.kind in kinds]
     if len(positional) < 2:
         return False
     second = positional[1]
@@ -60,15 +59,13 @@ def _check_function(name: str, function: object, argument_count: int) -> None:
         signature.bind(*[None] * argument_count)
     except TypeError as error:
         raise ConfigurationError(
-            f"{name}{signature} can not be called with {pluralize(argument_count, 'argument')}: "
-            f"{error}; it is make_calls(), handle_result(output) or (output, job), "
+            f"{name}{signature} cannot be called with {pluralize(argument_count, 'argument')}: "
+            f"{error}; expected make_calls(), handle_result(output) or (output, job), and "
             "handle_error(failure)"
         ) from error
 
 
-def add_job_note(
-    error: BaseException, outcome: OutcomeFile, call: int | None, is_new: bool
-) -> None:
+def add_job_note(error: BaseException, outcome: OutcomeFile, index: int, is_new: bool) -> None:
     """Add a note to a handler's *error* that names the job and says that nothing is lost.
 
     *is_new* is False if an earlier run already handled the outcome.
@@ -77,13 +74,13 @@ def add_job_note(
         return
     content = "failure" if outcome.kind == ERROR else "output"
     if is_new:
-        advice = f"which stays in new/{outcome.file}. Mend the handler and run the same command"
+        advice = f"which stays in new/{outcome.file}. Fix the handler and run the same command"
     else:
         advice = (
-            "which was handled before: a master that is run again gets all results again. Let "
-            "the handler take a result twice, as 'insert or replace' does in SQL"
+            "which was handled before: a restarted master gets all results again. Make the "
+            "handler accept a result twice, as 'insert or replace' does in SQL"
         )
     error.add_note(
-        f"pyboinc: this happened while handling the {content} of job {call}, {advice}; nothing is "
+        f"pyboinc: this happened while handling the {content} of job {index}, {advice}; nothing is "
         "lost"
     )

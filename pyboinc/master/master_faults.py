@@ -21,19 +21,19 @@ _WRITING_STEPS = frozenset({"make directory", "write", "append", "fsync"})
 
 
 class MasterFaults:
-    """A hook for crash points: calls *earlier_hook*, then fails if *plan* says so."""
+    """A hook for crash points: calls *previous_hook*, then fails if *plan* says so."""
 
     def __init__(
-        self, plan: FaultPlan, start: int, earlier_hook: Callable[[str, str], None]
+        self, plan: FaultPlan, start_count: int, previous_hook: Callable[[str, str], None]
     ) -> None:
-        self.earlier_hook = earlier_hook
+        self.previous_hook = previous_hook
         self._plan = plan
-        self._start = start
+        self._start_count = start_count
         self._step_count = 0
 
     def __call__(self, step: str, subject: str) -> None:
         """Count the step, and kill the process or raise ``OSError`` if the plan says so."""
-        self.earlier_hook(step, subject)
+        self.previous_hook(step, subject)
         self._step_count += 1
         if self._strikes(FaultKind.MASTER_KILLED):
             say(f"pyboinc: killed before step {step!r} (--fault master_killed)")
@@ -43,13 +43,13 @@ class MasterFaults:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _strikes(self, kind: FaultKind) -> bool:
-        return self._plan.strikes(kind, self._start, self._step_count)
+        return self._plan.strikes(kind, self._start_count, self._step_count)
 
 
-def install(plan: FaultPlan, start: int) -> None:
+def install(plan: FaultPlan, start_count: int) -> None:
     """Install the master faults in *plan*, replacing those of any earlier plan."""
     hook = disk.before_step
     if isinstance(hook, MasterFaults):
-        hook = hook.earlier_hook
-    has_own_faults = plan.kinds & {FaultKind.MASTER_KILLED, FaultKind.DISK_FULL}
-    disk.before_step = MasterFaults(plan, start, hook) if has_own_faults else hook
+        hook = hook.previous_hook
+    master_kinds = plan.kinds & {FaultKind.MASTER_KILLED, FaultKind.DISK_FULL}
+    disk.before_step = MasterFaults(plan, start_count, hook) if master_kinds else hook

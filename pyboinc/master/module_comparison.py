@@ -27,47 +27,47 @@ _MAX_REPORT_BYTES = 1 << 24
 
 
 class ModuleComparison:
-    """Compares the module variables of the slaves in *bundles* with the program's own.
+    """Compares the module variables of the slaves in *archives* with the program's current ones.
 
-    The first local slave writes its values to *report_file*, which is None if no slave runs
-    locally.
+    The first local slave writes its values to *report_file*; None if no slave runs locally.
     """
 
-    def __init__(self, bundles: Iterable[Bundle], report_file: Path | None) -> None:
-        self._bundles = list(bundles)
+    def __init__(self, archives: Iterable[Bundle], report_file: Path | None) -> None:
+        self._archives = list(archives)
         self._report_file = report_file
         main = sys.modules["__main__"]
-        names = {name for bundle in self._bundles for name in bundle.modules}
+        names = {name for archive in self._archives for name in archive.modules}
         modules = {name: sys.modules[name] for name in names & sys.modules.keys()}
+        # A slave that imports the master program has it under its own name, not as __main__.
         program = Path(users_file(main)).stem
         modules |= {name: main for name in names if name.rpartition(".")[2] == program}
         self._variables = {name: plain_variables(module) for name, module in modules.items()}
 
-    def notes_before_jobs(self, directory: JobDirectory) -> Iterator[str]:
+    def probe_remote_slaves(self, directory: JobDirectory) -> Iterator[str]:
         """If all slaves run remotely, yield a note for each that will see different values."""
         if self._report_file is not None:
             return
-        for bundle in self._bundles:
-            if modules := [name for name in bundle.modules if self._variables.get(name)]:
-                archive = directory.bundle_path(bundle.digest)
+        for archive in self._archives:
+            if modules := [name for name in archive.modules if self._variables.get(name)]:
+                path = directory.bundle_path(archive.digest)
                 with suppress(ValueError):
-                    report = variables_in_slave(directory.path, archive, bundle.slave, *modules)
+                    report = variables_in_slave(directory.path, path, archive.slave, *modules)
                     if note := self._compare(report):
                         yield note
 
-    def check(self) -> str | None:
+    def check_local_report(self) -> str | None:
         """Return a note, at most once, if a local slave reported different values."""
         if self._report_file is None or not self._variables:
             return None
-        with suppress(FileNotFoundError, RejectedResult, ValueError):
+        with suppress(FileNotFoundError, RejectedResult, ValueError):  # not completely written yet
             note = self._compare(disk.read_bounded(self._report_file, _MAX_REPORT_BYTES))
-            self._report_file = None
+            self._variables = {}  # there is nothing left to compare
             return note
         return None
 
     def _compare(self, report: bytes) -> str | None:
         """Return a note if the values in a slave's *report* differ from the program's."""
-        line, *_ = report.splitlines()
+        line, *_ = report.splitlines()  # several slaves may have appended a line of JSON
         names = []
         for module, in_slave in sorted(json.loads(line).items()):
             in_program = self._variables.get(module, {})
@@ -78,5 +78,5 @@ class ModuleComparison:
             return None
         return (
             f"the program has set {shorten_list(names, _MAX_VARIABLES_SHOWN)}, and its slaves "
-            "don't see that: they have what stands in the file. Send what they need in their input"
+            "don't see that: they use the values in the file. Send what they need in their input"
         )

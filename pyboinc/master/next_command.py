@@ -1,4 +1,9 @@
-"""Builds the commands that messages tell the user to type next."""
+"""Builds the commands that messages tell the user to type next.
+
+A command is a line for the shell, such as ``python app_master.py --backend=boinc --fresh``.  It
+repeats the program's own arguments and the flags that say where jobs run.  A program without a file
+has no such line, so a phrase takes its place, and :func:`with_settings` extends either form.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,7 @@ _LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
 """The settings that determine where jobs run.  The next command must repeat them."""
 
 _LIMIT_ADVICE_PATTERN = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
-"""Matches the advice that ends a failure's cause when a higher limit would help."""
+"""Matches advice such as "; give --memory 4GB", with which a host may end its error message."""
 
 
 def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> dict[str, object]:
@@ -103,9 +108,8 @@ def _typed_location_flags() -> list[str]:
 def words_to_run(program: Path, arguments: Iterable[str], package: str | None = None) -> list[str]:
     """Return the command line that runs *program*, as a list of words.
 
-    *package* is the package that contains the program, or None if unknown.  ``python PROGRAM``
-    cannot run a module of a package, or a program that does not import pyboinc; those need
-    ``pyboinc run PROGRAM``.
+    ``python PROGRAM`` cannot run a module of a package, or a program that does not import pyboinc;
+    those need ``pyboinc run PROGRAM``.  *package* is the program's ``__package__``, if known.
     """
     words = ["python"]
     with suppress(OSError, ConfigurationError):  # the file is missing or unreadable
@@ -118,7 +122,10 @@ def words_to_run(program: Path, arguments: Iterable[str], package: str | None = 
 
 
 def _start_directory() -> str:
-    """Return the program's initial working directory, even if it has since called chdir."""
+    """Return the program's initial working directory, even if it has since called chdir.
+
+    At start-up, Python joined that directory and ``sys.argv[0]`` to form ``__main__.__file__``.
+    """
     program = getattr(sys.modules["__main__"], "__file__", None) or ""
     typed = os.sep + os.path.normpath(sys.argv[0])
     if program.endswith(typed):
@@ -135,8 +142,8 @@ def directory_suffix(directory: Path) -> str:
 def advice_prefix(failures: Iterable[Failure]) -> str:
     """Return the phrase that introduces the suggested command."""
     if all(failure.cancelled for failure in failures):
-        return "To have them done after all:"
-    return "Mend the cause, then:"
+        return "To run them after all:"
+    return "Fix the cause, then:"
 
 
 def with_settings(command: str, settings: Mapping[str, object]) -> str:
@@ -195,4 +202,4 @@ def advice_after_failures(
     # Including another file counts as changing the slave.
     if "include" in settings and command != RUN_CELL_AGAIN:
         settings["accept_changes"] = True
-    return f"To have them done, first: {rerun}\nand then: {with_settings(command, settings)}"
+    return f"To run them, first: {rerun}\nand then: {with_settings(command, settings)}"

@@ -28,8 +28,11 @@ def notes_on_jobs(
     backend: Backend, calls: Calls, directory: JobDirectory, quorum: int
 ) -> Iterator[str]:
     """Yield all warnings about the *calls* that were just made."""
-    yield from calls.take_notes()
-    yield from notes_on_arguments(calls)
+    if calls.position:
+        yield from calls.archives.take_warnings()
+    else:
+        yield "make_calls made no calls: there is nothing to do"
+    yield from _notes_on_arguments(calls)
     yield from notes_on_hosts(backend, calls, directory, quorum)
 
 
@@ -40,12 +43,19 @@ def notes_on_hosts(
     platforms, may_mix = backend.platforms()
     systems = sorted({system_of(platform) for platform in platforms})
     if "Windows" in systems:
-        names = {name for bundle in calls.bundles() for name in invalid_on_windows(bundle.members)}
-        if names:
+        archives = calls.archives.of_all()
+        if names := {name for archive in archives for name in invalid_on_windows(archive.members)}:
             yield (
-                f"Windows can not have a file called {', '.join(sorted(names))}, and jobs are sent "
-                "there, too: they fail, and other hosts do them again. Rename it"
+                f"Windows does not allow a file called {', '.join(sorted(names))}, so jobs "
+                "sent there fail, and other hosts must do them again. Rename it"
             )
+    yield from _notes_on_comparison(systems, may_mix, directory, quorum)
+
+
+def _notes_on_comparison(
+    systems: list[str], may_mix: bool, directory: JobDirectory, quorum: int
+) -> Iterator[str]:
+    """Warn if outputs must be identical; *may_mix* if one job may run on several *systems*."""
     if quorum < 2 or len(systems) < 2:
         return
     if load_user_rules(directory.path).compare not in (None, bitwise):
@@ -53,8 +63,8 @@ def notes_on_hosts(
     requirement = f"the {quorum} outputs of a job must be the same to the last bit"
     if may_mix:
         yield (
-            f"{requirement}, and may come from {', '.join(systems)}, where floating-point numbers "
-            "differ there: if yours has any, write compare = pyboinc.close_to() into app_types.py, "
+            f"{requirement}, but may come from {', '.join(systems)}, whose floating-point results "
+            "differ. If outputs have floats, add compare = pyboinc.close_to() to app_types.py, "
             "or let the project send all instances of a job to hosts of one kind "
             "(docs/validation.md)"
         )
@@ -66,7 +76,7 @@ def notes_on_hosts(
 
 
 def invalid_on_windows(paths: Iterable[str]) -> Iterator[str]:
-    """Yield the *paths* that Windows refuses, or that differ from another only in case."""
+    """Describe each of *paths* that Windows refuses, or that differs from another only in case."""
     by_lower_case: dict[str, str] = {}
     for path in paths:
         other = by_lower_case.setdefault(path.lower(), path)
@@ -76,14 +86,14 @@ def invalid_on_windows(paths: Iterable[str]) -> Iterator[str]:
             yield f"{path!r} beside {other!r}"
 
 
-def notes_on_arguments(calls: Calls) -> Iterator[str]:
+def _notes_on_arguments(calls: Calls) -> Iterator[str]:
     """Warn about slaves that read the master's arguments or environment variables.
 
     A slave receives neither, so it would silently use its defaults.
     """
-    for bundle in calls.slave_bundles():
-        program, *modules = _source_texts(bundle)
-        reads = f"{bundle.slave}, or a module of it, reads"
+    for archive in calls.archives.of_slaves():
+        program, *modules = _source_texts(archive)
+        reads = f"{archive.slave}, or a module of it, reads"
         if program_arguments() and reads_arguments(program, modules):
             yield (
                 f"{reads} the program's arguments; a slave has none, and would take the defaults: "
@@ -91,7 +101,7 @@ def notes_on_arguments(calls: Calls) -> Iterator[str]:
             )
         if variables := environment_variables_read([program, *modules]):
             yield (
-                f"{reads} {', '.join(variables)} from the environment; hosts have another one: "
+                f"{reads} {', '.join(variables)} from the environment; hosts have their own: "
                 "send what it needs in its input"
             )
 
@@ -102,6 +112,6 @@ def _source_texts(bundle: Bundle) -> Iterator[bytes]:
         yield archive.read(bundle.slave)
         for name in sorted({*bundle.members} - {*bundle.data_files, bundle.slave}):
             text = archive.read(name)
-            # Skip master programs: slaves receive only the lines that need no arguments.
+            # A slave that imports the master program skips the part of it that reads arguments.
             if b"pyboinc_master" not in text:
                 yield text

@@ -7,6 +7,7 @@ counts as failed.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
@@ -17,7 +18,7 @@ from pyboinc.disk import crash_point
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
 from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.master.calls import Calls
-from pyboinc.master.progress import Display
+from pyboinc.master.submitter import Submitter
 
 _MISSING_CLASS_PATTERN = re.compile(r"([\w.]+)\.(\w+) is not a class of this job\b")
 
@@ -32,32 +33,37 @@ class LoadedOutcome(NamedTuple):
 
 
 class OutcomeLoader:
-    """Loads the outcomes of a run.
-
-    ``jobs_are_made`` tells whether this run has submitted its calls to the backend.  A run that
-    only replays earlier results skips that, unless it finds that a result was lost.
-    """
+    """Loads the outcomes in *directory*; *tell* shows the user a note."""
 
     def __init__(
-        self, directory: JobDirectory, calls: Calls, backend: Backend, display: Display
+        self,
+        directory: JobDirectory,
+        calls: Calls,
+        backend: Backend,
+        submitter: Submitter,
+        tell: Callable[[str], None],
     ) -> None:
         self._directory = directory
         self._calls = calls
-        self._backend = backend
-        self._display = display
+        self._submitter = submitter
+        self._tell = tell
         self._budget = codec.Budget(bytes=directory.run_record.max_output)
-        # Some backends have already called the app's `validate`.
+        # Some backends have already judged each output with the user's `validate`.
         self._rules = UserRules() if backend.judged else load_user_rules(directory.path)
-        self.refusals: dict[int, int] = {}
-        """The number of refusals per job; 0 if the job's outcome was lost instead."""
-        self.jobs_are_made = True
+        self._refusals: Counter[int] = Counter()  # by job
+        self._lost_jobs: set[int] = set()
         self.unpack: Callable[[Any], Any] = lambda output: output
         """Converts a job's output to the handler's argument; may raise ``RejectedResult``."""
+
+    @property
+    def has_reissued(self) -> bool:
+        """Whether any outcome has been refused or lost during this run."""
+        return bool(self._refusals or self._lost_jobs)
 
     def load(self, arrival: OutcomeFile) -> LoadedOutcome | None:
         """Load a job's output or failure; return None if the file was refused.
 
-        Raises ``FileNotFoundError`` if the file is missing.  See M9 and M10 in tests/steps.md.
+        Raises ``FileNotFoundError`` if the file is missing.
         """
         crash_point("load", arrival.file)
         try:
@@ -72,11 +78,11 @@ class OutcomeLoader:
                 raise RejectedResult(refusal)
             return LoadedOutcome(self.unpack(output))
         except RejectedResult as refusal:
-            self._check_classes(arrival, str(refusal))
+            self._raise_if_class_is_gone(arrival, str(refusal))
             self._refuse(arrival, str(refusal))
             return None
 
-    def _check_classes(self, arrival: OutcomeFile, reason: str) -> None:
+    def _raise_if_class_is_gone(self, arrival: OutcomeFile, reason: str) -> None:
         """Raise if a previously handled outcome uses a class that the program no longer defines.
 
         Redoing the job would not help: the new output would use the same class, and so might the
@@ -87,9 +93,9 @@ class OutcomeLoader:
         if missing_class and (job in journal.earlier_order or job in journal.handled.jobs):
             module, name = missing_class.groups()
             raise CheckpointMismatch(
-                f"earlier results have objects of the class {module}.{name}, which is gone. If it "
-                f"has another name now, write into {module.replace('.', '/')}.py below it: {name} "
-                "= NEW_NAME. Else start anew with --fresh"
+                f"earlier results have objects of the class {module}.{name}, which is gone. If you "
+                f"renamed it, add this line to {module.replace('.', '/')}.py: {name} = NEW_NAME. "
+                "Otherwise start over with --fresh"
             )
 
     def load_recorded(self, arrival: OutcomeFile) -> LoadedOutcome | None:
@@ -97,7 +103,7 @@ class OutcomeLoader:
         try:
             return self.load(arrival)
         except FileNotFoundError:
-            self._redo_lost(arrival)
+            self._recover_lost(arrival)
             return None
 
     def forget_removed_failures(self) -> None:
@@ -119,47 +125,35 @@ class OutcomeLoader:
         if removed:
             journal.forget(removed)
 
-    def reissue_missing(self, sequences: Sequence[int]) -> None:
+    def reissue_missing(self, jobs: Sequence[int]) -> None:
         """Reissue jobs whose outcomes were deleted from new/ before they were handled."""
-        self._display.note(f"the outcomes of {len(sequences)} jobs are gone; doing them again")
-        self._reissue(sequences)
+        self._tell(f"the outcomes of {len(jobs)} jobs are gone; doing them again")
+        self._submitter.reissue(jobs)
 
-    def _redo_lost(self, arrival: OutcomeFile) -> None:
-        if arrival.sequence not in self.refusals:
-            self._display.note(f"{arrival.file} was handled before and is gone; doing it again")
-            self.refusals[arrival.sequence] = 0
-            self._reissue([arrival.sequence])
-        elif self._has_other_kind_now(arrival):
-            raise DirectoryDamaged(
-                f"{arrival.file} was handled before and is lost, and doing its job again failed; "
-                "restore old/ from a backup, or start anew with --fresh"
-            )
-
-    def _has_other_kind_now(self, arrival: OutcomeFile) -> bool:
-        """Whether the redone job has now failed where it succeeded before, or vice versa."""
+    def _recover_lost(self, lost: OutcomeFile) -> None:
+        """Reissue the job of a *lost* outcome once; raise if it ends differently this time."""
+        job = lost.sequence
+        if job not in self._lost_jobs and job not in self._refusals:
+            self._tell(f"{lost.file} was handled before and is gone; doing it again")
+            self._lost_jobs.add(job)
+            self._submitter.reissue([job])
+            return
         for other in self._directory.collect_arrivals():
-            if other.sequence == arrival.sequence and other.kind != arrival.kind:
-                return self.load(other) is not None
-        return False
+            if other.sequence == job and other.kind != lost.kind and self.load(other) is not None:
+                raise DirectoryDamaged(
+                    f"{lost.file} was handled before and is lost, and doing its job again failed; "
+                    "restore old/ from a backup, or start over with --fresh"
+                )
 
     def _refuse(self, arrival: OutcomeFile, reason: str) -> None:
-        place = self._directory.directory_of(arrival)
-        self._directory.quarantine(reason, arrival.file, source=place)
-        refusals = self.refusals.get(arrival.sequence, 0) + 1
-        self.refusals[arrival.sequence] = refusals
-        if refusals < MAX_REFUSALS:
-            self._reissue([arrival.sequence])
+        """Quarantine an invalid outcome, and reissue its job or give it up."""
+        directory, job = self._directory, arrival.sequence
+        directory.quarantine(reason, arrival.file, source=directory.directory_of(arrival))
+        self._refusals[job] += 1
+        if self._refusals[job] < MAX_REFUSALS:
+            self._submitter.reissue([job])
             return
-        text = f"its output was refused {refusals} times, the last time because: {reason}"
-        failure = Failure(arrival.sequence, arrival.job_name, text)
-        self._directory.deliver(arrival.sequence, failure_to_bytes(failure))
-
-    def _reissue(self, sequences: Sequence[int]) -> None:
-        record = self._directory.run_record
-        self._backend.begin_batch(record.token)
-        if not self.jobs_are_made:
-            # The project may have purged its jobs in the meantime; submitting recreates them.
-            self._backend.submit(0, len(self._directory.spool))
-            self.jobs_are_made = True
-        self._backend.reissue(sequences, unless_there=True)
-        self._backend.start()
+        text = (
+            f"its output was refused {self._refusals[job]} times, the last time because: {reason}"
+        )
+        directory.deliver(job, failure_to_bytes(Failure(job, arrival.job_name, text)))

@@ -1,204 +1,222 @@
-"""Runs ``make_calls`` for a phase, or reuses the calls that an earlier run recorded.
+"""Provides the calls of each phase: by running ``make_calls``, or from an earlier run's record.
 
-A *phase* is one call of ``pyboinc_master``.  An *edition* is the set of calls made by one version
-of the program.  The tables in :mod:`pyboinc.reuse.decisions` choose between old and new calls.
+A *phase* is one call of ``pyboinc_master``.  When a changed program's calls replace the recorded
+ones, the journal starts a new *edition*.  Until that is committed the recorded calls stay in force,
+so an error or a crash changes nothing.  :mod:`pyboinc.reuse.decisions` chooses between the two.
+
+*Later calls* are those that result handlers and later phases made.  They can be outdated even if
+the calls of the first ``make_calls`` are not.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 
-from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch
-from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.compact import CallJobMap
-from pyboinc.master.calls import Calls
-from pyboinc.master.earlier_calls import HANDLERS_CHANGED, Comparison
-from pyboinc.master.origin_of_calls import OriginOfCalls
+from pyboinc.master.batch import Batch
+from pyboinc.master.change_messages import choices_about_calls, note_about_calls
+from pyboinc.master.fingerprinter import Fingerprinter
 from pyboinc.master.program_variables import ProgramVariables
-from pyboinc.master.random_start import record_first_states
-from pyboinc.reuse import decisions
+from pyboinc.master.random_start import record_initial_random_states
+from pyboinc.master.run_comparison import RunComparison
 from pyboinc.reuse.decisions import (
     CALL_CASES,
     PROGRAM_CASES,
     CallFacts,
     Decision,
-    ProgramFacts,
     decide,
+    may_discard_new_calls,
 )
+from pyboinc.reuse.reachable_variables import belongs_to_user
+from pyboinc.reuse.variable_changes import VariableTracker
 
 MakeCalls = Callable[[], object]
 
+# The reasons why later calls are outdated.
+_HANDLERS_CHANGED = "the code that handles results changed, so its calls are made again"
+_JOBS_REDONE = "jobs are being redone, so the calls that followed from their results are made again"
 
-@dataclass(frozen=True, slots=True)
+
 class PhaseCalls:
-    """The calls of a program, phase by phase.
+    """Fills *batch* with calls.  *invoke* runs a ``make_calls`` and records what it calls."""
 
-    *call_make_calls* invokes the user's ``make_calls``, and *tell* shows the user a note.
-    """
+    def __init__(
+        self, batch: Batch, fingerprinter: Fingerprinter, invoke: Callable[[MakeCalls], None]
+    ) -> None:
+        self._batch = batch
+        self._directory = batch.directory
+        self._fingerprinter = fingerprinter
+        self._invoke = invoke
+        self._variables = ProgramVariables(batch.directory)
+        self._tracker: VariableTracker | None = None
+        """Tracks the latest ``make_calls``; None if that was not run, or was undone."""
+        self._is_accepted = False
+        """Whether the user chose to keep the recorded calls although the program has changed."""
 
-    directory: JobDirectory
-    settings: Settings
-    calls: Calls
-    origin: OriginOfCalls
-    variables: ProgramVariables
-    call_make_calls: Callable[[MakeCalls], None]
-    tell: Callable[[str], None]
+    def provide(self, make_calls: MakeCalls) -> None:
+        """Let the program make the calls of the current phase, unless the recorded ones hold.
 
-    def make_or_keep(self, phase: int, make_calls: MakeCalls) -> None:
-        """Let the program make the calls of *phase*, unless the recorded ones are still valid.
-
-        Only the first phase checks for changes: replacing its calls discards the recorded calls of
-        all later phases.
+        Only the first phase checks for changes: replacing its calls discards all later ones.
         """
-        if phase not in self.directory.journal.phases:
-            self._make_calls(phase, make_calls)
-        elif phase > 1:
-            self._keep_calls(phase, make_calls)
-        else:
+        if self._batch.phase not in self._directory.journal.phases:
+            self._begin_new_phase(make_calls)
+        elif self._batch.phase == 1:
             self._resume_first_phase(make_calls)
+        else:
+            self._restore_variables(make_calls)
+
+    def _begin_new_phase(self, make_calls: MakeCalls) -> None:
+        """Run *make_calls*, and commit all its calls atomically."""
+        calls, journal = self._batch.calls, self._directory.journal
+        first_call = journal.call_count
+        calls.continue_at(self._batch.phase, first_call)
+        try:
+            self._run(make_calls)
+        except BaseException:
+            calls.drop_from(first_call)
+            raise
+        self._save_dependencies(journal.edition)
+        calls.commit()
 
     def _resume_first_phase(self, make_calls: MakeCalls) -> None:
-        """Keep or replace the recorded calls of the first phase, as the decision tables say."""
-        comparison = Comparison.make(self.directory, self.origin)
-        facts = comparison.program_facts(self.settings)
-        reason = comparison.reason_to_redo_later_calls()
-        case = decide(PROGRAM_CASES, facts)
-        self.tell(comparison.fill_in(case.message))
-        if case.decision is Decision.CALL_MAKE_CALLS:
-            discarded = self._make_calls_again(make_calls, comparison, facts)
-            if discarded is not None:
-                self._return_to_recorded_calls(discarded, reason)
+        """Keep or replace the recorded calls, as the decision tables say."""
+        comparison = RunComparison(self._directory, self._fingerprinter, self._batch.settings)
+        reason_outdated = _reason_later_calls_are_outdated(comparison)
+        case = decide(PROGRAM_CASES, comparison.program_facts)
+        self._tell(case.message, comparison)
+        if case.decision is Decision.SKIP_MAKE_CALLS:
+            self._is_accepted = comparison.program_facts.has_accepted_before
+            self._restore_variables(make_calls)
+            if reason_outdated:
+                self._drop_later_calls(reason_outdated, skipped_make_calls=True)
             return
-        self.origin.is_accepted = facts.has_accepted_before
-        self._keep_calls(1, make_calls)
-        if reason is not None:
-            self._drop_later_calls(reason, skipped_make_calls=True)
+        with self._recorded_calls_set_aside() as recorded:
+            self._run(make_calls, may_undo=may_discard_new_calls(comparison.program_facts))
+            facts = comparison.call_facts(recorded)
+            if self._choose_calls(facts, comparison, recorded) is Decision.TAKE_NEW:
+                record = self._directory.run_record
+                record.slaves, record.preload = [], []  # refilled from the new calls
+                self._commit_new_edition()
+                return
+        if facts.makes_same_calls:
+            self._confirm_recorded_calls(reason_outdated)
+        else:
+            self._revert_to_recorded_calls(facts, reason_outdated)
 
-    def _return_to_recorded_calls(self, discarded: CallFacts, reason: str | None) -> None:
-        """Continue with the recorded calls although ``make_calls`` has run again.
-
-        *reason* says why handlers and later phases must make their calls anew, if they must.
-        """
-        if not discarded.makes_same_calls:
-            facts = discarded.before
-            accepts_now = facts.wants_recorded_calls and facts.program_changed
-            self.origin.is_accepted = accepts_now or facts.has_accepted_before
-            for note in self.variables.undo(phase=1):
-                self.tell(note)
-        elif not self.variables.are_as_recorded(phase=1):
-            reason = reason or HANDLERS_CHANGED
-        if reason is not None:
-            self._drop_later_calls(reason, skipped_make_calls=False)
-        elif discarded.makes_same_calls:
-            self._record_origin(1, self.directory.journal.edition)
-
-    def _make_calls(self, phase: int, make_calls: MakeCalls) -> None:
-        """Call *make_calls*, and commit all its calls atomically (M3, M4 in tests/steps.md)."""
-        committed = self.directory.journal.call_count
-        self.calls.continue_at(phase, committed)
-        self.variables.remember_values(make_calls)
-        try:
-            self.call_make_calls(make_calls)
-        except BaseException:
-            self.calls.drop_from(committed)
-            raise
-        self._commit(phase)
-
-    def _make_calls_again(
-        self, make_calls: MakeCalls, comparison: Comparison, program_facts: ProgramFacts
-    ) -> CallFacts | None:
-        """Call *make_calls* again; return None if its calls replace the recorded ones.
-
-        Otherwise return the facts about the discarded new calls.  The recorded calls stay in force
-        until new ones are committed, so an error or a crash in between changes nothing.
-        """
-        record, program = self.directory.run_record, self.origin.program
-        with self._setting_recorded_aside(phase=1) as recorded:
-            self.variables.remember_values(
-                make_calls, decisions.may_discard_new_calls(program_facts)
+    def _choose_calls(
+        self, facts: CallFacts, comparison: RunComparison, recorded: CallJobMap
+    ) -> Decision:
+        """Decide between the new and the *recorded* calls, or raise to ask the user."""
+        case = decide(CALL_CASES, facts)
+        if case.decision is Decision.ASK:
+            program = self._fingerprinter.program
+            assert program is not None, "no case asks the user of a notebook"
+            question = note_about_calls(
+                case.message,
+                comparison,
+                first_difference=self._batch.calls.replay.hidden_difference(recorded),
+                choices=choices_about_calls(comparison, program),
             )
-            self.call_make_calls(make_calls)
-            facts = comparison.call_facts(program_facts, recorded)
-            case = decide(CALL_CASES, facts)
-            if case.decision is Decision.ASK:
-                assert program is not None, "no case asks the user of a notebook"
-                raise CheckpointMismatch(
-                    comparison.fill_in(
-                        case.message,
-                        first_difference=self.calls.describe_first_difference(recorded),
-                        choices=comparison.describe_choices(program),
-                    )
-                )
-            self.tell(comparison.fill_in(case.message))
-            if case.decision is Decision.KEEP_RECORDED:
-                return facts
-            record.slaves, record.preload = [], []
-            self._commit(1, anew=True)
-            return None
+            raise CheckpointMismatch(question)
+        self._tell(case.message, comparison)
+        return case.decision
 
-    def _keep_calls(self, phase: int, make_calls: MakeCalls) -> None:
+    def _confirm_recorded_calls(self, reason_outdated: str | None) -> None:
+        """Continue after ``make_calls`` has made the same calls as before."""
+        if self._tracker is not None:
+            if self._variables.have_changed(self._tracker):  # handlers may depend on them
+                reason_outdated = reason_outdated or _HANDLERS_CHANGED
+            else:
+                self._variables.restore_random_states()
+        if reason_outdated:
+            self._drop_later_calls(reason_outdated)
+        else:
+            self._save_dependencies(self._directory.journal.edition)
+
+    def _revert_to_recorded_calls(self, facts: CallFacts, reason_outdated: str | None) -> None:
+        """Undo the effects of a ``make_calls`` whose different calls were discarded."""
+        accepts_now = facts.asks_for_recorded_calls and facts.program_changed
+        self._is_accepted = accepts_now or facts.has_accepted_before
+        if self._tracker is not None:
+            for warning in self._variables.revert(self._tracker):
+                self._batch.tell(warning)
+            self._tracker = None
+        if reason_outdated:
+            self._drop_later_calls(reason_outdated)
+
+    def _restore_variables(self, make_calls: MakeCalls) -> None:
         """Keep the recorded calls, and restore the variables that *make_calls* set at the time.
 
-        If some values could not be recorded, such as an open file, *make_calls* is called again
-        just to set them.
+        If some values could not be recorded, such as an open file, *make_calls* is run again just
+        to set them.
         """
-        makes_the_same_calls = False
-        if self.variables.have_unrecordable(phase):
-            with self._setting_recorded_aside(phase) as recorded:
-                self.variables.remember_values(make_calls)
-                self.call_make_calls(make_calls)
-                first, end = recorded.count_up_to(phase - 1), self.directory.journal.phases[phase]
-                calls_now = self.directory.program.jobs(first)
-                makes_the_same_calls = calls_now == recorded.jobs(first, end)
-        for note in self.variables.restore(make_calls, phase, makes_the_same_calls):
-            self.tell(note)
+        phase, has_set_the_rest = self._batch.phase, False
+        if self._variables.is_incomplete(phase):
+            with self._recorded_calls_set_aside() as recorded:
+                self._run(make_calls)
+                first, end = recorded.count_up_to(phase - 1), self._directory.journal.phases[phase]
+                has_set_the_rest = self._directory.program.jobs(first) == recorded.jobs(first, end)
+        for warning in self._variables.restore(make_calls, phase, has_set_the_rest):
+            self._batch.tell(warning)
+
+    def _run(self, make_calls: MakeCalls, may_undo: bool = False) -> None:
+        is_users = belongs_to_user(make_calls)  # a library's function sets none of their variables
+        self._tracker = VariableTracker(make_calls, may_undo) if is_users else None
+        self._invoke(make_calls)
 
     @contextmanager
-    def _setting_recorded_aside(self, phase: int) -> Iterator[CallJobMap]:
-        """Set the recorded calls aside and yield them, so that *phase* can make its calls again.
+    def _recorded_calls_set_aside(self) -> Iterator[CallJobMap]:
+        """Yield the recorded calls while the current phase makes its calls again.
 
-        On exit the recorded calls are restored, unless the new ones were committed.
+        On exit they are put back, unless a new edition was committed.
         """
-        journal, recorded = self.directory.journal, self.directory.program
-        edition, first = journal.edition, recorded.count_up_to(phase - 1)
-        journal.program = recorded.truncated_copy(first)
-        self.calls.continue_at(phase, first)
+        journal, recorded, phase = (
+            self._directory.journal,
+            self._directory.program,
+            self._batch.phase,
+        )
+        edition, first_call = journal.edition, recorded.count_up_to(phase - 1)
+        journal.program = recorded.truncated_copy(first_call)
+        self._batch.calls.continue_at(phase, first_call)
         try:
             yield recorded
         finally:
             if journal.edition == edition:
                 journal.program = recorded
-                self.calls.drop_from(len(recorded))
+                self._batch.calls.drop_from(len(recorded))
 
-    def _drop_later_calls(self, reason: str, skipped_make_calls: bool) -> None:
-        """Keep the calls of ``make_calls``, but allow changed handlers to make different calls.
-
-        A new call with the same slave and input as an earlier job reuses that job's result.
-        """
-        journal, recorded = self.directory.journal, self.directory.program
-        kept_count = journal.phases[1]
-        if not journal.handled and len(journal.phases) == 1:
-            self._record_origin(1, journal.edition)
+    def _drop_later_calls(self, reason: str, skipped_make_calls: bool = False) -> None:
+        """Keep only the calls of the first ``make_calls``, so that the others can be made again."""
+        journal, recorded = self._directory.journal, self._directory.program
+        if not journal.handled and len(journal.phases) == 1:  # no handler has run yet
+            self._save_dependencies(journal.edition)
             return
+        kept_count = journal.phases[1]
         if len(recorded) > kept_count:
-            self.tell(f"{reason}; those with an earlier input keep their result")
+            self._batch.tell(f"{reason}; those with an earlier input keep their result")
         journal.program = recorded.truncated_copy(kept_count)
-        self.calls.continue_at(1, kept_count)
-        self._record_origin(1, journal.edition + 1, skipped_make_calls)
-        self.calls.commit(anew=True)
+        self._batch.calls.continue_at(1, kept_count)
+        self._commit_new_edition(skipped_make_calls)
 
-    def _commit(self, phase: int, anew: bool = False) -> None:
-        """Commit the calls that the program has made, and record what they depend on."""
-        edition = self.directory.journal.edition
-        self._record_origin(phase, edition + 1 if anew else edition)
-        self.calls.commit(anew)
+    def _commit_new_edition(self, skipped_make_calls: bool = False) -> None:
+        self._save_dependencies(self._directory.journal.edition + 1, skipped_make_calls)
+        self._batch.calls.commit(anew=True)
 
-    def _record_origin(self, phase: int, edition: int, skipped_make_calls: bool = False) -> None:
-        """Record what the calls of *edition* depend on, and the variables that *phase* set."""
-        self.origin.record(edition, skipped_make_calls)
-        self.variables.record_changes(edition, phase)
-        record_first_states(self.directory.state)
-        self.calls.record_slaves()
+    def _save_dependencies(self, edition: int, skipped_make_calls: bool = False) -> None:
+        """Save what the next run needs in order to reuse the calls of *edition*."""
+        self._fingerprinter.store(edition, self._is_accepted, skipped_make_calls)
+        self._variables.record_changes(edition, self._batch.phase, self._tracker)
+        record_initial_random_states(self._directory.state)
+        self._batch.calls.archives.save_to_run_record()
+
+    def _tell(self, template: str, comparison: RunComparison) -> None:
+        if template:
+            self._batch.tell(note_about_calls(template, comparison))
+
+
+def _reason_later_calls_are_outdated(comparison: RunComparison) -> str | None:
+    if comparison.results_may_differ():
+        return _JOBS_REDONE
+    return _HANDLERS_CHANGED if comparison.handlers_may_differ() else None

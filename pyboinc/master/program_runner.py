@@ -45,7 +45,8 @@ def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> N
     sys.modules["__main__"] = main
     if package := package_name_of(directory, path.name):
         main.__package__ = package
-        sys.path.insert(1, str(directory.parents[package.count(".")]))
+        top_level = directory.parents[package.count(".")]  # the directory above the package
+        sys.path.insert(1, str(top_level))
     config.strip_flags_from_argv()
     needs_names = needs_public_names(source, path)
     try:
@@ -90,7 +91,7 @@ def read_source(path: Path) -> bytes:
         if nearest_name := nearest(path.name, names):
             suggestion = f"did you mean {nearest_name}?"
         else:
-            suggestion = "a new one is made by: pyboinc init DIR"
+            suggestion = "create one with: pyboinc init DIR"
         raise ConfigurationError(f"there is no program {path}; {suggestion}") from None
 
 

@@ -1,240 +1,206 @@
-"""Records the variables that ``make_calls`` sets, for later runs that skip calling it.
+"""Saves the variables that ``make_calls`` sets, and restores them in runs that skip calling it.
 
-Records are kept per *phase* (one call of ``pyboinc_master``) and *edition* (the calls made by one
-version of the program).  A variable's *key* is a digest of its value, or else its identity.
+The *parameters* that it only reads are saved too.  The next run may compute different ones, for
+example at random, and handlers must see those that the calls were made with.
+
+There is one record per *phase* (call of ``pyboinc_master``) and *edition* (version of the program's
+calls).  It can be megabytes long, so it is a file of its own, and ``run.json`` has only its digest.
 """
 
 from __future__ import annotations
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from hashlib import sha256
-from typing import Any
+from typing import Any, TypedDict
 
 from pyboinc import disk
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.stored_files import read_verified, write_if_changed
-from pyboinc.reuse.dependencies import Dependencies, Variable, belongs_to_user
-from pyboinc.reuse.process_settings import process_settings
 from pyboinc.reuse.random_states import random_states, restore_random_states
+from pyboinc.reuse.reachable_variables import reachable_variables
+from pyboinc.reuse.refilling import restore_values
+from pyboinc.reuse.variable_changes import VariableTracker, changeable_variables, digest_of
 from pyboinc.reuse.variable_values import (
-    Snapshot,
-    differing_values,
+    are_equal,
+    decode_values,
     encode_values,
-    is_digest,
-    keys_by_name,
-    may_hold_inputs,
-    restore_values,
-    with_sharing_variables,
+    may_vary_between_runs,
+    values_with_aliases,
 )
 
-_MAX_INPUT_BYTES = 2**20
-"""The maximum total size recorded for variables that ``make_calls`` only reads."""
+_MAX_PARAMETER_BYTES = 2**20
 
 
-def _all_variables(make_calls: Callable[[], object]) -> dict[str, Variable]:
-    """Return everything that *make_calls* may change: variables and process-wide settings."""
-    return {**Dependencies(make_calls).variables, **process_settings()}
+class _Parameters(TypedDict):
+    values: str  # encoded, in base64
+    digests: dict[str, str]  # of those that are too large or cannot be encoded
+
+
+class _Changes(TypedDict):
+    values: str  # the new values: encoded, in base64
+    refused: dict[str, str]  # the reason for each value that cannot be encoded
+    rebound: list[str]  # the variables that got a new object, rather than a modified one
+    random: dict[str, Any]  # the states of the random generators afterwards
+
+
+class _Record(_Changes):
+    read: _Parameters
 
 
 class ProgramVariables:
-    """Saves and restores the variables that each phase's ``make_calls`` changed.
-
-    A record also holds the state of the random generators after the calls, and the inputs of
-    ``make_calls``: the numbers and collections that it read.  The next run may compute different
-    inputs, because the program draws them at random or because handlers moved the files in a list.
-
-    Each record can be megabytes long, so it is a separate file, referenced from ``run.json``.
-    """
+    """The records of variables in *directory*.  Methods that restore them return warnings."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._directory = directory
-        self._records_directory = directory.state / "variables"
-        self._make_calls: Callable[[], object] | None = None
-        self._keys_before: dict[str, str] = {}
-        # An id can be reused, but only after the original object has been freed.
-        self._ids_before: dict[str, int] = {}
-        self._snapshot: Snapshot | None = None
+        self._store = directory.state / "variables"
 
-    def remember_values(self, make_calls: Callable[[], object], may_undo: bool = False) -> None:
-        """Note the state of all variables just before *make_calls* is called.
-
-        If *may_undo* is true, their values are saved too, so that :meth:`undo` can restore them.
-        """
-        # An executor's own function sets none of the user's variables, so it is not tracked.
-        self._make_calls = make_calls if belongs_to_user(make_calls) else None
-        self._snapshot = None
-        if self._make_calls is not None:
-            variables = _all_variables(self._make_calls)
-            self._keys_before = keys_by_name(variables)
-            self._ids_before = {name: id(variable.value) for name, variable in variables.items()}
-            self._snapshot = Snapshot(variables) if may_undo else None
-
-    def have_unrecordable(self, phase: int) -> bool:
-        """Whether an earlier run set variables that can't be recorded, such as an open file."""
-        return bool(self._read_record(phase).get("refused"))
-
-    def _read_record(self, phase: int) -> dict[str, Any]:
-        """Return an earlier run's record for *phase*, or an empty dict if there is none."""
-        name = f"{self._directory.journal.edition}.{phase}"
-        digest = self._directory.run_record.variables.get(name)
+    def _load(self, phase: int) -> _Record | None:
+        key = f"{self._directory.journal.edition}.{phase}"
+        digest = self._directory.run_record.variables.get(key)
         if digest is None:
-            return {}
-        data = read_verified(self._records_directory / digest, digest, "what make_calls has set")
-        recorded: dict[str, Any] = json.loads(data)
-        return recorded
+            return None
+        data = read_verified(self._store / digest, digest, "what make_calls has set")
+        record: _Record = json.loads(data)
+        return record
 
-    def undo(self, phase: int) -> list[str]:
-        """Undo what ``make_calls`` set in this run, because its calls were discarded.
+    def record_changes(
+        self, edition: int, phase: int, tracker: VariableTracker | None = None
+    ) -> None:
+        """Record what *tracker* has seen change; without one, carry the current record over.
 
-        Then restore what it set when it made the recorded calls.  Return a warning for each
-        variable that cannot be restored.
+        The current edition's records are kept until the journal has switched to the new *edition*.
         """
-        # Without a function, record_changes() keeps the old record.
-        make_calls, self._make_calls = self._make_calls, None
-        if make_calls is None:
-            return []
-        assert self._snapshot is not None, "remember_values was not told that it may be undone"
-        refused = self._snapshot.restore(_all_variables(make_calls))
-        notes = [
-            f"make_calls was called for other inputs than before, and has changed {name}, which "
-            f"can't be undone ({reason}); set it outside of make_calls"
-            for name, reason in refused.items()
-        ]
-        return notes + self.restore(make_calls, phase)
-
-    def are_as_recorded(self, phase: int) -> bool:
-        """Whether ``make_calls`` set the same values as in the recorded run, if there was one.
-
-        If the values match, the random generators are also restored to their recorded states.
-        """
-        recorded = self._read_record(phase)
-        if self._make_calls is None or not recorded:
-            return True
-        if self._changes_by(self._make_calls)["values"] != recorded["values"]:
-            return False
-        restore_random_states(recorded["random"])
-        return True
-
-    def _changes_by(self, make_calls: Callable[[], object]) -> dict[str, Any]:
-        """Return what *make_calls* changed, in the format of a record."""
-        variables = _all_variables(make_calls)
-        keys = keys_by_name(variables)
-        changed = {name for name, _ in keys.items() - self._keys_before.items()}
-        # There is no way to tell whether a generator or open file was advanced, so assume it was.
-        changed |= {
-            name
-            for name, variable in variables.items()
-            if not is_digest(keys[name]) and issubclass(type(variable.value), Iterator)
-        }
-        data, refused = encode_values(with_sharing_variables(changed, variables))
-        return {
-            "values": b64encode(data).decode(),
-            "refused": {name: reason for name, reason in refused.items() if name in changed},
-            "rebound": sorted(
-                name for name in changed if id(variables[name].value) != self._ids_before.get(name)
-            ),
-            "random": random_states(),
-        }
-
-    def _inputs_of(self, make_calls: Callable[[], object]) -> dict[str, Any]:
-        """Return the inputs that *make_calls* could read but left unchanged, in record format.
-
-        A large input is represented by its digest.  A large set is omitted, because its digest
-        differs from process to process.
-        """
-        variables = Dependencies(make_calls).variables
-        unchanged = keys_by_name(variables).items() & self._keys_before.items()
-        digests = {name: key for name, key in sorted(unchanged) if is_digest(key)}
-        values = {name: variables[name].value for name in digests}
-        inputs = {name: value for name, value in values.items() if may_hold_inputs(value)}
-        sizes = {name: len(encode_values({name: value})[0]) for name, value in inputs.items()}
-        while sizes and sum(sizes.values()) > _MAX_INPUT_BYTES:
-            del sizes[max(sizes, key=lambda name: sizes[name])]
-        data, refused = encode_values({name: inputs[name] for name in sizes})
-        large = {
-            name: digests[name]
-            for name, value in inputs.items()
-            if (name not in sizes or name in refused) and type(value) not in (set, frozenset)
-        }
-        return {"values": b64encode(data).decode(), "digests": large}
-
-    def _restore_inputs(
-        self, make_calls: Callable[[], object], recorded: dict[str, Any]
-    ) -> list[str]:
-        """Restore the inputs of the recorded calls; return warnings if this run's differed."""
-        variables = Dependencies(make_calls).variables
-        values = differing_values(variables, b64decode(recorded["values"]))
-        if values:
-            restore_values(variables, encode_values(values)[0], ())
-        keys = keys_by_name(
-            {name: variables[name] for name in recorded["digests"] if name in variables}
-        )
-        mismatched = [name for name, key in keys.items() if key != recorded["digests"][name]]
-        advice = "set them in make_calls, or draw from a seed"
-        notes = []
-        if values:
-            notes.append(
-                f"this run gave other values to {', '.join(values)}; these were set back to what "
-                "the calls were made with, as handlers get all results again. To avoid that, "
-                f"{advice}"
-            )
-        if mismatched:
-            notes.append(
-                f"this run gave other values to {', '.join(mismatched)}; these are not what the "
-                f"calls were made with, and can't be set again; {advice}"
-            )
-        return notes
-
-    def record_changes(self, edition: int, phase: int) -> None:
-        """Record what the latest call of ``make_calls`` changed, under *edition*.
-
-        The current edition's record is kept until the journal has switched to the new edition.
-        """
-        record, current = self._directory.run_record, self._directory.journal.edition
-        current_digest = record.variables.get(f"{current}.{phase}")
-        kept = {
-            name: digest
-            for name, digest in record.variables.items()
-            if name.startswith(f"{current}.") and name != f"{edition}.{phase}"
+        run_record, current = self._directory.run_record, self._directory.journal.edition
+        digests = {
+            key: digest
+            for key, digest in run_record.variables.items()
+            if key.startswith(f"{current}.")
         }
         if edition != current:
-            stored = set(disk.listing_if_any(self._records_directory))
-            for digest in stored.difference(kept.values()):
-                disk.remove(self._records_directory / digest)
-        if self._make_calls is not None:
-            changes = self._changes_by(self._make_calls)
-            data = json.dumps({**changes, "read": self._inputs_of(self._make_calls)}).encode()
-            current_digest = sha256(data).hexdigest()
-            write_if_changed(self._records_directory / current_digest, data)
-        if current_digest:
-            kept[f"{edition}.{phase}"] = current_digest
-        record.variables = kept
+            for unused in set(disk.listing_if_any(self._store)).difference(digests.values()):
+                disk.remove(self._store / unused)
+        digest = digests.get(f"{current}.{phase}") if tracker is None else self._write(tracker)
+        if digest is not None:
+            digests[f"{edition}.{phase}"] = digest
+        run_record.variables = digests
+
+    def _write(self, tracker: VariableTracker) -> str:
+        data = json.dumps({**_find_changes(tracker), "read": _find_parameters(tracker)}).encode()
+        digest = sha256(data).hexdigest()
+        write_if_changed(self._store / digest, data)
+        return digest
+
+    def is_incomplete(self, phase: int) -> bool:
+        """Whether *phase* set variables that could not be recorded, such as an open file."""
+        record = self._load(phase)
+        return record is not None and bool(record["refused"])
+
+    def have_changed(self, tracker: VariableTracker) -> bool:
+        """Whether the first phase has now set values that differ from the recorded ones."""
+        record = self._load(phase=1)
+        return record is not None and _find_changes(tracker)["values"] != record["values"]
+
+    def restore_random_states(self) -> None:
+        """Put the random generators into the states that they had after the first phase's calls."""
+        if record := self._load(phase=1):
+            restore_random_states(record["random"])
+
+    def revert(self, tracker: VariableTracker) -> list[str]:
+        """Undo what the first phase has set in this run, and restore its record instead."""
+        warnings = [
+            f"make_calls changed {name} while making calls that were then discarded, and that "
+            f"can't be undone ({reason}); set it outside of make_calls"
+            for name, reason in tracker.undo().items()
+        ]
+        return warnings + self.restore(tracker.function, phase=1)
 
     def restore(
-        self, make_calls: Callable[[], object], phase: int, has_set_unrecorded: bool = False
+        self, make_calls: Callable[[], object], phase: int, has_set_the_rest: bool = False
     ) -> list[str]:
         """Restore the variables that *make_calls* set for *phase* in an earlier run.
 
-        Return a warning for each variable that cannot be restored.  *has_set_unrecorded* means that
-        this run has already set the variables that could not be recorded.
+        *has_set_the_rest* means that this run has already set those that could not be recorded.
         """
-        recorded = self._read_record(phase)
-        if not recorded:
+        record = self._load(phase)
+        if record is None:
             return []
-        restore_random_states(recorded["random"])
-        refused = {} if has_set_unrecorded else dict(recorded["refused"])
-        notes = []
+        restore_random_states(record["random"])
+        failures = {} if has_set_the_rest else dict(record["refused"])
+        warnings = []
         try:
-            variables, values = _all_variables(make_calls), b64decode(recorded["values"])
-            refused |= restore_values(variables, values, recorded["rebound"])
-            notes = self._restore_inputs(make_calls, recorded["read"])
+            values = decode_values(b64decode(record["values"]))
+            failures |= restore_values(changeable_variables(make_calls), values, record["rebound"])
+            warnings = _restore_parameters(make_calls, record["read"])
         except (EncodeError, RejectedResult) as error:
-            refused["variables"] = str(error)
-        return notes + [
-            f"make_calls had set {name}, which this run does not get back ({reason}); set it "
-            "outside of make_calls"
-            for name, reason in refused.items()
+            failures["variables"] = str(error)
+        return warnings + [
+            f"make_calls had set {name}, which this run cannot restore ({reason}); set it outside "
+            "of make_calls"
+            for name, reason in failures.items()
         ]
+
+
+def _find_changes(tracker: VariableTracker) -> _Changes:
+    variables = changeable_variables(tracker.function)
+    changed = tracker.changed_names(variables)
+    data, omitted = encode_values(values_with_aliases(changed, variables))
+    return {
+        "values": b64encode(data).decode(),
+        "refused": {name: reason for name, reason in omitted.items() if name in changed},
+        "rebound": sorted(name for name in changed if tracker.is_rebound(name, variables[name])),
+        "random": random_states(),
+    }
+
+
+def _find_parameters(tracker: VariableTracker) -> _Parameters:
+    """Return the unchanged variables that may vary between runs; the largest only as digests."""
+    variables = reachable_variables(tracker.function)
+    digests = tracker.unchanged_digests(variables)
+    values = {name: variables[name].value for name in digests}
+    parameters = {name: value for name, value in values.items() if may_vary_between_runs(value)}
+    small = _smallest_that_fit(parameters)
+    data, omitted = encode_values(small)
+    unsaved = [name for name in parameters if name not in small or name in omitted]
+    # The digest of a set is useless, because it differs from process to process.
+    comparable = [name for name in unsaved if type(values[name]) not in (set, frozenset)]
+    return {
+        "values": b64encode(data).decode(),
+        "digests": {name: digests[name] for name in comparable},
+    }
+
+
+def _smallest_that_fit(values: dict[str, Any]) -> dict[str, Any]:
+    sizes = {name: len(encode_values({name: value}).data) for name, value in values.items()}
+    while sum(sizes.values()) > _MAX_PARAMETER_BYTES:
+        del sizes[max(sizes, key=lambda name: sizes[name])]
+    return {name: values[name] for name in sizes}
+
+
+def _restore_parameters(make_calls: Callable[[], object], recorded: _Parameters) -> list[str]:
+    """Restore the parameters of the recorded calls; return warnings if this run's differed."""
+    variables = reachable_variables(make_calls)
+    restored = {
+        name: value
+        for name, value in decode_values(b64decode(recorded["values"])).items()
+        if name in variables and not are_equal(value, variables[name].value)
+    }
+    if restored:
+        restore_values(variables, restored)
+    lost = [
+        name
+        for name, digest in recorded["digests"].items()
+        if name in variables and digest_of(variables[name]) != digest
+    ]
+    consequences = (
+        (restored, "they were reset to the values that the calls were made with"),
+        (lost, "the values that the calls were made with cannot be restored"),
+    )
+    return [
+        f"this run gave different values to {', '.join(names)}; {consequence}. To avoid that, set "
+        "them in make_calls, or draw from a seed"
+        for names, consequence in consequences
+        if names
+    ]

@@ -31,13 +31,13 @@ SECONDS_BEFORE_DRAWING = 1.0
 REFRESH_SECONDS = 0.25
 """The minimum interval between redraws of the bar."""
 
+# Without a bar, a progress line needs both this interval and this fraction of new progress.
 SECONDS_BETWEEN_LINES = 5.0
 MIN_PROGRESS_BETWEEN_LINES = 0.05
-"""Without a bar, a progress line needs both this interval and this fraction of new progress."""
 
+# When nothing progresses, the seconds between lines grow from the first value to the second.
 MAX_SILENCE_AT_FIRST = 30.0
 MAX_SILENCE_LATER = 300.0
-"""Bounds on the seconds without a line when nothing progresses; the interval grows over time."""
 
 MAX_CAUSES_SHOWN = 5
 """The number of error causes shown while the batch runs; ``pyboinc errors`` shows all."""
@@ -87,7 +87,8 @@ class Display:
         elapsed = self._elapsed()
         self._next_draw_at = elapsed + REFRESH_SECONDS
         self._rate.observe(elapsed, handled)
-        # A finished job counts only once it is handled, but the bar must never move backwards.
+        # Work done is the handled jobs plus the reported progress of running ones.  It dips
+        # while a finished job waits for its handler, but the bar must never move backwards.
         self._work_done = max(self._work_done, min(handled + counts.partial, counts.total))
         rate = self._rate.value or counts.pace or None
         state = State(counts, handled, rate, elapsed, self._work_done)
@@ -137,23 +138,23 @@ class Display:
 
     def note(self, text: str) -> None:
         """Write a permanent line, unless the display is quiet."""
-        log.info("says: %s", text, extra={"said": not self._quiet})
+        log.info("says: %s", text, extra={"said": not self._quiet})  # --verbose skips it if said
         if not self._quiet:
             with self._silent_after_errors():
                 self._write_line(printable(text))
 
     def show_first_errors(self, errors: list[str]) -> None:
-        """Show errors (``"<result>: <last line>"``) once for each cause, and empty the list."""
+        """Show errors (``"<instance>: <last line>"``) once for each cause, and empty the list."""
         for text in errors:
             name, _, cause = text.partition(": ")
             if len(self._causes_shown) < MAX_CAUSES_SHOWN and self._causes_shown.is_new(cause):
-                result, is_given_up = name.removesuffix(GIVEN_UP), name.endswith(GIVEN_UP)
+                instance, is_given_up = name.removesuffix(GIVEN_UP), name.endswith(GIVEN_UP)
                 consequence = "its job is given up" if is_given_up else "it is tried again"
-                self.note(f"first error: {excerpt_line(cause)} ({result}; {consequence})")
+                self.note(f"first error: {excerpt_line(cause)} ({instance}; {consequence})")
         errors.clear()
 
     def close(self) -> None:
-        """Remove the bar and, if every result was handled, write a final line with the counts."""
+        """End a phase: remove the bar and, if every result was handled, write the final counts."""
         with self._silent_after_errors():
             self._close_bar()
         counts, handled = self._latest

@@ -37,17 +37,18 @@ class StallWatch:
         sequence, _sent_at = running
         job, suffix = directory.program.call_of(sequence), directory_suffix(directory.path)
         stall = (
-            f"no result for {span_text(self._clock() - self._last_result_at)}, while all before "
-            f"took {span_text(self._last_result_at - self._started_at)}: job {job} may never end"
+            f"no result for {span_text(self._clock() - self._last_result_at)}, while all earlier "
+            f"ones took {span_text(self._last_result_at - self._started_at)}: "
+            f"job {job} may never end"
         )
         if backend.is_at_client(sequence):  # its time limit can no longer be changed
             return (
                 f"{stall}, or the computer that has it is gone (pyboinc output {job}{suffix} names "
-                "it). To have it done by another one, stop this master, and type: "
+                "it). To give it to another computer, stop this master and run: "
                 f"pyboinc cancel{suffix} && pyboinc rerun --failed{suffix}"
             )
         return (
-            f"{stall} (--delay-bound 10min ends such jobs). What it was given, and prints: "
+            f"{stall} (--delay-bound 10min ends such jobs). To see its input and output: "
             f"pyboinc output {job}{suffix}"
         )
 

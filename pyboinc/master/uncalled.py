@@ -1,7 +1,10 @@
-"""Manages *uncalled* jobs: those of an earlier run that a changed program no longer requests.
+"""Manages *uncalled* jobs: those that an earlier run created but no current call maps to.
 
-Their outcomes (outputs or failure reports) are kept in old/, in case the program requests them
-again.  Unfinished ones are *withdrawn*: cancelled in the project until they are requested again.
+They arise when a changed program makes different calls.  It may call for them again, so:
+
+* their outcomes (outputs or failure reports) are *archived* in old/, rather than deleted;
+* unfinished ones are *withdrawn*: cancelled at the backend, and listed in the run record;
+* a withdrawn job that is called again is *reissued*: the backend runs it after all.
 """
 
 from __future__ import annotations
@@ -15,36 +18,37 @@ from pyboinc.jobdir.compact import CallJobMap, as_ranges, jobs_in
 
 
 class UncalledJobs:
-    """Tracks the uncalled jobs in *directory* while its master runs."""
+    """Tracks the uncalled jobs in *directory* while its master runs; reconciles outcomes first."""
 
     def __init__(self, directory: JobDirectory, backend: Backend) -> None:
         self._directory = directory
         self._backend = backend
         self._jobs_before = len(directory.spool)
-        self.sort_outcomes()
+        self.reconcile_outcomes()
 
-    def sort_outcomes(self) -> None:
-        """Sort the outcomes into new/ and old/, and remember those of uncalled jobs."""
-        outcomes = self._directory.reconcile_outcomes()
-        self._outcomes = {outcome.sequence: outcome for outcome in outcomes}
-        self._seen_calls = 0  # the number of calls that restore_called() has checked
+    def reconcile_outcomes(self) -> None:
+        """Move each outcome to new/ or old/, according to whether the program must handle it."""
+        archived = self._directory.reconcile_outcomes()
+        self._archived = {outcome.sequence: outcome for outcome in archived}
+        self._calls_checked = 0  # by unarchive_called()
 
-    def __len__(self) -> int:
-        return len(self._directory.spool) - len(self._directory.program)
+    def __bool__(self) -> bool:
+        """Whether there are any: the spool lists all jobs, and ``program`` one job per call."""
+        return len(self._directory.spool) > len(self._directory.program)
 
-    def retire_uncalled(self, arrivals: Iterable[OutcomeFile]) -> None:
+    def archive_uncalled(self, arrivals: Iterable[OutcomeFile]) -> None:
         """Move the outcomes of uncalled jobs among *arrivals* to old/."""
         if uncalled := [outcome for outcome in arrivals if self._is_uncalled(outcome.sequence)]:
             self._directory.move_to_old(uncalled)
-            self._outcomes.update({outcome.sequence: outcome for outcome in uncalled})
+            self._archived.update({outcome.sequence: outcome for outcome in uncalled})
 
-    def restore_called(self) -> None:
-        """Move outcomes back to new/ if the program has since requested their jobs."""
+    def unarchive_called(self) -> None:
+        """Move outcomes back to new/ if the program has since called their jobs."""
         program = self._directory.program
-        if self._outcomes:
-            called = [self._outcomes.pop(job, None) for job in program.jobs(self._seen_calls)]
+        if self._archived:
+            called = [self._archived.pop(job, None) for job in program.jobs(self._calls_checked)]
             self._directory.move_to_new(filter(None, called))
-        self._seen_calls = len(program)
+        self._calls_checked = len(program)
 
     @property
     def makes_new_jobs(self) -> bool:
@@ -55,15 +59,15 @@ class UncalledJobs:
         """Withdraw the unfinished uncalled jobs; *phase* is the program's current phase.
 
         As long as the program only repeats earlier calls, jobs of later phases are spared: it may
-        still request them, and hosts may be halfway through them.
+        still call them, and hosts may be halfway through them.
 
         Every run withdraws all uncalled jobs that lack an outcome, because the previous run may
-        have been killed before it told the project.
+        have been killed before it told the backend.
         """
         unfinished = [
             job
             for job in range(len(self._directory.spool))
-            if self._is_uncalled(job) and job not in self._outcomes
+            if self._is_uncalled(job) and job not in self._archived
         ]
         if unfinished and not self.makes_new_jobs:
             calls = self._directory.spool.calls(unfinished[0], unfinished[-1] + 1)
@@ -72,8 +76,8 @@ class UncalledJobs:
         if unfinished:
             withdraw_jobs(self._directory, self._backend, unfinished)
 
-    def redo_withdrawn(self, arrivals: Sequence[OutcomeFile]) -> list[OutcomeFile]:
-        """Reissue withdrawn jobs that the program requests again; return the remaining *arrivals*.
+    def reissue_withdrawn(self, arrivals: Sequence[OutcomeFile]) -> list[OutcomeFile]:
+        """Reissue withdrawn jobs that the program calls again; return the remaining *arrivals*.
 
         A withdrawn job is recognised by its outcome, a report that it was cancelled.
         """
@@ -92,7 +96,7 @@ class UncalledJobs:
             jobs = sorted(outcome.sequence for outcome in reports)
             self._directory.discard(reports)
             self._backend.begin_batch(record.token)
-            _redo_jobs(self._backend, jobs)
+            _reissue(self._backend, jobs)
             self._backend.start()
             record.withdrawn = as_ranges(sorted(withdrawn.difference(jobs)))
             self._directory.save(record)
@@ -101,7 +105,7 @@ class UncalledJobs:
     def adjust_counts(self, counts: Counts) -> Counts:
         """Return the *counts* of a project without its uncalled jobs."""
         return counts_of_called_jobs(
-            counts, self._directory.program, len(self._directory.spool), self._outcomes.values()
+            counts, self._directory.program, len(self._directory.spool), self._archived.values()
         )
 
     def _is_uncalled(self, job: int) -> bool:
@@ -109,26 +113,26 @@ class UncalledJobs:
 
 
 def withdraw_jobs(directory: JobDirectory, backend: Backend, jobs: Sequence[int]) -> None:
-    """Cancel the unfinished *jobs* until a master requests them again.
+    """Cancel the unfinished *jobs* until a master calls them again.
 
-    The jobs are recorded before the project is told.  Otherwise, after a crash in between, the next
+    The jobs are recorded before the backend is told.  Otherwise, after a crash in between, the next
     run would mistake a cancelled job for a failed one.
     """
     record = directory.run_record
     record.withdrawn = as_ranges(sorted({*jobs_in(record.withdrawn), *jobs}))
     directory.save(record)
-    backend.begin_batch(record.token)
+    backend.begin_batch(record.token)  # only selects the batch, which exists
     backend.withdraw(jobs)
 
 
-def _redo_jobs(backend: Backend, jobs: Sequence[int]) -> None:
+def _reissue(backend: Backend, jobs: Sequence[int]) -> None:
     """Reissue these finished jobs with the current limits."""
     if jobs:
         backend.reissue(jobs)
         backend.submit(min(jobs), max(jobs) + 1)  # the jobs exist, so this only updates limits
 
 
-def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
+def reissue_reruns(directory: JobDirectory, backend: Backend) -> None:
     """Reissue the jobs selected with ``pyboinc rerun`` since the last run."""
     record = directory.run_record
     if not record.reruns:
@@ -136,9 +140,9 @@ def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
     jobs = record.jobs_to_redo()
     if not jobs.isdisjoint(directory.journal.handled.jobs):  # `pyboinc rerun` was killed
         directory.journal.forget(jobs)
-    # The project may have delivered their old outcomes again.
+    # The backend may have delivered their old outcomes again.
     directory.discard(outcome for outcome in directory.outcomes() if outcome.sequence in jobs)
-    _redo_jobs(backend, sorted(jobs))
+    _reissue(backend, sorted(jobs))
     record.reruns = {}
     directory.save(record)
 
@@ -146,7 +150,7 @@ def redo_chosen_jobs(directory: JobDirectory, backend: Backend) -> None:
 def counts_of_called_jobs(
     counts: Counts, program: CallJobMap, job_count: int, outcomes: Iterable[OutcomeFile]
 ) -> Counts:
-    """Return a project's *counts* without the jobs that *program* no longer requests.
+    """Return a project's *counts* without the jobs that *program* no longer calls.
 
     *job_count* is the total number of jobs, and *outcomes* are those in the job directory.
     """

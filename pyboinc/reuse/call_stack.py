@@ -25,6 +25,7 @@ _INTERMEDIATE_MODULES = frozenset(
 _EXISTENCE_TESTS = frozenset(
     ["exists", "isfile", "isdir", "is_file", "is_dir", "makedirs", "mkdir"]
 )
+"""Functions that call ``stat`` only to learn whether a path exists."""
 
 
 class Requester(Enum):
@@ -42,17 +43,18 @@ class LibraryFrame(NamedTuple):
     function: str
 
 
-_IMPORT_FRAME = LibraryFrame("import", "")
-
-
 class Request(NamedTuple):
-    """A caller, and the *library_frames* that it went through, innermost first."""
+    """A *caller*, and the *library_frames* that it went through, innermost first.
+
+    *in_import* is true if the import system called the outermost of those frames.
+    """
 
     caller: Requester
     library_frames: list[LibraryFrame]
+    in_import: bool = False
 
     @property
-    def requester(self) -> Requester:
+    def attributed_to(self) -> Requester:
         """The caller, or nobody if the standard library acted for itself, as tempfile does."""
         is_forwarded = all(module in _INTERMEDIATE_MODULES for module, _ in self.library_frames)
         return self.caller if is_forwarded else Requester.NOBODY
@@ -66,14 +68,14 @@ class Request(NamedTuple):
     def is_search(self) -> bool:
         """Whether a directory is being listed only to find a module or to match a glob pattern."""
         if not self.library_frames:
-            return False
+            return self.in_import
         module, function = self.library_frames[0]
-        return self.is_import or (module in ("glob", "pathlib") and function != "iterdir")
+        return module in ("glob", "pathlib") and function != "iterdir"
 
     @property
     def is_import(self) -> bool:
         """Whether the import system itself is asking, rather than a module being imported."""
-        return self.library_frames[:1] == [_IMPORT_FRAME]
+        return self.in_import and not self.library_frames
 
 
 def current_request() -> Request:
@@ -81,26 +83,40 @@ def current_request() -> Request:
     frame: FrameType | None = sys._getframe()
     while frame is not None and _module_of(frame).startswith("pyboinc.reuse."):
         frame = frame.f_back
-    caller = Requester.PROGRAM
     library_frames: list[LibraryFrame] = []
     while frame is not None:
-        module, file = _module_of(frame), frame.f_code.co_filename
-        is_direct = caller == Requester.PROGRAM
-        if module.startswith(_IMPORT_MODULES):
-            if is_direct:
-                library_frames.append(_IMPORT_FRAME)
+        package = _module_of(frame).partition(".")[0]
+        if _module_of(frame).startswith(_IMPORT_MODULES):
+            return Request(Requester.NOBODY, library_frames, in_import=True)
+        if package == "pyboinc":
             return Request(Requester.NOBODY, library_frames)
-        if is_direct and module.partition(".")[0] == "pyboinc":
-            return Request(Requester.NOBODY, library_frames)
-        if is_stdlib_file(file):  # check the file: a user's module may shadow a standard one
-            if is_direct:
-                library_frames.append(LibraryFrame(module.partition(".")[0], frame.f_code.co_name))
-        elif file.startswith("<") or is_users_file(os.path.abspath(file)):
-            break
-        else:
-            caller = Requester.PACKAGE
+        # Check the file rather than the name: a user's module may shadow a standard one.
+        if not is_stdlib_file(frame.f_code.co_filename):
+            return Request(_caller_from(frame), library_frames)
+        library_frames.append(LibraryFrame(package, frame.f_code.co_name))
         frame = frame.f_back
-    return Request(caller, library_frames)
+    return Request(Requester.PROGRAM, library_frames)
+
+
+def _caller_from(innermost: FrameType) -> Requester:
+    """Classify the *innermost* frame outside the standard library."""
+    if _is_users(innermost):
+        return Requester.PROGRAM
+    frame = innermost.f_back
+    while frame is not None:
+        if _module_of(frame).startswith(_IMPORT_MODULES):
+            return Requester.NOBODY  # the package is only initialising itself
+        if _is_users(frame):
+            break
+        frame = frame.f_back
+    return Requester.PACKAGE
+
+
+def _is_users(frame: FrameType) -> bool:
+    file = frame.f_code.co_filename  # "<...>" for a notebook cell
+    return not is_stdlib_file(file) and (
+        file.startswith("<") or is_users_file(os.path.abspath(file))
+    )
 
 
 def _module_of(frame: FrameType) -> str:

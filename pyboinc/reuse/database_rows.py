@@ -17,31 +17,32 @@ _FILE_SUFFIXES = ("", "-wal", "-journal")
 _MAX_BYTES = 16_000_000
 """Larger databases are skipped, because reading them would delay the program."""
 
+# A virtual table has no root page.
 _TABLES_QUERY = (
     "select name from sqlite_master where type = 'table' and rootpage and name not glob 'sqlite_*'"
 )
 _COLUMNS_QUERY = "select name from pragma_table_info(?) where not (pk and type like 'integer')"
 
-Rows = dict[str, Counter[int]]
+RowHashes = dict[str, Counter[int]]
 """Maps each non-empty table to the multiset of its row hashes."""
 
 
-def committed_rows(database: str) -> Rows:
-    """Return the row hashes of *database*, or an empty dict if it is too large or unreadable.
+def committed_rows(database: str) -> RowHashes:
+    """Return the row hashes of *database*, omitting whatever is too large or unreadable.
 
-    The hashes ignore two things that can differ when a row is merely replaced: its integer primary
-    key, and the content of text values, which may be timestamps.  Only their length counts.
+    The hashes ignore two things that can differ when a row is merely replaced: the integers in its
+    primary key, and the content of text values, which may be timestamps (their length counts).
     """
     import sqlite3  # free to import here, because the program already has
 
-    rows: Rows = {}
-    with suppress(OSError, sqlite3.Error), TemporaryDirectory() as folder:
+    rows: RowHashes = {}
+    with suppress(OSError, sqlite3.Error), TemporaryDirectory() as directory:
         suffixes = [suffix for suffix in _FILE_SUFFIXES if os.path.isfile(database + suffix)]
         if sum(os.path.getsize(database + suffix) for suffix in suffixes) > _MAX_BYTES:
             return {}
         for suffix in suffixes:
-            Path(folder, f"copy{suffix}").write_bytes(_read_keeping_locks(database + suffix))
-        with closing(sqlite3.connect(Path(folder, "copy"))) as copy:
+            Path(directory, f"copy{suffix}").write_bytes(_read_keeping_locks(database + suffix))
+        with closing(sqlite3.connect(Path(directory, "copy"))) as copy:
             for (table,) in copy.execute(_TABLES_QUERY).fetchall():
                 columns = [name for (name,) in copy.execute(_COLUMNS_QUERY, [table])]
                 rows[table] = Counter(map(hash, copy.execute(_rows_query(table, columns))))

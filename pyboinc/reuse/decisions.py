@@ -6,13 +6,12 @@ A result depends on its slave's code and its input, so each run asks three quest
 2. ``PROGRAM_CASES``: are the recorded calls still valid, or must ``make_calls`` be called again?
 3. ``CALL_CASES``, if it was called again: should the recorded calls or the new ones be used?
 
-In each table the first case that applies decides, and ``.pyboinc/log`` names it.  If the new
-calls are used, each gets the result of an earlier job with the same slave and an equal input, or
-becomes a new job (``known_jobs.py``).  An executor has no ``make_calls``; it looks up each call
-(``executor/earlier_results.py``).
+In each table the first case that applies decides, so a case may assume that those above it did
+not.  If the new calls are used, each gets the result of an earlier job with the same slave and an
+equal input, or becomes a new job (``known_jobs.py``).
 
 *Recorded* calls are those that the previous run used; *earlier* jobs and results may come from
-any run.  A *phase* is one call of ``pyboinc_master``.  The *first release* is PyBOINC 320ff60.
+any run.  A *phase* is one call of ``pyboinc_master``.
 
 To add a case, insert its row above the rows that it overrides.  If it needs a new fact, add a
 field; mypy then names the code that must supply it.  In ``tests/test_decisions.py`` add a
@@ -22,7 +21,7 @@ program that reaches the row, and run that file with Python to update docs/chang
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, fields
+from dataclasses import asdict, dataclass, fields
 from enum import Enum, auto
 from itertools import product
 from typing import Generic, TypeVar
@@ -47,23 +46,22 @@ class Decision(Enum):
 
 @dataclass(frozen=True, kw_only=True)
 class Case(Generic[Facts]):
-    """A row of a decision table.  *when* and *then* are its text in docs/changes.md."""
+    """A row of a decision table: if it *applies*, the run takes its *decision*."""
 
     name: str
-    when: str
+    """What the log calls this case."""
     applies: Callable[[Facts], bool]
     decision: Decision
-    then: str
+    when: str
+    then: str = "calls `make_calls` again"
+    """*when* and *then* are the two halves of the row in docs/changes.md."""
     message: str = ""
-    """The message for the user.  The docstring of each facts class lists its placeholders."""
+    """What the user is told, if anything.  ``master/change_messages.py`` fills it in."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class SlaveFacts:
-    """Facts about the slaves of a phase, gathered by ``master/changed_slaves.py``.
-
-    Messages may use the placeholders ``changes``, ``results``, ``fresh_command`` and ``choices``.
-    """
+    """Facts about the slaves of a phase, gathered by ``master/changed_slaves.py``."""
 
     is_notebook: bool
     accepts_changes: bool
@@ -78,44 +76,44 @@ class SlaveFacts:
 SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
     Case(
         name="slave in a notebook",
-        when="it is called in a notebook or at Python's prompt, without `accept_changes=True`",
-        applies=lambda run: run.is_notebook and not run.accepts_changes,
+        applies=lambda facts: facts.is_notebook and not facts.accepts_changes,
         decision=Decision.TREAT_AS_NEW,
-        then="asks nothing: a changed slave is another one, and its jobs are new",
+        when="it is called in a notebook or at Python's prompt, without `accept_changes=True`",
+        then="asks nothing: a changed slave counts as a different one, with new jobs",
     ),
     Case(
         name="slave unchanged, or no result yet",
-        when="it is unchanged, or there is no result to lose",
-        applies=lambda run: (
-            not run.changed_since_outcomes or (run.accepts_changes and not run.has_outputs)
+        applies=lambda facts: (
+            not facts.changed_since_outcomes or (facts.accepts_changes and not facts.has_outputs)
         ),
         decision=Decision.USE_SLAVE,
+        when="it is unchanged, or there is no result to lose",
         then="goes on with the current slave",
     ),
     Case(
         name="changed slave accepted",
-        when="it was changed, and you type `--accept-changes`",
-        applies=lambda run: run.accepts_changes,
+        applies=lambda facts: facts.accepts_changes,
         decision=Decision.USE_SLAVE,
+        when="it was changed, and you type `--accept-changes`",
         then="keeps the earlier results for good; the current slave does the other jobs",
-        message="keeps {results} of the slave before its change; to do them anew: {fresh_command}",
+        message="keeping {results} from before the slave changed; to redo them: {fresh_command}",
     ),
     Case(
         name="changed slave after failures",
-        when="it was changed, and all jobs so far have failed",
-        applies=lambda run: run.has_only_failures,
+        applies=lambda facts: facts.has_only_failures,
         decision=Decision.RETRY_FAILED,
+        when="it was changed, and all jobs so far have failed",
         then="tries them again",
-        message="{changes}: no job was done before, so all are tried again",
+        message="{changes}: no job has succeeded yet, so all are tried again",
     ),
     Case(
         name="changed slave",
-        when="it was changed",
-        applies=lambda run: True,
+        applies=lambda facts: True,
         decision=Decision.ASK,
+        when="it was changed",
         then="asks first (exit code 4): `--accept-changes` keeps the results, `--fresh` does every "
-        "job anew, and `pyboinc rerun --failed` only those that have failed",
-        message="the slave is not the one that the results here came from: {changes}. Choose:\n"
+        "job again, and `pyboinc rerun --failed` only those that have failed",
+        message="the slave has changed since its results were computed: {changes}. Choose:\n"
         "{choices}",
     ),
 )
@@ -123,27 +121,24 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
 
 @dataclass(frozen=True, kw_only=True)
 class ProgramFacts:
-    """Facts known before ``make_calls`` is called, gathered by ``master/earlier_calls.py``.
+    """Facts known before ``make_calls`` is called, gathered by ``master/run_comparison.py``."""
 
-    Messages may use the placeholders ``changes``, ``new_jobs`` and ``fresh_command``, and the call
-    counts ``total`` and ``earlier``.
-    """
-
-    wants_new_calls: bool
+    asks_for_new_calls: bool
     """The user passed ``--keep-results``: run the new calls, and keep old results in reserve."""
-    wants_recorded_calls: bool
-    """The user passed ``--accept-changes``, and the recorded calls are not another program's."""
+    asks_for_recorded_calls: bool
+    """The user passed ``--accept-changes``: go on with the recorded calls despite the changes."""
     has_accepted_before: bool
     """An earlier run kept the recorded calls over different ones because of that flag."""
     program_changed: bool
     """The code, arguments or data changed, ignoring handlers and the code after the phase."""
     slave_changed: bool
-    is_of_first_release: bool
-    """The first release recorded the calls, and tracked only the program's files."""
+    lacks_fingerprint: bool
+    """The calls were recorded without their dependencies, as PyBOINC's first release did."""
     reads_incomparable_data: bool
     """The program reads from a server, another program or a pipe."""
-    may_start_at_other_phase: bool
-    """The program may skip phases whose answers it saved, or it has a new first phase."""
+    phases_may_have_shifted: bool
+    """This run's first phase may not be the recorded one: the program may skip a phase whose answer
+    it saved, or it passes a different function to ``pyboinc_master``."""
 
     @property
     def anything_changed(self) -> bool:
@@ -153,67 +148,58 @@ class ProgramFacts:
 PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
     Case(
         name="new calls are wanted",
-        when="you ask for the current calls (`--keep-results`)",
-        applies=lambda run: run.wants_new_calls,
+        applies=lambda facts: facts.asks_for_new_calls,
         decision=Decision.CALL_MAKE_CALLS,
-        then="calls `make_calls` again",
+        when="you ask for the current calls (`--keep-results`)",
     ),
     Case(
         name="something changed",
+        applies=lambda facts: facts.anything_changed,
+        decision=Decision.CALL_MAKE_CALLS,
         when="the master, its arguments, a file or environment variable that it reads, or a slave "
         "was changed",
-        applies=lambda run: run.anything_changed,
-        decision=Decision.CALL_MAKE_CALLS,
-        then="calls `make_calls` again",
     ),
     Case(
         name="recorded by the first release",
-        when="the first release of PyBOINC has recorded the calls",
-        applies=lambda run: run.is_of_first_release,
+        applies=lambda facts: facts.lacks_fingerprint,
         decision=Decision.CALL_MAKE_CALLS,
-        then="calls `make_calls` again",
+        when="the first release of PyBOINC recorded the calls",
     ),
     Case(
         name="not comparable",
-        when="it reads what can't be compared: the answer of a server or of another program",
-        applies=lambda run: run.reads_incomparable_data,
+        applies=lambda facts: facts.reads_incomparable_data,
         decision=Decision.CALL_MAKE_CALLS,
-        then="calls `make_calls` again",
+        when="it reads what can't be compared: the answer of a server or of another program",
     ),
     Case(
         name="may begin elsewhere",
-        when="it finds the answer of a phase in a file of its own, or has a new first phase",
-        applies=lambda run: run.may_start_at_other_phase,
+        applies=lambda facts: facts.phases_may_have_shifted,
         decision=Decision.CALL_MAKE_CALLS,
-        then="calls `make_calls` again",
+        when="it finds the answer of a phase in a file of its own, or has a new first phase",
     ),
     Case(
         name="recorded calls were accepted",
-        when="nothing was changed since you chose the recorded calls by `--accept-changes`",
-        applies=lambda run: run.has_accepted_before,
+        applies=lambda facts: facts.has_accepted_before,
         decision=Decision.SKIP_MAKE_CALLS,
+        when="nothing was changed since you chose the recorded calls by `--accept-changes`",
         then="goes on with them, and reminds you",
-        message="going on with the calls that you have chosen by --accept-changes, although "
-        "make_calls makes others now; to do those, add --keep-results",
+        message="continuing with the calls that you chose with --accept-changes, although "
+        "make_calls now makes different ones; to run those, add --keep-results",
     ),
     Case(
         name="nothing changed",
-        when="nothing was changed, or only how results are handled",
-        applies=lambda run: True,
+        applies=lambda facts: True,
         decision=Decision.SKIP_MAKE_CALLS,
+        when="nothing was changed, or only how results are handled",
         then="goes on with the recorded calls: inputs drawn at random stay what they were",
     ),
 )
 
 
 @dataclass(frozen=True, kw_only=True)
-class CallFacts:
-    """Facts known after ``make_calls`` was called again, gathered by ``master/earlier_calls.py``.
+class CallFacts(ProgramFacts):
+    """The further facts that are known after ``make_calls`` was called again."""
 
-    The message of an ``ASK`` case may also use ``first_difference`` and ``choices``.
-    """
-
-    before: ProgramFacts
     makes_same_calls: bool
     """The new calls equal the recorded ones, in the same order."""
     makes_no_calls: bool
@@ -222,14 +208,15 @@ class CallFacts:
     """There are new calls, and each matches a job of some earlier run, not just the last."""
     makes_fewer_calls: bool
     """There are fewer new calls than recorded ones."""
-    begins_with_other_phase: bool
-    """The new calls certainly belong to a different phase, and are not just a new random draw."""
+    is_other_phase: bool
+    """The new calls belong to a different phase, and are not just a new random draw."""
     looked_for_saved_answers: bool
     """The program looked for a file that it writes between its phases."""
-    some_result_fits: bool
+    reuses_some_result: bool
     """At least one new call has the same slave and input as a job with an output."""
-    nothing_is_at_stake: bool
-    """There are no outputs or no calls, or phases, executors or cells share the directory."""
+    may_switch_silently: bool
+    """There are no outputs or no calls, or the directory normally alternates between sets of
+    calls, because phases, executors or notebook cells share it."""
 
 
 _COUNTS = "{changes}: {earlier:,} of {total:,} calls were made before, {new_jobs}"
@@ -237,108 +224,101 @@ _COUNTS = "{changes}: {earlier:,} of {total:,} calls were made before, {new_jobs
 CALL_CASES: tuple[Case[CallFacts], ...] = (
     Case(
         name="the same calls",
-        when="it is unchanged, and makes the same calls",
-        applies=lambda run: run.makes_same_calls and not run.before.program_changed,
+        applies=lambda facts: facts.makes_same_calls and not facts.program_changed,
         decision=Decision.KEEP_RECORDED,
+        when="its own code and data are unchanged, and it makes the same calls",
         then="goes on",
     ),
     Case(
         name="no calls",
-        when="it is unchanged and makes none, as it finds the answers in a file",
-        applies=lambda run: (
-            run.before.may_start_at_other_phase
-            and run.makes_no_calls
-            and not run.before.anything_changed
+        applies=lambda facts: (
+            facts.phases_may_have_shifted and facts.makes_no_calls and not facts.anything_changed
         ),
         decision=Decision.KEEP_RECORDED,
+        when="it is unchanged and makes none, as it finds the answers in a file",
         then="goes on with the recorded calls, so that handlers get all results",
     ),
     Case(
         name="another phase",
-        when="it begins with another phase",
-        applies=lambda run: run.before.may_start_at_other_phase and run.begins_with_other_phase,
+        applies=lambda facts: facts.phases_may_have_shifted and facts.is_other_phase,
         decision=Decision.TAKE_NEW,
+        when="it begins with another phase",
         then="lets each phase find its own results",
         message=_COUNTS,
     ),
     Case(
         name="other inputs were drawn",
-        when="it is unchanged, but draws other inputs, or takes them from the clock",
-        applies=lambda run: (
-            run.before.may_start_at_other_phase
+        applies=lambda facts: (
+            facts.phases_may_have_shifted
             and not (
-                run.before.anything_changed
-                or run.looked_for_saved_answers
-                or run.before.wants_new_calls
+                facts.anything_changed or facts.looked_for_saved_answers or facts.asks_for_new_calls
             )
         ),
         decision=Decision.KEEP_RECORDED,
+        when="it is unchanged and in the same phase, but its inputs come from chance or a clock",
         then="goes on with the recorded calls",
     ),
     Case(
         name="more than the first release recorded",
-        when="it makes all calls that the first release has recorded, and more",
-        applies=lambda run: (
-            run.before.is_of_first_release
-            and run.makes_all_recorded_calls
-            and not run.before.program_changed
+        applies=lambda facts: (
+            facts.lacks_fingerprint and facts.makes_all_recorded_calls and not facts.program_changed
         ),
         decision=Decision.TAKE_NEW,
+        when="it makes all calls that the first release recorded, and more",
         then="makes jobs of the others",
         message=_COUNTS,
     ),
     Case(
         name="fewer than the first release recorded",
-        when="it leaves out calls that the first release has recorded",
-        applies=lambda run: (
-            run.before.is_of_first_release
-            and not (run.before.program_changed or run.before.wants_new_calls)
+        applies=lambda facts: (
+            facts.lacks_fingerprint and not (facts.program_changed or facts.asks_for_new_calls)
         ),
         decision=Decision.KEEP_RECORDED,
+        when="it leaves out calls that the first release recorded",
         then="goes on with the recorded calls, and says so",
-        message="going on with the calls that an earlier PyBOINC has recorded, although make_calls "
-        "makes others now; for these: {fresh_command}",
+        message="continuing with the calls that an earlier PyBOINC recorded, although make_calls "
+        "now makes different ones; to run those: {fresh_command}",
     ),
     Case(
         name="fewer calls",
-        when="it was changed, and makes only calls that were made before, but fewer",
-        applies=lambda run: (
-            run.before.program_changed and run.makes_only_earlier_calls and run.makes_fewer_calls
+        applies=lambda facts: (
+            facts.program_changed and facts.makes_only_earlier_calls and facts.makes_fewer_calls
         ),
         decision=Decision.TAKE_NEW,
-        then="gives these their results, and keeps the others for a run that calls for them again",
-        message=_COUNTS + "; the other results are kept for a run that calls for them again",
+        when="it was changed, and makes only calls that were made before, but fewer",
+        then="gives these their results, and keeps the others for a run that needs them",
+        message=_COUNTS + "; the other results are kept for a run that needs them",
     ),
     Case(
         name="some results fit, or none has to",
-        when="some calls have an earlier input, there is no result, or you type `--keep-results`",
-        applies=lambda run: (
-            run.some_result_fits or run.nothing_is_at_stake or run.before.wants_new_calls
+        applies=lambda facts: (
+            facts.reuses_some_result or facts.may_switch_silently or facts.asks_for_new_calls
         ),
         decision=Decision.TAKE_NEW,
+        when="some calls have an earlier input, there is no result, or you type `--keep-results`",
         then="gives these their results, makes jobs of the others, and says how many and why",
         message=_COUNTS,
     ),
     Case(
         name="recorded calls are wanted",
-        when="not one earlier result fits, and you type `--accept-changes`",
-        applies=lambda run: run.before.wants_recorded_calls,
+        applies=lambda facts: facts.asks_for_recorded_calls,
         decision=Decision.KEEP_RECORDED,
+        when="no earlier result matches, and you type `--accept-changes`",
         then="goes on with the recorded calls and the variables that they came with, also in later "
         "runs",
-        message="{changes}: going on with the calls that were made before, as you want it; to do "
-        "the current ones, add --keep-results",
+        message="{changes}: continuing with the recorded calls, as requested; to run the current "
+        "ones, add --keep-results",
     ),
     Case(
         name="no result fits",
-        when="not one earlier result fits",
-        applies=lambda run: True,
+        applies=lambda facts: True,
         decision=Decision.ASK,
+        when="no earlier result matches",
         then="asks first (exit code 4): `--keep-results` does all calls, and keeps the earlier "
-        "results for a run that calls for them again; `--fresh` does all of them, and sets the "
+        "results for a run that needs them; `--fresh` does all of them, and sets the "
         "earlier results aside; `--accept-changes` goes on with the recorded calls",
-        message="none of the {total:,} calls that the program makes now fits a result that is "
-        "here: {changes}{first_difference}. Choose:\n{choices}",
+        message="none of the {total:,} calls that the program makes now matches an earlier "
+        "result: {changes}{first_difference}. Choose:\n{choices}",
     ),
 )
 
@@ -353,12 +333,13 @@ def decide(cases: Iterable[Case[Facts]], facts: Facts) -> Case[Facts]:
 def may_discard_new_calls(known: ProgramFacts) -> bool:
     """Whether the recorded calls could be kept even if ``make_calls`` makes different ones.
 
-    Its effects on variables must then be undone, which requires a snapshot before it is called. The
-    facts that are still unknown are tried in every combination.
+    If so, its effects on variables may have to be undone, which requires a snapshot beforehand.
+    Trying every combination of the unknown facts keeps this answer in step with the table.
     """
-    unknown = [field.name for field in fields(CallFacts) if field.name != "before"]
+    known_facts = asdict(known)
+    unknown = [field.name for field in fields(CallFacts) if field.name not in known_facts]
     for values in product((False, True), repeat=len(unknown)):
-        facts = CallFacts(before=known, **dict(zip(unknown, values, strict=True)))
+        facts = CallFacts(**known_facts, **dict(zip(unknown, values, strict=True)))
         is_kept = _first_applying(CALL_CASES, facts).decision is Decision.KEEP_RECORDED
         if is_kept and not facts.makes_same_calls:
             return True

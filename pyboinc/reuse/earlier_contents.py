@@ -1,6 +1,7 @@
-"""Tracks the files and databases that already had content from an earlier run.
+"""Finds the files in which result handlers build on content that an earlier run left.
 
-``master/doubled_results.py`` uses this to warn about results that may now be stored twice.
+A restarted program handles all earlier results again, so such a file may end up with each result
+twice.  ``master/doubled_results.py`` warns about it.
 """
 
 from __future__ import annotations
@@ -8,40 +9,40 @@ from __future__ import annotations
 import os
 
 from pyboinc.app.file_digests import file_fingerprint
-from pyboinc.reuse.database_rows import Rows
 
 
 class EarlierContents:
-    """What this run has done to files left by earlier runs."""
+    """Follows this run's reads and writes, and collects the suspicious files."""
 
     def __init__(self) -> None:
         self.appended_files: list[str] = []
         """Non-empty files from an earlier run that handlers append to."""
         self.rewritten_files: dict[str, str | None] = {}
         """Files that were read, then overwritten by a handler, with a hash of the old content."""
-        self.rows: dict[str, Rows] | None = {}
-        """The rows of each database when first opened; None once a new result is handled."""
-        self.read_files: set[str] = set()
-        self.begun_files: set[str] = set()
-        """Files that this run wrote from the start, or has already reported."""
+        self._read_files: set[str] = set()
         self._opened_to_append: set[str] = set()
+        self._settled_files: set[str] = set()  # written from the start, or already collected
 
-    def note_write(self, name: str, reads: bool, appends: bool, by_handler: bool) -> None:
-        """Record that the file *name* is about to be written."""
-        if reads:
-            self.read_files.add(name)
-        if name not in self.begun_files and os.path.isfile(name) and os.path.getsize(name):
+    def record_read(self, path: str) -> None:
+        """Record that the file *path* is about to be read."""
+        self._read_files.add(path)
+
+    def record_write(self, path: str, also_reads: bool, appends: bool, by_handler: bool) -> None:
+        """Record that the file *path* is about to be opened for writing."""
+        if also_reads:
+            self.record_read(path)
+        if path not in self._settled_files and os.path.isfile(path) and os.path.getsize(path):
             if appends:
-                self._opened_to_append.add(name)
+                self._opened_to_append.add(path)
                 if by_handler:
-                    self.note_open_for_handlers(name)
+                    self.record_open_for_handlers(path)
                 return
-            if by_handler and name in self.read_files:
-                self.rewritten_files[name] = file_fingerprint(name)
-        self.begun_files.add(name)
+            if by_handler and path in self._read_files:
+                self.rewritten_files[path] = file_fingerprint(path)
+        self._settled_files.add(path)
 
-    def note_open_for_handlers(self, name: str) -> None:
-        """Record that handlers can write to the open file *name*."""
-        if name in self._opened_to_append and name not in self.begun_files:
-            self.begun_files.add(name)
-            self.appended_files.append(name)
+    def record_open_for_handlers(self, path: str) -> None:
+        """Record that handlers can write to the open file *path*."""
+        if path in self._opened_to_append and path not in self._settled_files:
+            self._settled_files.add(path)
+            self.appended_files.append(path)

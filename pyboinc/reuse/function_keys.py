@@ -1,6 +1,6 @@
-"""Computes keys (hashes) of everything that a function depends on.
+"""Hashes everything that a function depends on, and names those parts for the user.
 
-Used for functions submitted to an executor, and for ``make_calls`` in a notebook.  The keys come
+Used for functions submitted to an executor, and for ``make_calls`` in a notebook.  The hashes come
 from the live objects in memory, not from the program's source.
 """
 
@@ -8,22 +8,24 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from types import MethodType
-from typing import Any
+from typing import Any, NamedTuple
 
-from pyboinc.reuse.dependencies import Dependencies
 from pyboinc.reuse.object_keys import Reached, key_of
 from pyboinc.reuse.process_settings import settings_of
 from pyboinc.slave.calls.random_streams import Streams
 
 
 def reach(function: Callable[..., Any], initializer: object = None) -> Reached:
-    """Return everything that the results of *function* may depend on, except its arguments."""
+    """Hash everything that the results of *function* may depend on, except its arguments.
+
+    *initializer* is what an executor calls in each worker before the first call.
+    """
     reached = Reached(ignores_clock=True)
     called = function
     if isinstance(function, MethodType):
-        reached.add_by_attribute("its object", function.__self__)
+        reached.add_by_attribute("its object", function.__self__)  # messages show this name
         called = function.__func__
     reached.add((called, initializer), function_name(function))
     reached.add_dynamic_lookups()
@@ -45,29 +47,30 @@ def function_name(function: Any) -> str:
 
 
 def display_name(part: str) -> str:
-    """Return a readable name for a *part* of the program, such as a function or a variable."""
-    # Remove the hash after a function's name, and the prefix before a command-line option.
+    """Return the name that the user knows for a *part* in ``Reached.keys``.
+
+    For example, ``__main__:energy 3fa9c210.defaults`` becomes ``energy``, ``model.rate`` stays as
+    it is, and the command-line option ``arguments 0.steps`` becomes ``steps``.
+    """
     name = re.sub(r" [0-9a-f]{8}\b.*|^arguments \d+\.", "", part)
     return name.removeprefix("__main__").lstrip(".:").replace(":", ".")
 
 
-def keys_of_function(function: Callable[..., object]) -> tuple[dict[str, str], bool]:
-    """Return a key for each thing that *function* depends on, by name.
+class FunctionHashes(NamedTuple):
+    """A hash of each thing that a function depends on, by its readable name."""
 
-    Also return whether an open file or a cache may hide further dependencies.  Unseeded random
-    generators are ignored, because their numbers differ in every run.
-    """
+    hashes: dict[str, str]
+    is_complete: bool
+    """False if an open file or a cache may hide further dependencies."""
+
+
+def hash_function(function: Callable[..., object]) -> FunctionHashes:
+    """Hash what *function* depends on.  A random generator counts only if it was seeded."""
     reached = reach(function)
     reached.keys.pop("package pyboinc", None)  # upgrading PyBOINC must not invalidate results
-    keys: dict[str, str] = defaultdict(str)
-    for name, key in sorted(reached.keys.items()):  # several keys may share a display name
-        keys[display_name(name)] += key.hex()
+    hashes: dict[str, str] = defaultdict(str)
+    for part, part_hash in sorted(reached.keys.items()):  # several parts may share a readable name
+        hashes[display_name(part)] += part_hash.hex()
     for name, seed in Streams(reached.generators).seeds.items():
-        keys[f"the seed of {name}"] = seed
-    return dict(keys), reached.hides_files
-
-
-def keys_of_variables(function: Callable[..., object], names: Container[str]) -> dict[str, str]:
-    """Return a key for the value of each variable in *names* that *function* uses."""
-    variables = Dependencies(function).variables
-    return {name: key_of(item.value).hex() for name, item in variables.items() if name in names}
+        hashes[f"the seed of {name}"] = seed
+    return FunctionHashes(dict(hashes), is_complete=not reached.hides_files)

@@ -1,11 +1,18 @@
-"""Logs which files a program changes and reads while its handlers process results.
+"""Logs which files a program reads and changes from the time that it starts handling results.
 
-In the next run, ``make_calls`` may read the changed files, to skip finished work or to start from
-the best result so far.  That run must still continue with the same calls, or its answer would lack
-the earlier results.  A change made by a handler therefore never invalidates the calls.
+In the next run, ``make_calls`` may read a file that a handler changed, to skip finished work.  That
+run must still continue with the same calls, or its answer would lack the earlier results.  A
+handler's change therefore never invalidates the calls.  A change to a file that handlers only read
+invalidates the calls made by handlers and by later *phases* (calls of ``pyboinc_master``).
 
-A change to a file that handlers only read does invalidate calls, but only the later ones: those
-made by handlers and by later phases (further calls of ``pyboinc_master``).
+Each line is ``[edition, name, value, kind]``, where the *edition* numbers the versions of the
+program's calls.  The kind is omitted for file contents, and a later line overrides an earlier one::
+
+    [0, "best.txt", false]               changed; it did not exist before
+    [0, "weights.csv", "9f86d0"]         only read; it had this state
+    [0, "done.db", ["60303a"]]           an open database with this state, which may yet change
+    [0, "inputs", "2c26b4", "folders"]   another kind of read (ReadKind)
+    [0, "a.txt", true, "removed"]        a mark (_Mark); false takes it back
 """
 
 from __future__ import annotations
@@ -14,6 +21,7 @@ import json
 import os
 from collections.abc import Container, Iterable
 from contextlib import suppress
+from enum import StrEnum
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
@@ -21,192 +29,184 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.app.file_digests import wait_for_clock_tick
 from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS_FILE
-from pyboinc.reuse.os_hooks import short_digest, variable_value
-from pyboinc.reuse.path_keys import PathKeys
+from pyboinc.reuse.os_hooks import variable_digest
+from pyboinc.reuse.path_states import PathStates
+from pyboinc.reuse.recorder import ReadKind
 
 _MAX_LOG_BYTES = 256 << 20
 
-_FILES = "files"
-_REMOVED = "removed"
-_LEFT_ABSENT = "left absent"
-_VARIABLES = "variables"
-_CHANGED_BETWEEN_PHASES = "between phases"
-_PROGRAM_ENDED = "ended"
-_EVENT_KINDS = (_REMOVED, _LEFT_ABSENT, _CHANGED_BETWEEN_PHASES, _PROGRAM_ENDED)
-"""The kinds of log line that only mark an event; ``False`` as the value takes a mark back."""
+
+class _Mark(StrEnum):
+    EVER_REMOVED = "removed"  # a handler removed the file at some time
+    LEFT_ABSENT = "left absent"  # and no handler has created it again
+    CHANGED_BETWEEN_PHASES = "between phases"
+    PROGRAM_ENDED = "ended"  # about the whole program, so its name is empty
 
 
 class HandlerLog:
-    """The log of what handlers read and changed in one *edition* (version) of the program's calls.
-
-    Each line holds the edition, a name from :class:`PathKeys`, a value and, unless the line is
-    about a file, a kind.  The value is one of:
-
-    * a bool for a changed file: whether it existed before;
-    * a key (hash) of the content for a file that was only read;
-    * that key wrapped in a list for an open database, which may yet be changed.
-    """
+    """The log of one *edition* in *job_directory*: loads the earlier lines, and appends more."""
 
     def __init__(self, job_directory: Path, edition: int) -> None:
         self._path = job_directory / ".pyboinc" / CHANGED_BY_HANDLERS_FILE
-        self._folder_status = os.stat(self._path.parent)
+        self._directory_status = os.stat(self._path.parent)
         self._edition = edition
-        self._log: disk.AppendLog | None = None
-        self.existed_before: dict[str, bool] = {}
-        self._names_by_event: dict[str, set[str]] = {kind: set() for kind in _EVENT_KINDS}
-        self._keys_when_read: dict[tuple[str, str], str] = {}
-        self._read_in_this_run: set[tuple[str, str]] = set()
+        self._file: disk.AppendLog | None = None
+        self.changed_files: dict[str, bool] = {}
+        """Maps each changed file to whether it existed before."""
+        self._paths = PathStates(job_directory, self.changed_files)
+        self._marked: dict[str, set[str]] = {mark: set() for mark in _Mark}
+        self._states_when_read: dict[tuple[ReadKind, str], str] = {}
+        self._read_in_this_run: set[tuple[ReadKind, str]] = set()
         self._unchanged_databases: dict[str, str] = {}
-        self._path_keys = PathKeys(job_directory, self.existed_before)
         self._load()
 
     def _load(self) -> None:
         for (kind, name), value in _read_log(self._path, self._edition).items():
-            if kind in _EVENT_KINDS:
+            if kind in self._marked:
                 if value:
-                    self._names_by_event[kind].add(name)
-                continue
-            if isinstance(value, list):  # the master was killed while it had the database open
-                key = self._current_key(kind, name)
-                was_changed = value != [key]
-                value = True if was_changed else key
-            if isinstance(value, bool):
-                self.existed_before[name] = value
+                    self._marked[kind].add(name)
+            elif isinstance(value, bool):
+                self.changed_files[name] = value
+            elif isinstance(value, str):
+                self._states_when_read[ReadKind(kind), name] = value
             else:
-                self._keys_when_read[kind, name] = value
+                self._load_open_database(name, state=value[0])
         # If a handler moved an input away and a file is there again, the user has put it there.
-        for name in self._names_by_event[_LEFT_ABSENT]:
-            if self.existed_before.get(name) and os.path.lexists(self._path_keys.path_of(name)):
-                del self.existed_before[name]
+        for name in self._marked[_Mark.LEFT_ABSENT]:
+            if self.changed_files.get(name) and os.path.lexists(self._paths.path_of(name)):
+                del self.changed_files[name]
 
-    def note_change(self, path: str) -> None:
-        """Record that the program is about to create, change or remove the file *path*."""
-        name = self._path_keys.name_of(path)
-        self._unchanged_databases.pop(name, None)
-        if name in self._names_by_event[_LEFT_ABSENT]:
-            self._names_by_event[_LEFT_ABSENT].remove(name)
-            self._append(name, False, _LEFT_ABSENT)
-        if name not in self.existed_before:
-            self.existed_before[name] = os.path.lexists(path)
-            self._append(name, self.existed_before[name])
+    def _load_open_database(self, name: str, state: str) -> None:
+        """Find out whether a master that was killed with the database open had changed it."""
+        if self._current_state(ReadKind.CONTENT, name) == state:
+            self._states_when_read[ReadKind.CONTENT, name] = state
+        else:
+            self.changed_files[name] = True
 
-    def note_change_between(self, path: str) -> None:
-        """Record that the program changes the file *path* between two phases.
+    # Recording.
 
-        The program may save a phase's answer there, and skip the phase when it finds the file.
-        """
-        self.note_change(path)
-        self._note_event(self._path_keys.name_of(path), _CHANGED_BETWEEN_PHASES)
-
-    def note_end(self) -> None:
-        """Record that the program ran to completion."""
-        self._note_event("", _PROGRAM_ENDED)
-
-    def has_ended(self) -> bool:
-        """Whether the program has run to completion since its calls were made."""
-        return bool(self._names_by_event[_PROGRAM_ENDED])
-
-    def changed_between_phases(self, patterns: Iterable[str]) -> bool:
-        """Whether any of *patterns* matches a file that the program changed between phases."""
-        relative_patterns = [self._path_keys.name_of(pattern) for pattern in patterns]
-        return any(
-            fnmatch(name, pattern)
-            for name in self._names_by_event[_CHANGED_BETWEEN_PHASES]
-            for pattern in relative_patterns
-        )
-
-    def note_removal(self, path: str) -> None:
-        """Record that the program is about to remove or rename the file *path*."""
-        self.note_change(path)
-        name = self._path_keys.name_of(path)
-        self._note_event(name, _REMOVED)
-        self._note_event(name, _LEFT_ABSENT)
-
-    def _note_event(self, name: str, kind: str) -> None:
-        if name not in self._names_by_event[kind]:
-            self._names_by_event[kind].add(name)
-            self._append(name, True, kind)
-
-    def changes_kept_by_user(self, recreated: Container[str]) -> dict[str, bool]:
-        """Return ``existed_before`` without the files that the user has deleted.
-
-        A user who deletes earlier answers wants them computed again.  *recreated* has the paths of
-        files that were missing until this run created them.
-        """
-        removed_by_handlers = self._names_by_event[_REMOVED]
-        kept = {}
-        for name, existed in self.existed_before.items():
-            path = self._path_keys.path_of(name)
-            is_missing = path in recreated or not os.path.lexists(path)
-            if not existed or name in removed_by_handlers or not is_missing:
-                kept[name] = existed
-        return kept
-
-    def note_read(self, kind: str, path: str) -> None:
-        """Record the content of a file, directory or variable that is about to be read."""
-        name = path if kind == _VARIABLES else self._path_keys.name_of(path)
-        if kind == "code" or (kind, name) in self._read_in_this_run or self._is_changed(name):
+    def record_read(self, kind: ReadKind, path: str) -> None:
+        """Record the state of a path or environment variable that is about to be read."""
+        name = path if kind is ReadKind.ENVIRONMENT else self._paths.name_of(path)
+        if (kind, name) in self._read_in_this_run or self._is_changed(name):
             return
         self._read_in_this_run.add((kind, name))
-        key = self._current_key(kind, name)
-        if self._keys_when_read.get((kind, name)) != key:
-            self._keys_when_read[kind, name] = key
-            self._append(name, key, kind)
+        state = self._current_state(kind, name)
+        if self._states_when_read.get((kind, name)) != state:
+            self._states_when_read[kind, name] = state
+            self._append(name, state, kind)
 
-    def note_database(self, path: str) -> None:
-        """Record the content of an open SQLite database, which handlers may read or change."""
-        name = self._path_keys.name_of(path)
+    def record_database(self, path: str) -> None:
+        """Record the state of an open SQLite database, which handlers may read or change."""
+        name = self._paths.name_of(path)
         if name not in self._unchanged_databases and not self._is_changed(name):
             # Ensure that the next write gives these files a different timestamp.
             wait_for_clock_tick(path, f"{path}-wal")
-            self._unchanged_databases[name] = self._current_key(_FILES, name)
+            self._unchanged_databases[name] = self._current_state(ReadKind.CONTENT, name)
             self._append(name, [self._unchanged_databases[name]])
 
-    def have_inputs_changed(self) -> bool:
-        """Whether anything that handlers read has changed since."""
-        return any(
-            self._current_key(kind, name) != key
-            for (kind, name), key in self._keys_when_read.items()
-            if not self._is_changed(name)
-        )
+    def record_change(self, path: str) -> None:
+        """Record that the program is about to create or change the file *path*."""
+        name = self._paths.name_of(path)
+        self._unchanged_databases.pop(name, None)
+        if name in self._marked[_Mark.LEFT_ABSENT]:
+            self._marked[_Mark.LEFT_ABSENT].remove(name)
+            self._append(name, False, _Mark.LEFT_ABSENT)
+        if name not in self.changed_files:
+            self.changed_files[name] = os.path.lexists(path)
+            self._append(name, self.changed_files[name])
+
+    def record_removal(self, path: str) -> None:
+        """Record that the program is about to remove or rename the file *path*."""
+        self.record_change(path)
+        self._mark(self._paths.name_of(path), _Mark.EVER_REMOVED)
+        self._mark(self._paths.name_of(path), _Mark.LEFT_ABSENT)
+
+    def record_change_between_phases(self, path: str) -> None:
+        """Record a file in which the program may save a phase's answer, to skip it next time."""
+        self.record_change(path)
+        self._mark(self._paths.name_of(path), _Mark.CHANGED_BETWEEN_PHASES)
+
+    def record_program_end(self) -> None:
+        """Record that the program ran to completion."""
+        self._mark("", _Mark.PROGRAM_ENDED)
 
     def close(self) -> None:
         """Record the unchanged databases as merely read, and close the log."""
-        for name, key in self._unchanged_databases.items():
-            self._append(name, key)
+        for name, state in self._unchanged_databases.items():
+            self._append(name, state)
         self._unchanged_databases.clear()
-        if self._log is not None:
-            self._log.close()
-            self._log = None
+        if self._file is not None:
+            self._file.close()
+            self._file = None
 
-    def _current_key(self, kind: str, name: str) -> str:
-        if kind == _VARIABLES:
-            return short_digest(variable_value(name))
-        return self._path_keys.key(kind, self._path_keys.path_of(name)) or ""
+    def _mark(self, name: str, mark: _Mark) -> None:
+        if name not in self._marked[mark]:
+            self._marked[mark].add(name)
+            self._append(name, True, mark)
+
+    def _append(self, name: str, value: object, kind: str = ReadKind.CONTENT) -> None:
+        if self._file is None:
+            if self._was_moved():  # the path may now belong to another batch
+                return
+            self._file = disk.AppendLog(self._path)
+        fields = [self._edition, name, value]
+        if kind != ReadKind.CONTENT:
+            fields.append(kind)
+        # Write the newline first, because a crash may have left the previous line incomplete.
+        self._file.append(f"\n{json.dumps(fields)}".encode())
+        self._file.flush()
+
+    def _was_moved(self) -> bool:
+        with suppress(FileNotFoundError):
+            return not os.path.samestat(os.stat(self._path.parent), self._directory_status)
+        return True
+
+    # Questions about earlier runs.
+
+    def has_program_ended(self) -> bool:
+        """Whether the program has run to completion since its calls were made."""
+        return bool(self._marked[_Mark.PROGRAM_ENDED])
+
+    def was_changed_between_phases(self, patterns: Iterable[str]) -> bool:
+        """Whether any of *patterns* matches a file that the program changed between phases."""
+        relative_patterns = [self._paths.name_of(pattern) for pattern in patterns]
+        names = self._marked[_Mark.CHANGED_BETWEEN_PHASES]
+        return any(fnmatch(name, pattern) for name in names for pattern in relative_patterns)
+
+    def have_inputs_changed(self) -> bool:
+        """Whether anything that handlers only read has changed since."""
+        return any(
+            self._current_state(kind, name) != state
+            for (kind, name), state in self._states_when_read.items()
+            if not self._is_changed(name)
+        )
+
+    def changes_to_ignore(self, recreated: Container[str]) -> dict[str, bool]:
+        """Return ``changed_files`` without the pre-existing files that the user has deleted.
+
+        Deleting such a file is a real change to the program's input.  *recreated* has the paths
+        of files that were missing until this run created them.
+        """
+        changes = {}
+        for name, existed in self.changed_files.items():
+            path = self._paths.path_of(name)
+            is_missing = path in recreated or not os.path.lexists(path)
+            is_deleted_by_user = is_missing and name not in self._marked[_Mark.EVER_REMOVED]
+            if not (existed and is_deleted_by_user):
+                changes[name] = existed
+        return changes
+
+    def _current_state(self, kind: ReadKind, name: str) -> str:
+        if kind is ReadKind.ENVIRONMENT:
+            return variable_digest(name)
+        return self._paths.state(kind, self._paths.path_of(name)) or ""
 
     def _is_changed(self, name: str) -> bool:
         """Whether handlers changed the file *name*, or created a directory that contains it."""
-        return name in self.existed_before or any(
-            self.existed_before.get(str(folder)) is False for folder in Path(name).parents
+        return name in self.changed_files or any(
+            self.changed_files.get(str(parent)) is False for parent in Path(name).parents
         )
-
-    def _is_in_same_folder(self) -> bool:
-        """Whether the job directory is still in place, and was not moved or replaced."""
-        with suppress(FileNotFoundError):
-            return os.path.samestat(os.stat(self._path.parent), self._folder_status)
-        return False
-
-    def _append(self, name: str, value: bool | str | list[str], kind: str = _FILES) -> None:
-        if self._log is None:
-            if not self._is_in_same_folder():
-                return
-            self._log = disk.AppendLog(self._path)
-        fields = [self._edition, name, value]
-        if kind != _FILES:
-            fields.append(kind)
-        # Write the newline first, because a crash may have left the previous line incomplete.
-        self._log.append(f"\n{json.dumps(fields)}".encode())
-        self._log.flush()
 
 
 def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
@@ -218,10 +218,9 @@ def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
     values = {}
     for line in lines:
         try:
-            line_edition, name, value, *optional_fields = json.loads(line)
+            line_edition, name, value, *optional_kind = json.loads(line)
         except ValueError:
             continue  # the empty first line, or one cut short by a crash
         if line_edition == edition:
-            kind = optional_fields[0] if optional_fields else _FILES
-            values[kind, name] = value
+            values[optional_kind[0] if optional_kind else ReadKind.CONTENT, name] = value
     return values

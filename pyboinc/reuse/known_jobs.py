@@ -2,131 +2,119 @@
 
 A job without an output must also have the same limits, since limits can decide whether it succeeds.
 Each job is matched only once, so N equal calls remain N jobs.
+
+There may be a million jobs in the *spool*, the log of their inputs.  A call is first looked up by
+the checksum of its encoded input, which the spool lists.  Only if that fails are the inputs decoded
+and indexed by value, because equal values can be encoded differently: sets have no order.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, NamedTuple
 
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.errors import RejectedResult
-from pyboinc.jobdir.compact import CallJobMap
-from pyboinc.jobdir.spool import Spool, SpooledCall, checksum
-from pyboinc.reuse.slave_versions import Versions
+from pyboinc.jobdir import OUTPUT, JobDirectory
+from pyboinc.jobdir.spool import SpooledCall, checksum
+from pyboinc.reuse.slave_versions import SlaveVersions
 from pyboinc.reuse.value_keys import key_of_value
 
 _Limits = frozenset[tuple[str, Any]] | None
 """The limits that a call needs in order to match an earlier job; None if any will do."""
 
+_JobStack = list[int]
+"""Jobs in descending order, so that the earliest can be popped cheaply."""
+
+
+class _Version(NamedTuple):
+    slave: str
+    archive: str  # the digest
+
 
 class KnownJobs:
-    """An index of the *free* jobs in *spool*: those not yet assigned to a call of *program*.
+    """An index of the *free* jobs in *directory*: those that no call of the program has taken.
 
-    There may be a million jobs, so only the inputs of likely matches are read.  *done* holds the
-    jobs that have an output.  A slave in *renamed* may match under any name.
+    A slave in *renamed* may match under any name.
     """
 
     def __init__(
-        self,
-        spool: Spool,
-        program: CallJobMap,
-        classes: UserClasses,
-        versions: Versions,
-        done: Collection[int],
-        renamed: Collection[str] = (),
+        self, directory: JobDirectory, classes: UserClasses, renamed: Collection[str]
     ) -> None:
-        self._spool = spool
+        self._spool = directory.spool
         self._classes = classes
-        self._versions = versions
-        self._done = done
         self._renamed = renamed
-        self._job_count = len(spool)
-        #: 1 for each job that is still free, otherwise 0
-        self._is_free = bytearray(program.call_of(job) is None for job in range(self._job_count))
-        #: the (slave, archive) pairs that were called, in order of first use
-        self._archives: dict[tuple[str, str], None] = {}
-        #: each slave's free jobs by limits and input key; built lazily
-        self._jobs_by_value: dict[tuple[str, str], dict[tuple[_Limits, bytes], list[int]]] = {}
-        #: jobs by a hash of slave, limits, size and checksum of the input, from last to first
-        self._jobs_by_hash: dict[int, list[int]] = {}
-        for call in spool.calls(0, self._job_count):
-            self._archives[call.slave, call.bundle] = None
-            limits = self._required_limits(call)
-            key = hash((call.slave, call.bundle, limits, call.size, call.crc32))
-            self._jobs_by_hash.setdefault(key, []).append(call.sequence)
-        for jobs in self._jobs_by_hash.values():
+        self._slave_versions = SlaveVersions(directory)
+        self._done = {file.sequence for file in directory.outcomes() if file.kind == OUTPUT}
+        call_of = directory.program.call_of
+        self._is_free = bytearray(call_of(job) is None for job in range(len(self._spool)))
+        self._versions: dict[_Version, None] = {}  # in order of first use
+        self._by_checksum: dict[int, _JobStack] = defaultdict(list)  # int keys save memory
+        self._by_value: dict[_Version, dict[tuple[_Limits, bytes], _JobStack]] = {}
+        for job in self._spool.calls(0, len(self._is_free)):
+            version = _Version(job.slave, job.bundle)
+            self._versions[version] = None
+            key = hash((version, self._required_limits(job), job.size, job.crc32))
+            self._by_checksum[key].append(job.sequence)
+        for jobs in self._by_checksum.values():
             jobs.reverse()
 
-    def _required_limits(self, call: SpooledCall) -> _Limits:
-        return None if call.sequence in self._done else frozenset(call.limits.items())
+    def _required_limits(self, job: SpooledCall) -> _Limits:
+        return None if job.sequence in self._done else frozenset(job.limits.items())
 
-    def take(self, slave: str, bundle: str, data: bytes, limits: Mapping[str, Any]) -> int | None:
+    def take(self, slave: str, archive: str, data: bytes, limits: Mapping[str, Any]) -> int | None:
         """Claim and return a free job of *slave* with the input *data*; None if there is none."""
-        # Jobs with an output are indexed under None, because any limits will do for them.
         possible_limits: tuple[_Limits, ...] = None, frozenset(limits.items())
-        for earlier_slave, archive in self._archives:
-            if earlier_slave != slave and earlier_slave not in self._renamed:
-                continue
-            if self._versions.changes(archive, bundle, {earlier_slave: slave}):
-                continue
+        for version in self._compatible_versions(slave, archive):
             for find in (self._find_same_bytes, self._find_same_value):
-                matches = [find(earlier_slave, archive, wanted, data) for wanted in possible_limits]
+                matches = [find(version, wanted, data) for wanted in possible_limits]
                 job = min((match for match in matches if match is not None), default=None)
                 if job is not None:
                     self._is_free[job] = False
                     return job
         return None
 
-    def _drop_taken(self, jobs: list[int]) -> None:
-        """Shorten *jobs* until it ends with a free job, so that later searches stay fast."""
-        while jobs and not self._is_free[jobs[-1]]:
-            jobs.pop()
+    def _compatible_versions(self, slave: str, archive: str) -> Iterator[_Version]:
+        """Yield the earlier versions whose results are valid for this version of *slave*."""
+        for old in self._versions:
+            may_be_same = old.slave == slave or old.slave in self._renamed
+            renames = {old.slave: slave}
+            if may_be_same and not self._slave_versions.changes(old.archive, archive, renames):
+                yield old
 
-    def _find_same_bytes(
-        self, slave: str, archive: str, limits: _Limits, data: bytes
-    ) -> int | None:
-        """Return a free job whose input has exactly these bytes."""
-        key = hash((slave, archive, limits, len(data), checksum(data)))
-        jobs = self._jobs_by_hash.get(key, [])
-        self._drop_taken(jobs)
-        for job in reversed(jobs):
-            if not self._is_free[job]:
-                continue
-            call = self._spool.call(job)
-            is_same_slave = (call.slave, call.bundle) == (slave, archive)
-            has_same_limits = self._required_limits(call) == limits
-            if is_same_slave and has_same_limits and self._spool.data(call) == data:
-                return job
+    def _free_jobs(self, jobs: _JobStack) -> Iterator[int]:
+        """Iterate over the free *jobs*, earliest first."""
+        while jobs and not self._is_free[jobs[-1]]:
+            jobs.pop()  # keeps later searches fast
+        return (job for job in reversed(jobs) if self._is_free[job])
+
+    def _find_same_bytes(self, version: _Version, limits: _Limits, data: bytes) -> int | None:
+        key = hash((version, limits, len(data), checksum(data)))
+        for job in map(self._spool.call, self._free_jobs(self._by_checksum.get(key, []))):
+            is_alike = (job.slave, job.bundle) == version and self._required_limits(job) == limits
+            if is_alike and self._spool.data(job) == data:  # the key alone may collide
+                return job.sequence
         return None
 
-    def _find_same_value(
-        self, slave: str, archive: str, limits: _Limits, data: bytes
-    ) -> int | None:
-        """Return a free job with an equal input; its bytes may differ, as sets have no order."""
-        if (slave, archive) not in self._jobs_by_value:
-            self._jobs_by_value[slave, archive] = self._index_by_value(slave, archive)
-        jobs = self._jobs_by_value[slave, archive]
-        candidates = jobs.get((limits, self._key_of_input(data)), []) if jobs else []
-        self._drop_taken(candidates)
-        return candidates[-1] if candidates else None
+    def _find_same_value(self, version: _Version, limits: _Limits, data: bytes) -> int | None:
+        if version not in self._by_value:
+            self._by_value[version] = self._index_by_value(version)
+        index = self._by_value[version]
+        key = self._key_of_input(data) if index else None
+        return next(self._free_jobs(index.get((limits, key), [])), None) if key else None
 
-    def _index_by_value(self, slave: str, archive: str) -> dict[tuple[_Limits, bytes], list[int]]:
-        """Index the free jobs by limits and input key; each list is in descending order."""
-        jobs: dict[tuple[_Limits, bytes], list[int]] = defaultdict(list)
-        for call in self._spool.calls(0, self._job_count):
-            if self._is_free[call.sequence] and (call.slave, call.bundle) == (slave, archive):
-                key = self._key_of_input(self._spool.data(call))
-                if key:
-                    jobs[self._required_limits(call), key].append(call.sequence)
-        for equal_jobs in jobs.values():
-            equal_jobs.reverse()
-        return dict(jobs)
+    def _index_by_value(self, version: _Version) -> dict[tuple[_Limits, bytes], _JobStack]:
+        index = defaultdict(list)
+        for job in self._spool.calls(0, len(self._is_free)):
+            is_candidate = self._is_free[job.sequence] and (job.slave, job.bundle) == version
+            if is_candidate and (key := self._key_of_input(self._spool.data(job))):
+                index[self._required_limits(job), key].append(job.sequence)
+        return {key: jobs[::-1] for key, jobs in index.items()}
 
-    def _key_of_input(self, data: bytes) -> bytes:
-        """Return the key of an encoded input; empty if it can no longer be decoded or hashed."""
+    def _key_of_input(self, data: bytes) -> bytes | None:
+        """Return the key of an encoded input; None if it can no longer be decoded or hashed."""
         try:
             return key_of_value(self._classes.decode(data))
         except RejectedResult:
-            return b""
+            return None

@@ -1,9 +1,12 @@
-"""Observes what a process reads and changes, and reports it to a recorder.
+"""Observes which files and environment variables a process uses, and tells a recorder.
 
-Python's audit hooks see every file that Python code opens, including in numpy and pandas.
-``os_hooks.py`` supplies the events that Python lacks.  An audit hook cannot be removed, so while
-PyBOINC's own code runs the listener simply has no recorder.  There are three recorders: for the
-program, for its handlers, and for an executor's calls.
+Events come from three sources:
+
+* Python's audit hooks see every file that Python code opens, lists or removes.
+* ``os_hooks.py`` adds the events that Python lacks, such as ``os.stat``.
+* On Linux, inotify sees the files that C libraries and other programs open.
+
+An audit hook cannot be removed, so while PyBOINC's own code runs the listener has no recorder.
 """
 
 from __future__ import annotations
@@ -11,80 +14,35 @@ from __future__ import annotations
 import os
 import sys
 from _thread import get_ident
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from glob import escape
 from importlib.util import source_from_cache
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from pyboinc.jobdir.ownership import is_byproduct_of_run
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
+from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
 from pyboinc.users_files import is_users_file
 from pyboinc.worker.folder_watcher import FolderWatcher
-
-WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 
 STREAMS = (os_hooks.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
 """Path prefixes of the streams that the shell opened for the program."""
 
-
-class Recorder:
-    """The base class for objects that a listener reports to.  File names are absolute paths."""
-
-    written: set[str]
-    """Files that the process wrote itself; reading them is not a dependency."""
-    actions: Mapping[str, Callable[..., None]]
-    """Callbacks for the extra audit events that only this recorder needs, by event name."""
-
-    def note_read(self, kind: str, name: str) -> None:
-        """Called before something is read.
-
-        *kind* is ``files``, ``dates`` (a file's time and size), ``links``, ``folders``,
-        ``patterns``, ``code``, or ``variables`` (of the environment).
-        """
-
-    def note_relative_name(self, name: str) -> None:
-        """Called when a file is opened by a path relative to the working directory."""
-
-    def note_stream(self, name: str) -> None:
-        """Called when one of the ``STREAMS`` is read."""
-
-    def note_database(self, name: str) -> None:
-        """Called before an SQLite database is opened or created."""
-
-    def note_change(self, name: str) -> None:
-        """Called before a file or directory is created or changed."""
-
-    def note_write(self, name: str, reads: bool, appends: bool) -> None:
-        """Called before a file is opened for writing."""
-        if reads and may_be_data(name):
-            self.note_read("files", name)
-        self.note_change(name)
-
-    def note_removal(self, name: str) -> None:
-        """Called before a file or directory is removed."""
-        self.note_change(name)
-
-    def note_rename(self, source: str, target: str) -> None:
-        """Called before a file or directory is renamed."""
-        self.note_change(target)
-
-    def note_opened(self, files: list[tuple[str, bool]]) -> None:
-        """Called with the files that the kernel saw opened, as (path, was changed) pairs."""
+_NO_DIR_FD = -1  # in an audit event: the path is relative to the working directory
 
 
 class Listener:
-    """Translates a process's audit events into calls on its ``recorder``, if it has one."""
+    """Translates a process's events into calls on its ``recorder``, if it has one."""
 
     def __init__(self, recorder: Recorder | None = None) -> None:
         self.recorder = recorder
         self._folder_watcher: FolderWatcher | None = None
-        self._folders_seen: set[str] = set()
+        self._directories_seen: set[str] = set()
         self._paused_threads: set[int] = set()  # threads that are running PyBOINC's own code
         # Each callback receives the recorder, followed by the event's arguments.
-        self._actions: dict[str, Callable[..., None]] = {
+        self._callbacks: dict[str, Callable[..., None]] = {
             "open": _on_open,
             "os.listdir": self._on_listing,
             "os.scandir": self._on_listing,
@@ -98,9 +56,9 @@ class Listener:
             "os.rmdir": _on_removal,
             "os.rename": _on_rename,
             os_hooks.STAT_CALLED: self._on_stat,
-            os_hooks.LINK_READ: _on_link,
+            os_hooks.LINK_READ: _on_readlink,
             os_hooks.VARIABLE_READ: _on_variable,
-            os_hooks.INPUT_READ: _on_input,
+            os_hooks.INPUT_READ: lambda recorder: recorder.on_stream(os_hooks.STANDARD_INPUT),
         }
 
     def install(self) -> None:
@@ -110,17 +68,17 @@ class Listener:
 
     def _dispatch(self, event: str, arguments: tuple[Any, ...]) -> None:
         recorder = self.recorder
-        if recorder is None or not (event in self._actions or event in recorder.actions):
+        if recorder is None or not (event in self._callbacks or event in recorder.audit_hooks):
             return
         thread = get_ident()
         if thread in self._paused_threads:
             return
-        self._paused_threads.add(thread)
+        self._paused_threads.add(thread)  # the recorder itself reads files
         try:
-            if event in self._actions:
-                self._actions[event](recorder, *arguments)
+            if event in self._callbacks:
+                self._callbacks[event](recorder, *arguments)
             else:
-                recorder.actions[event](*arguments)
+                recorder.audit_hooks[event](*arguments)
         except Exception:  # noqa: BLE001  # raising would abort the program's own operation
             pass
         finally:
@@ -129,28 +87,28 @@ class Listener:
     @contextmanager
     def reporting_to(self, recorder: Recorder | None) -> Iterator[None]:
         """Report to *recorder* inside this context."""
-        before = self._switch_to(recorder)
+        previous = self._switch_to(recorder)
         try:
             yield
         finally:
-            self._switch_to(before)
+            self._switch_to(previous)
 
     def _switch_to(self, recorder: Recorder | None) -> Recorder | None:
         """Flush pending kernel events to the current recorder, then replace and return it."""
-        before, self.recorder = self.recorder, None
+        previous, self.recorder = self.recorder, None
         files = [*self._folder_watcher.read_events()] if self._folder_watcher else []
-        if before is not None and files:
-            before.note_opened(files)
+        if previous is not None and files:
+            previous.on_kernel_events(files)
         self.recorder = recorder
-        return before
+        return previous
 
     def paused(self) -> AbstractContextManager[None]:
-        """Record nothing inside this context, which is meant for PyBOINC's own work."""
+        """Record nothing in any thread inside this context, which is for PyBOINC's own work."""
         return self.reporting_to(None)
 
     @contextmanager
     def paused_in_this_thread(self) -> Iterator[None]:
-        """Ignore this thread inside this context, but keep recording the others."""
+        """Ignore this thread inside this context, but keep recording the program's others."""
         thread = get_ident()
         is_outermost = thread not in self._paused_threads
         self._paused_threads.add(thread)
@@ -160,112 +118,111 @@ class Listener:
             if is_outermost:
                 self._paused_threads.discard(thread)
 
-    def watch_folder(self, folder: str) -> None:
-        """Also detect the files that C libraries or other programs open under *folder*.
-
-        Other directories are added as soon as the program first asks about something in them.
-        """
+    def watch_folder(self, directory: str) -> None:
+        """Start inotify on the tree under *directory*; :meth:`extend_watch` adds others."""
         with self.paused_in_this_thread():
-            self._folder_watcher = FolderWatcher([folder])
+            self._folder_watcher = FolderWatcher([directory])
             self._folder_watcher.start(watch_writes=True)
-            self._folders_seen = {folder}
+            self._directories_seen = {directory}
 
-    def watch_folder_of(self, name: str) -> None:
-        """Also watch *name* if it is a directory, or else its parent."""
-        folder = name if os.path.isdir(name) else os.path.dirname(name)
-        if self._folder_watcher is not None and folder not in self._folders_seen:
-            self._folders_seen.add(folder)
-            if may_be_data(folder):
-                self._folder_watcher.watch(folder, watch_writes=True)
+    def extend_watch(self, path: str) -> None:
+        """Let inotify also watch *path* if it is a directory, or else its parent."""
+        directory = path if os.path.isdir(path) else os.path.dirname(path)
+        if self._folder_watcher is not None and directory not in self._directories_seen:
+            self._directories_seen.add(directory)
+            if may_be_data(directory):
+                self._folder_watcher.watch(directory, watch_writes=True)
 
-    def _on_listing(self, recorder: Recorder, path: Any = None) -> None:
-        if isinstance(path, int):
-            path = os.readlink(f"/proc/self/fd/{path}")
-        name = absolute(path or ".")
-        self.watch_folder_of(name)
+    def _on_listing(self, recorder: Recorder, directory: Any = None) -> None:
+        path = _path_of(directory) if isinstance(directory, int) else absolute(directory or ".")
+        self.extend_watch(path)
         # When glob lists a directory, only the matches of its pattern are a dependency.
-        if may_be_data(name) and not current_request().is_search:
-            recorder.note_read("folders", name)
+        if may_be_data(path) and not current_request().is_search:
+            recorder.on_read(ReadKind.LISTING, path)
 
-    def _on_stat(self, recorder: Recorder, path: Any) -> None:
+    def _on_stat(self, recorder: Recorder, file: Any) -> None:
         """Handle a query for a file's existence, size or modification time."""
-        if isinstance(path, int):
+        if isinstance(file, int):  # it is open already, and was reported then
             return
-        name = absolute(path)
-        if name in recorder.written or not may_be_data(name):
+        path = absolute(file)
+        if path in recorder.written or not may_be_data(path):
             return
-        self.watch_folder_of(name)
+        self.extend_watch(path)
         request = current_request()
-        if request.requester == Requester.NOBODY:
+        if request.attributed_to == Requester.NOBODY:
             return
-        if request.requester == Requester.PACKAGE and os.path.isfile(name):
-            recorder.note_read("files", name)  # the package may go on to read it in C
-        elif os.path.isdir(name) or request.is_existence_test:
-            recorder.note_read("patterns", escape(name))
+        if request.attributed_to == Requester.PACKAGE and os.path.isfile(path):
+            recorder.on_read(ReadKind.CONTENT, path)  # the package may go on to read it in C
+        elif os.path.isdir(path) or request.is_existence_test:
+            recorder.on_read(ReadKind.MATCHES, escape(path))
         else:
-            recorder.note_read("dates", name)
+            recorder.on_read(ReadKind.METADATA, path)
 
 
-def _on_open(recorder: Recorder, path: Any, mode: str | None, flags: int) -> None:
-    if path == 0:  # the descriptor of standard input
-        name = os_hooks.STANDARD_INPUT
-    elif isinstance(path, int):
+def _on_open(recorder: Recorder, file: Any, mode: str | None, flags: int) -> None:
+    """Handle ``open``, or ``os.open``, which has no *mode*."""
+    if file == 0:  # the descriptor of standard input
+        path = os_hooks.STANDARD_INPUT
+    elif isinstance(file, int):
         return
     else:
-        name = absolute(path)
-        if not os.path.isabs(path):
-            recorder.note_relative_name(name)
-    is_write = flags & WRITE_FLAGS if mode is None else set(mode) & set("wax+")
-    if is_write:
-        if not current_request().is_import:
-            reads = not flags & (os.O_WRONLY | os.O_CREAT)  # mode "r+", which numpy.memmap uses
-            recorder.note_write(name, reads, appends="a" in (mode or ""))
-    elif name.startswith(STREAMS):
-        recorder.note_stream(name)
-    elif name.endswith((".py", ".pyc")):
-        source = source_from_cache(name) if name.endswith(".pyc") else name
+        path = absolute(file)
+        if not os.path.isabs(file):
+            recorder.on_relative_path(path)
+    if not _is_for_writing(mode, flags):
+        _on_open_for_reading(recorder, path)
+    elif not current_request().is_import:  # an import writes only .pyc files
+        also_reads = not flags & (os.O_WRONLY | os.O_CREAT)  # mode "r+", as in numpy.memmap
+        recorder.on_write(path, also_reads, appends="a" in (mode or ""))
+
+
+def _is_for_writing(mode: str | None, flags: int) -> bool:
+    return bool(flags & (os.O_WRONLY | os.O_RDWR) if mode is None else set(mode) & set("wax+"))
+
+
+def _on_open_for_reading(recorder: Recorder, path: str) -> None:
+    if path.startswith(STREAMS):
+        recorder.on_stream(path)
+    elif path.endswith((".py", ".pyc")):
+        source = source_from_cache(path) if path.endswith(".pyc") else path
         if is_users_file(source):
-            recorder.note_read("code", source)
-    elif name not in recorder.written and may_be_data(name):
+            recorder.on_read(ReadKind.CODE, source)
+    elif path not in recorder.written and may_be_data(path):
         # A hidden file may just be a package's cache or settings.
-        is_for_program = "/." not in name or current_request().requester != Requester.NOBODY
+        is_for_program = "/." not in path or current_request().attributed_to != Requester.NOBODY
         if is_for_program:
-            recorder.note_read("files", name)
+            recorder.on_read(ReadKind.CONTENT, path)
 
 
-def _on_input(recorder: Recorder) -> None:
-    recorder.note_stream(os_hooks.STANDARD_INPUT)
+def _on_mkdir(recorder: Recorder, path: Any, _mode: int, dir_fd: int) -> None:
+    recorder.on_change(absolute(path, dir_fd))
 
 
-def _on_mkdir(recorder: Recorder, path: Any, *_: Any) -> None:
-    recorder.note_change(absolute(path))
+def _on_removal(recorder: Recorder, path: Any, dir_fd: int) -> None:
+    recorder.on_removal(absolute(path, dir_fd))
 
 
-def _on_removal(recorder: Recorder, path: Any, *_: Any) -> None:
-    recorder.note_removal(absolute(path))
+def _on_rename(recorder: Recorder, source: Any, target: Any, from_fd: int, to_fd: int) -> None:
+    recorder.on_rename(absolute(source, from_fd), absolute(target, to_fd))
 
 
-def _on_rename(recorder: Recorder, source: Any, target: Any, *_: Any) -> None:
-    recorder.note_rename(absolute(source), absolute(target))
-
-
-def _on_glob(recorder: Recorder, pattern: Any, recursive: bool, root_dir: Any, *_: Any) -> None:
+def _on_glob(recorder: Recorder, pattern: Any, _recursive: bool, root_dir: Any, *_: Any) -> None:
     _on_path_glob(recorder, root_dir, pattern)
 
 
-def _on_path_walk(recorder: Recorder, folder: Any, *_: Any) -> None:
-    _on_path_glob(recorder, folder, "**")
+def _on_path_walk(recorder: Recorder, directory: Any, *_: Any) -> None:
+    _on_path_glob(recorder, directory, "**")
 
 
-def _on_path_rglob(recorder: Recorder, folder: Any, pattern: Any) -> None:
-    _on_path_glob(recorder, folder, f"**/{pattern}")
+def _on_path_rglob(recorder: Recorder, directory: Any, pattern: Any) -> None:
+    _on_path_glob(recorder, directory, f"**/{pattern}")
 
 
-def _on_path_glob(recorder: Recorder, folder: Any, pattern: Any) -> None:
-    start = escape(absolute(folder or "."))  # a * in the directory's name is not a wildcard
-    name = os.path.normpath(os.path.join(start, os.fsdecode(pattern)))
-    if may_be_data(name):
-        recorder.note_read("patterns", name)
+def _on_path_glob(recorder: Recorder, directory: Any, pattern: Any) -> None:
+    start = escape(absolute(directory or "."))  # a * in the directory's name is not a wildcard
+    full_pattern = os.path.normpath(os.path.join(start, os.fsdecode(pattern)))
+    if may_be_data(full_pattern):
+        recorder.on_read(ReadKind.MATCHES, full_pattern)
 
 
 def _on_database(recorder: Recorder, database: Any) -> None:
@@ -273,30 +230,29 @@ def _on_database(recorder: Recorder, database: Any) -> None:
     if address.startswith("file:"):  # as in "file:done.db?mode=ro"
         address = unquote(urlsplit(address).path)
     if address not in ("", ":memory:") and may_be_data(absolute(address)):
-        recorder.note_database(os.path.realpath(address))
+        recorder.on_database(os.path.realpath(address))
 
 
-def _on_link(recorder: Recorder, path: Any) -> None:
-    """Handle a readlink, unless the link is the working directory or one of its parents."""
-    name = absolute(path)
-    if may_be_data(name) and not f"{os.getcwd()}/".startswith(f"{name}/"):
-        recorder.note_read("links", name)
+def _on_readlink(recorder: Recorder, link: Any) -> None:
+    path = absolute(link)
+    leads_to_working_directory = f"{os.getcwd()}/".startswith(f"{path}/")
+    if may_be_data(path) and not leads_to_working_directory:
+        recorder.on_read(ReadKind.LINK_TARGET, path)
 
 
 def _on_variable(recorder: Recorder, name: str) -> None:
-    if current_request().requester != Requester.NOBODY:
-        recorder.note_read("variables", name)
+    if current_request().attributed_to != Requester.NOBODY:
+        recorder.on_read(ReadKind.ENVIRONMENT, name)
 
 
-def absolute(path: Any) -> str:
+def absolute(path: Any, dir_fd: int = _NO_DIR_FD) -> str:
     """Return *path* (str, bytes or path-like) as an absolute str, without resolving links."""
-    return os.path.abspath(os.fsdecode(path))
+    start = "" if dir_fd == _NO_DIR_FD else _path_of(dir_fd)
+    return os.path.abspath(os.path.join(start, os.fsdecode(path)))
 
 
-def may_be_data(name: str) -> bool:
-    """Whether calls may depend on this file as data; Python files are compared as code."""
-    is_code = name.endswith((".py", ".pyc"))
-    return not is_code and not is_byproduct_of_run(name) and is_users_file(name)
+def _path_of(descriptor: int) -> str:
+    return os.readlink(f"/proc/self/fd/{descriptor}")
 
 
 LISTENER = Listener()

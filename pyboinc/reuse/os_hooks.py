@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from fcntl import ioctl
-from functools import wraps
+from functools import cache, wraps
 from hashlib import blake2b
 from termios import FIONREAD
 from typing import Any, cast
@@ -30,18 +30,21 @@ STANDARD_INPUT = "/dev/stdin"
 ALL_VARIABLES = "*"
 """Stands for the set of all variable names, which a program reads by listing them."""
 
-_TERMINAL_PATTERN = re.compile(
-    r"_|PATH|HOME|USER(NAME)?|LOGNAME|MAIL|(OLD)?PWD|HOST(NAME|TYPE)?|(MACH|OS)TYPE|LANG(UAGE)?|CI"
-    r"|(WAYLAND_)?DISPLAY|XAUTHORITY|WINDOWID|DESKTOP_SESSION|SESSION_MANAGER|COLUMNS|LINES|STY"
-    r"|TERM|COLORTERM|TE?MP(DIR)?|EDITOR|PAGER|LS_COLORS|LESS\w*|INVOCATION_ID|JOURNAL_STREAM"
-    r"|(LC|LD|DYLD|XDG|SSH|GPG|DBUS|SUDO|SLURM|PBS|LSB|CONDA|VIRTUAL|TERM|VTE|TMUX|KITTY|KONSOLE"
-    r"|GNOME|KDE|GTK|ITERM|WT|VSCODE|DEBUGINFOD)(_.*)?|PYTHON.*|WSL.*|SH(ELL|LVL)"
-    r"|\w+_(NUM_THREADS|DEVICES|SESSION_ID|PID)"
+_SESSION_PATTERN = re.compile(
+    r"""
+    # The login and the shell.
+    _ | PATH | HOME | USER(NAME)? | LOGNAME | MAIL | (OLD)?PWD | SH(ELL|LVL) | LANG(UAGE)?
+    | HOST(NAME|TYPE)? | (MACH|OS)TYPE | TE?MP(DIR)? | EDITOR | PAGER | LS_COLORS | LESS\w*
+    | (LC|LD|DYLD|XDG|SSH|GPG|DBUS|SUDO|DEBUGINFOD)(_.*)? | INVOCATION_ID | JOURNAL_STREAM | WSL.*
+    # The terminal and the desktop.
+    | (WAYLAND_)?DISPLAY | XAUTHORITY | WINDOWID | DESKTOP_SESSION | SESSION_MANAGER | COLORTERM
+    | COLUMNS | LINES | STY | (TERM|VTE|TMUX|KITTY|KONSOLE|GNOME|KDE|GTK|ITERM|WT|VSCODE)(_.*)?
+    # Schedulers, Python environments and resources.
+    | CI | (SLURM|PBS|LSB|CONDA|VIRTUAL)(_.*)? | PYTHON.* | \w+_(NUM_THREADS|DEVICES|SESSION_ID|PID)
+    """,
+    re.VERBOSE,
 )
-"""Matches the variables that differ from one terminal session to the next.
-
-They are ignored when a program iterates over the whole environment.
-"""
+"""Matches the variables that differ between sessions, and are ignored if a program reads all."""
 
 _PYBOINC_PATTERN = re.compile(r"(PY)?BOINC_.*")
 
@@ -50,13 +53,14 @@ def _is_ignored(name: str, is_iterating: bool) -> bool:
     """Whether a read of the variable *name* does not count as a dependency."""
     if _PYBOINC_PATTERN.fullmatch(name):
         return True
-    return is_iterating and _TERMINAL_PATTERN.fullmatch(name) is not None
+    return is_iterating and _SESSION_PATTERN.fullmatch(name) is not None
 
 
 class ReportingEnvironment(dict[bytes, bytes]):
     """The environment variables by name; calls *report* with each name that is read.
 
-    Iteration over all values is recognised by lookups that follow the dictionary's own order.
+    ``dict(os.environ)`` lists the names, then looks each one up.  A lookup of the next name in
+    that order is therefore taken to be part of an iteration, even if it is a coincidence.
     """
 
     def __init__(self, variables: dict[bytes, bytes], report: Callable[[str], None]) -> None:
@@ -82,23 +86,27 @@ class ReportingEnvironment(dict[bytes, bytes]):
         return iter(names)
 
 
-_listeners: list[Callable[[str, tuple[Any, ...]], None]] = []
-"""Only the most recent listener receives events."""
+_listener: Callable[[str, tuple[Any, ...]], None]  # set by report_to() before anything is patched
 
 
 def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
-    """Send events to *listener*, which is called like an audit hook, from now on."""
-    _listeners.append(listener)
-    if len(_listeners) == 1:
-        _patch_environment()
-        _patch_stat_and_readlink()
-        _patch_standard_input()
+    """Send events to *listener* from now on; it is called like an audit hook."""
+    global _listener  # the patches are process-wide too
+    _listener = listener
+    _patch_all()
+
+
+@cache  # so that it runs only once
+def _patch_all() -> None:
+    _patch_environment()
+    _patch_stat_and_readlink()
+    _patch_standard_input()
 
 
 def _patch_environment() -> None:
     environ, environb = cast("Any", os.environ), cast("Any", os.environb)
     environ._data = environb._data = ReportingEnvironment(
-        environ._data, lambda name: _listeners[-1](VARIABLE_READ, (name,))
+        environ._data, lambda name: _listener(VARIABLE_READ, (name,))
     )
 
 
@@ -107,12 +115,12 @@ def _patch_stat_and_readlink() -> None:
 
     @wraps(real_stat)
     def stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> Any:
-        _listeners[-1](STAT_CALLED, (path,))
+        _listener(STAT_CALLED, (path,))
         return real_stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
 
     @wraps(real_readlink)
     def readlink(path: Any, *, dir_fd: int | None = None) -> Any:
-        _listeners[-1](LINK_READ, (path,))
+        _listener(LINK_READ, (path,))
         return real_readlink(path, dir_fd=dir_fd)
 
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
@@ -129,13 +137,13 @@ def _patch_standard_input() -> None:
 
 def _reporting_input(read: Callable[..., Any]) -> Callable[..., Any]:
     def report_and_read(*arguments: Any) -> Any:
-        _listeners[-1](INPUT_READ, ())
+        _listener(INPUT_READ, ())
         return read(*arguments)
 
     return report_and_read
 
 
-def position_of_standard_input() -> int:
+def standard_input_progress() -> int:
     """Return a number that grows when standard input is read, even by ``os.read`` or C code."""
     with suppress(OSError):
         if os.path.isfile(STANDARD_INPUT):
@@ -146,17 +154,21 @@ def position_of_standard_input() -> int:
     return 0
 
 
-def variable_value(name: str) -> str | None:
-    """Return the value of a variable, or all names for ``ALL_VARIABLES``, without reporting it."""
-    variables = cast("Any", os.environ)._data
+def variable_names() -> list[str]:
+    """Return the names of the environment variables that matter, without reporting a read."""
+    names = map(os.fsdecode, dict.keys(cast("Any", os.environ)._data))
+    return sorted(name for name in names if not _is_ignored(name, is_iterating=True))
+
+
+def variable_digest(name: str) -> str:
+    """Return a digest of an environment variable's value, without reporting a read."""
     if name == ALL_VARIABLES:
-        names = sorted(map(os.fsdecode, dict.__iter__(variables)))
-        return "\0".join(name for name in names if not _is_ignored(name, is_iterating=True))
-    value = dict.get(variables, os.fsencode(name))
-    return None if value is None else os.fsdecode(value)
+        return short_digest("\0".join(variable_names()))
+    value = dict.get(cast("Any", os.environ)._data, os.fsencode(name))
+    return short_digest(None if value is None else os.fsdecode(value))
 
 
 def short_digest(value: str | None) -> str:
-    """Return a digest that distinguishes values but is too short to reveal a password."""
+    """Return a 32-bit digest of *value*, which is stored in place of a possible secret."""
     data = b"not set" if value is None else b"=" + os.fsencode(value)
     return blake2b(data, digest_size=4).hexdigest()

@@ -1,11 +1,14 @@
 """Finds the versions of installed packages, without importing them.
 
 A master compares them between runs, because an upgraded package may make different calls or
-compute different results.
+compute different results.  The installers' RECORD files are read directly, because
+``importlib.metadata`` maps a module to its distribution only by reading all of them.
 """
 
 from __future__ import annotations
 
+import os
+import re
 import sys
 from collections.abc import Iterable, Mapping
 from functools import cache
@@ -13,6 +16,7 @@ from hashlib import sha256
 from importlib.machinery import PathFinder
 from pathlib import Path
 
+from pyboinc.reuse.bytecode import digest
 from pyboinc.users_files import is_users_file
 
 _USED_BY_PYBOINC = frozenset(
@@ -36,10 +40,10 @@ def installed_versions(names: Iterable[str]) -> dict[str, str]:
     return {name: version for name, version in versions.items() if version is not None}
 
 
-def describe_upgrades(recorded: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
+def describe_version_changes(recorded: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
     """Return a phrase for each package that has different versions in the two mappings."""
     return [
-        f"the package {name} is {current[name]}, and was {version}"
+        f"the package {name} changed from {version} to {current[name]}"
         for name, version in recorded.items()
         if current.get(name, version) != version
     ]
@@ -62,3 +66,23 @@ def _version_of(name: str) -> str | None:
         if record_line in b"\n" + record.read_bytes():
             return record.parent.stem.rpartition("-")[2]
     return sha256(main_file.read_bytes()).hexdigest()[:8]
+
+
+@cache
+def hash_of_package(package: str) -> bytes:
+    """Return a hash of an imported package's RECORD, which lists the hash of each of its files.
+
+    A package without a RECORD is identified by the content of its main file.
+    """
+    module = sys.modules.get(package)
+    path = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", [])), "")
+    site_packages = Path(path).parent.parent if hasattr(module, "__path__") else Path(path).parent
+    # Matches a line of a RECORD that lists "package.py" or a file in "package/".
+    line_pattern = re.compile(rb"^%b(\.py|/[^.,]+.*)," % re.escape(package).encode(), re.MULTILINE)
+    records = list(site_packages.glob("*.dist-info/RECORD"))
+    records.sort(key=lambda record: package not in str(record))  # the likely ones first
+    for record in records:
+        content = record.read_bytes()
+        if line_pattern.search(content):
+            return digest(content)
+    return digest(Path(path).read_bytes()) if os.path.isfile(path) else b""

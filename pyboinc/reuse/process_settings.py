@@ -13,7 +13,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
-from pyboinc.reuse.dependencies import Unset, Variable
+from pyboinc.reuse.reachable_variables import UNSET, Variable
 
 
 class _Setting(NamedTuple):
@@ -42,10 +42,10 @@ def _set_decimal_context(decimal: Any, value: tuple[Any, ...]) -> None:
         context.traps[signal] = signal.__name__ in traps
 
 
-def _folder_of_program() -> str:
+def _program_directory() -> str:
     """Return the base for relative directories, which stay valid if the program is moved."""
     program = getattr(sys.modules["__main__"], "__file__", None)  # None in a notebook
-    return os.path.dirname(os.path.abspath(program or os.sep))
+    return os.path.dirname(os.path.abspath(program)) if program else os.sep
 
 
 _SETTINGS = {
@@ -67,8 +67,8 @@ _SETTINGS = {
     ),
     "the working directory": _Setting(
         "os",
-        lambda os: os.path.relpath(os.getcwd(), _folder_of_program()),
-        lambda os, value: os.chdir(os.path.join(_folder_of_program(), value)),
+        lambda _: os.path.relpath(os.getcwd(), _program_directory()),
+        lambda _, value: os.chdir(os.path.join(_program_directory(), value)),
     ),
 }
 
@@ -77,32 +77,34 @@ MODULES_WITH_SETTINGS = frozenset(setting.module for setting in _SETTINGS.values
 """The modules whose settings are captured."""
 
 
-def process_settings() -> dict[str, Variable]:
-    """Return the settings as variables, which are unset if their module is not imported."""
+def settings_as_variables() -> dict[str, Variable]:
+    """Return the settings for saving and restoring; unset if their module is not imported."""
     variables = {}
     for name, setting in _SETTINGS.items():
         try:
             value = setting.get(sys.modules[setting.module])
         except (KeyError, OSError):  # not imported, or the working directory is gone
-            value = Unset()
+            value = UNSET
         variables[name] = Variable(value, partial(_apply_setting, setting))
     return variables
 
 
 def settings_of(modules: Set[str]) -> dict[str, Any]:
-    """Return the settings that belong to *modules*, and which warnings are errors.
+    """Return the settings that can affect a function that uses *modules*, for hashing.
 
     The working directory is omitted: it is recorded when a call opens a relative path.
     """
+    variables = settings_as_variables()
+    del variables["the working directory"]
     found = {
         name: variable.value
-        for name, variable in process_settings().items()
-        if _SETTINGS[name].module in modules - {"os"} and not isinstance(variable.value, Unset)
+        for name, variable in variables.items()
+        if _SETTINGS[name].module in modules and variable.value is not UNSET
     }
     errors = [rule for rule in warnings.filters if rule[0] == "error"]
     return {**found, "the warnings that are errors": errors}
 
 
 def _apply_setting(setting: _Setting, value: Any) -> None:
-    if not isinstance(value, Unset):
+    if value is not UNSET:
         setting.set(import_module(setting.module), value)

@@ -14,14 +14,15 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.errors import EncodeError
+from pyboinc.reuse.reachable_variables import users_modules
 from pyboinc.slave.calls.random_generators import adapt, is_generator, module_of_generator
-from pyboinc.users_files import users_file
 
 
 def random_states() -> dict[str, Any]:
     """Return the states of the program's random generators, in a form that JSON can hold.
 
-    This covers ``random``, ``numpy.random``, and generators held in the program's variables.
+    The keys are ``python`` for the module ``random``, ``numpy`` for ``numpy.random`` with its
+    default algorithm, and ``own`` for the generators in the user's variables, by name.
     """
     version, words, gauss = random.getstate()
     states: dict[str, Any] = {"python": [version, _encode_words(words), gauss]}
@@ -42,7 +43,7 @@ def restore_random_states(states: dict[str, Any]) -> None:
     version, words, gauss = states["python"]
     random.setstate((version, tuple(_decode_words(words)), gauss))
     if "numpy" in states:
-        with suppress(ImportError):  # numpy loads numpy.random lazily, so import it here
+        with suppress(ImportError):  # numpy may have been uninstalled since
             words, position, has_gauss, gauss = states["numpy"]
             numpy_state = ("MT19937", _decode_words(words), position, has_gauss, gauss)
             import_module("numpy.random").set_state(numpy_state)
@@ -59,13 +60,13 @@ def _generators_in_variables() -> Iterator[tuple[str, Any]]:
 
     A variable that holds a generator's method counts too: ``draw = default_rng().normal``.
     """
-    for module_name, module in list(sys.modules.items()):
-        if module_name == "__main__" or users_file(module):
-            for name, value in list(vars(module).items()):
-                is_method = type(value) in (MethodType, BuiltinFunctionType)
-                generator = value.__self__ if is_method else value
-                if is_generator(generator) and not module_of_generator(generator):
-                    yield f"{module_name}.{name}", generator
+    for module_name, module in users_modules().items():
+        for name, value in list(vars(module).items()):
+            is_method = type(value) in (MethodType, BuiltinFunctionType)
+            generator = value.__self__ if is_method else value
+            # Skip the global generators of `random` and `numpy.random`, which are saved anyway.
+            if is_generator(generator) and module_of_generator(generator) is None:
+                yield f"{module_name}.{name}", generator
 
 
 def _encode_words(words: Any) -> str:

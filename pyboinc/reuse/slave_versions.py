@@ -1,8 +1,8 @@
 """Decides whether the results of one version of a slave are valid for another version.
 
-A version is an *archive* of the slave's files, and each file has a *key* (hash) that ignores
-comments and layout.  A result is valid for a new archive that contains all the old files with the
-same keys.  Extra files matter only if the old slave may have looked for them in vain.
+A *slave* is the program that hosts run.  Each version of it is a zip *archive* of its files, named
+by its digest.  Old results are valid for a new version that contains all the old files, apart
+from comments and layout.  An extra file matters only if the old version looked for it in vain.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 from io import BytesIO
-from pathlib import Path
 from types import MappingProxyType
+from typing import NamedTuple
 from zipfile import BadZipFile, ZipFile
 
 from pyboinc.app.path_patterns import may_refer_to
@@ -25,179 +25,163 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.slave.files import OUTSIDE_DIRECTORY
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 
-_NO_NEW_NAMES: Mapping[str, str] = MappingProxyType({})
+_NO_RENAMES: Mapping[str, str] = MappingProxyType({})
+
+_OUTSIDE_PREFIX = f"{OUTSIDE_DIRECTORY}/"
+"""Starts the name of a member that only holds hashes of a file outside the job directory."""
 
 _MEMBER_DESCRIPTIONS = {
     PACKAGE_FILE: "the name of its package",
-    SEARCH_PATH_FILE: "the list of folders with its modules",
+    SEARCH_PATH_FILE: "the list of directories with its modules",
 }
 
-
-def _key_of_member(name: str, data: bytes) -> str:
-    """Return the key of a file in an archive."""
-    return data.decode() if name.startswith(f"{OUTSIDE_DIRECTORY}/") else source_digest(name, data)
+_Members = dict[str, set[str]]
+"""The hashes of each file in an archive.  Two files are equivalent if they share a hash."""
 
 
-def _are_equivalent(first: str | None, second: str | None) -> bool:
-    """Whether files with these keys are equivalent; None stands for a missing file.
+class Change(NamedTuple):
+    """A difference between two versions of a slave, such as "data.csv" "is new"."""
 
-    A module from outside the job directory has two keys, of which older versions of PyBOINC
-    recorded only the first.
+    subject: str
+    verb: str = "changed"
+
+    def __str__(self) -> str:
+        return f"{self.subject} {self.verb}"
+
+    def is_write_to(self, files: Container[str]) -> bool:
+        """Whether writing one of *files* would explain this change."""
+        return self.subject in files and self.verb != "is gone"
+
+
+class SlaveVersions:
+    """Compares the versions of the slaves in *directory*.
+
+    :meth:`accept` and :meth:`replace` change its run record, which the caller must save.
     """
-    if first is None or second is None:
-        return first is second
-    return first == second or not {*first.split("\n")}.isdisjoint(second.split("\n"))
+
+    def __init__(self, directory: JobDirectory) -> None:
+        self._directory = directory
+        self._record = directory.run_record
+        self._members_by_version: dict[str, _Members | None] = {}
+
+    def add(self, version: str, archive: bytes) -> None:
+        """Add a version whose *archive* is not stored in the job directory."""
+        self._members_by_version[version] = _hash_members(archive)
+
+    def _members_of(self, version: str) -> _Members | None:
+        """Return the hashes of a version's files; None if its archive is gone or damaged."""
+        if version not in self._members_by_version:
+            try:
+                self.add(version, self._directory.archives.read(version))
+            except (FileNotFoundError, RejectedResult, BadZipFile, ValueError):
+                self._members_by_version[version] = None
+        return self._members_by_version[version]
+
+    def current_name(self, slave: str, versions: Iterable[str]) -> str | None:
+        """Return the file name that *slave* has now, or None if it is gone.
+
+        A file beside it that equals one of its *versions* is taken to be the renamed slave.
+        """
+        root = self._directory.path
+        if (root / slave).exists():
+            return slave
+        hashes: set[str] = set()
+        for version in versions:
+            hashes.update((self._members_of(version) or {}).get(slave, ()))
+        for path in sorted((root / slave).parent.glob("*.py")):
+            if hashes and path.is_file() and source_digest(path.name, path.read_bytes()) in hashes:
+                return path.relative_to(root).as_posix()
+        return None
+
+    def changes(self, old: str, new: str, renames: Mapping[str, str] = _NO_RENAMES) -> list[Change]:
+        """Return the changes that make the results of the version *old* invalid for *new*."""
+        old = self._record.archive_to_run(old)
+        if old == new:
+            return []
+        old_members, new_members = self._members_of(old), self._members_of(new)
+        if old_members is None or new_members is None:
+            return [Change("the slave's earlier archive", "is gone")]
+        if self._are_accepted(old_members, new_members):
+            return []
+        changes = [
+            Change(_display_name(name), "changed" if name in new_members else "is gone")
+            for name, hashes in sorted(old_members.items())
+            if hashes.isdisjoint(new_members.get(renames.get(name, name), ()))
+        ]
+        return changes or self._newly_found_files(old, new)
+
+    @cache  # noqa: B019  # versions are few, and a run has few instances
+    def _newly_found_files(self, old: str, new: str) -> list[Change]:
+        """Return the data files of the version *new* that *old* may have looked for in vain."""
+        added = set(self._members_of(new) or ()).difference(self._members_of(old) or ())
+        data_files = [name for name in sorted(added) if not name.endswith(".py")]
+        looked_for = _optional_paths_in(self._directory.archives.read(old)) if data_files else ()
+        return [
+            Change(_display_name(name), "is new")
+            for name in data_files
+            if any(may_refer_to(text, name) for text in looked_for)
+        ]
+
+    def _are_accepted(self, old: _Members, new: _Members) -> bool:
+        """Whether the user has declared two versions with these files equivalent."""
+        for versions in self._record.equivalent_archives:
+            group = [self._members_of(version) or {} for version in versions]
+            if _matches_any(old, group) and _matches_any(new, group):
+                return True
+        return False
+
+    def accept(self, old: str, new: str) -> None:
+        """Keep the results of either version for the other; the user may undo an edit."""
+        groups = self._record.equivalent_archives
+        merged = {self._record.archive_to_run(old), new}
+        for group in [group for group in groups if merged.intersection(group)]:
+            groups.remove(group)
+            merged.update(group)
+        groups.append(sorted(merged))
+
+    def replace(self, old: str, new: str) -> None:
+        """Let the jobs that were created with the version *old* run *new* instead."""
+        self._record.replacements.pop(new, None)  # the user may have reverted to this version
+        if old != new:
+            self._record.replacements[old] = new
 
 
-def _differing_files(earlier: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
-    """Return the names of the files that differ between two archives, given their keys."""
-    names = sorted(earlier.keys() | current.keys())
-    return [name for name in names if not _are_equivalent(earlier.get(name), current.get(name))]
+def _hash_members(archive: bytes) -> _Members:
+    members = {}
+    with ZipFile(BytesIO(archive)) as files:
+        for name in files.namelist():
+            if name.startswith(_OUTSIDE_PREFIX) and not name.endswith("/"):
+                # One hash per line; older versions of PyBOINC wrote only the first.
+                members[name] = set(files.read(name).decode().split("\n"))
+            elif not name.endswith("/"):
+                members[name] = {source_digest(name, files.read(name))}
+    return members
 
 
-def _missing_or_changed_files(
-    earlier: Mapping[str, str], current: Mapping[str, str], names: Mapping[str, str]
-) -> list[str]:
-    """Return the *earlier* files that are now missing or different.
-
-    *names* maps renamed files to their new names.
-    """
-    return [
-        name
-        for name in sorted(earlier)
-        if not _are_equivalent(current.get(names.get(name, name)), earlier[name])
-    ]
-
-
-def _matches_any(archive: Mapping[str, str], others: Iterable[Mapping[str, str]]) -> bool:
-    """Whether *archive* is equivalent to any of *others*, given their keys."""
-    return any(not _differing_files(archive, other) for other in others)
-
-
-def _keys_of_archive(data: bytes) -> dict[str, str]:
-    with ZipFile(BytesIO(data)) as archive:
-        names = [name for name in archive.namelist() if not name.endswith("/")]
-        return {name: _key_of_member(name, archive.read(name)) for name in names}
+def _matches_any(members: _Members, others: Iterable[_Members]) -> bool:
+    """Whether one of the *others* has the same file names as *members*, with equivalent files."""
+    return any(
+        members.keys() == other.keys() and all(members[name] & other[name] for name in other)
+        for other in others
+    )
 
 
 def _display_name(member: str) -> str:
     """Return the name that messages use for an archive member."""
     if member in _MEMBER_DESCRIPTIONS:
         return _MEMBER_DESCRIPTIONS[member]
-    name = member.removeprefix(f"{OUTSIDE_DIRECTORY}/")
+    name = member.removeprefix(_OUTSIDE_PREFIX)
     # An archive drops the leading slash of an absolute path, so it looks like a module's name.
     is_absolute = name != member and "/" in name and os.path.isdir(os.path.dirname(f"/{name}"))
     return f"/{name}" if is_absolute else name
 
 
-def _describe_change(name: str, earlier: Container[str], current: Container[str]) -> str:
-    """Return a phrase that says what happened to a file since the *earlier* version."""
-    if name not in earlier:
-        return f"{_display_name(name)} is new"
-    change = "changed" if name in current else "is gone"
-    return f"{_display_name(name)} {change}"
-
-
-def _paths_looked_for(archive: bytes) -> set[str]:
+def _optional_paths_in(archive: bytes) -> set[str]:
     """Return the strings in an archive's modules that may name optional files."""
     paths: set[str] = set()
-    with ZipFile(BytesIO(archive)) as members:
-        names = [name for name in members.namelist() if name.endswith(".py")]
-        for name in names:
-            with suppress(SyntaxError, ValueError, RecursionError):
-                paths |= paths_looked_for(ast.parse(members.read(name)))
+    with ZipFile(BytesIO(archive)) as files:
+        for name in files.namelist():
+            if name.endswith(".py"):
+                with suppress(SyntaxError, ValueError, RecursionError):
+                    paths |= paths_looked_for(ast.parse(files.read(name)))
     return paths
-
-
-class Versions:
-    """The versions of the slaves in a job directory, identified by their archives' digests.
-
-    One version may be replaced by another (``RunRecord.replaced``).  Jobs created with the old
-    version then run the new one.
-    """
-
-    def __init__(self, directory: JobDirectory) -> None:
-        self._read_archive = directory.archives.read
-        self._replaced = directory.run_record.replacements
-        self.current = directory.run_record.archive_to_run
-        self._accepted = directory.run_record.equivalent_archives
-        self._keys: dict[str, dict[str, str] | None] = {}
-
-    def add(self, digest: str, archive: bytes) -> None:
-        """Add an archive that is not stored in the job directory."""
-        self._keys[digest] = _keys_of_archive(archive)
-
-    def _keys_of(self, digest: str) -> dict[str, str] | None:
-        """Return the key of each file in an archive; None if the archive is gone or damaged."""
-        if digest not in self._keys:
-            try:
-                self._keys[digest] = _keys_of_archive(self._read_archive(digest))
-            except (FileNotFoundError, RejectedResult, BadZipFile, ValueError):
-                self._keys[digest] = None
-        return self._keys[digest]
-
-    def name_now(self, folder: Path, slave: str, archives: Iterable[str]) -> str | None:
-        """Return the current file name of *slave*, or None if it is gone.
-
-        A file in the same directory that matches the slave in *archives* is taken to be a rename.
-        """
-        if (folder / slave).exists():
-            return slave
-        keys = {(self._keys_of(digest) or {}).get(slave) for digest in archives} - {None}
-        if not keys:
-            return None
-        for path in sorted((folder / slave).parent.glob("*.py")):
-            if path.is_file() and source_digest(path.name, path.read_bytes()) in keys:
-                return path.relative_to(folder).as_posix()
-        return None
-
-    def changes(self, old: str, new: str, names: Mapping[str, str] = _NO_NEW_NAMES) -> list[str]:
-        """Return a phrase for each file that changed between the versions *old* and *new*.
-
-        An empty list means that the results of *old* are valid for *new*.  *names* maps renamed
-        files to their new names.
-        """
-        old = self.current(old)
-        if old == new or self._are_accepted(old, new):
-            return []
-        earlier, current = self._keys_of(old), self._keys_of(new)
-        if earlier is None or current is None:
-            return ["the slave's earlier archive is gone"]
-        changed = _missing_or_changed_files(earlier, current, names)
-        changed = changed or self._files_missed_before(old, new)
-        return [_describe_change(name, earlier, current) for name in changed]
-
-    @cache  # noqa: B019  # versions are few, and a run has one instance
-    def _files_missed_before(self, old: str, new: str) -> list[str]:
-        """Return the data files of *new* that *old* may have looked for in vain."""
-        earlier, current = self._keys_of(old) or {}, self._keys_of(new) or {}
-        names = [name for name in sorted(current.keys() - earlier) if not name.endswith(".py")]
-        if not names:
-            return []
-        looked_for = _paths_looked_for(self._read_archive(old))
-        return [name for name in names if any(may_refer_to(text, name) for text in looked_for)]
-
-    def _are_accepted(self, old: str, new: str) -> bool:
-        """Whether the user has declared these two versions equivalent."""
-        earlier, current = self._keys_of(old), self._keys_of(new)
-        if earlier is None or current is None:
-            return False
-        groups = ([self._keys_of(digest) or {} for digest in group] for group in self._accepted)
-        return any(
-            _matches_any(earlier, group) and _matches_any(current, group) for group in groups
-        )
-
-    def accept(self, old: str, new: str) -> None:
-        """Record that two versions are equivalent, in both directions: an edit may be undone."""
-        equivalent = {self.current(old), new}
-        overlapping = [group for group in self._accepted if equivalent.intersection(group)]
-        for group in overlapping:
-            self._accepted.remove(group)
-            equivalent.update(group)
-        self._accepted.append(sorted(equivalent))
-
-    def replace(self, old: str, new: str) -> None:
-        """Record that jobs created with the version *old* run *new* instead."""
-        self._replaced.pop(new, None)  # the user may have reverted to this version
-        if old != new:
-            self._replaced[old] = new

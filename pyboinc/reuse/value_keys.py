@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from io import BytesIO
-from pickle import Pickler
+from pickle import Pickler, PicklingError
 from types import FunctionType
 from typing import Any
 
@@ -18,8 +18,11 @@ from pyboinc import codec
 _PROTOCOL = 5
 
 
-def key_of_value(value: Any) -> bytes:
-    """Return the key of a *value* that the codec decoded; empty if it cannot be hashed."""
+def key_of_value(value: Any) -> bytes | None:
+    """Return the key of a *value* that the codec decoded; None if it cannot be hashed.
+
+    A cyclic value can only be pickled with a memo, so for it object identity does count.
+    """
     for is_fast in (True, False):
         file = BytesIO()
         pickler = _Pickler(file, _PROTOCOL)
@@ -29,25 +32,29 @@ def key_of_value(value: Any) -> bytes:
         except Exception:  # noqa: BLE001  # a cycle, or a class that refuses pickling
             continue
         return blake2b(file.getbuffer(), digest_size=16).digest()
-    return b""
+    return None
 
 
 class _Pickler(Pickler):
     fast: bool
 
     def persistent_id(self, value: Any) -> Any:
-        if type(value) in (set, frozenset):
-            return type(value).__name__, sorted(map(key_of_value, value))
-        return None
+        """Replace a set with its members' sorted keys; ``reducer_override`` never sees sets."""
+        if type(value) not in (set, frozenset):
+            return None
+        keys = [key for key in map(key_of_value, value) if key is not None]
+        if len(keys) < len(value):
+            raise PicklingError("a member of a set has no key")
+        return type(value).__name__, sorted(keys)
 
     def reducer_override(self, value: Any) -> Any:
-        if value is str:
+        if value is str:  # it occurs in the replacement below, which must not be replaced again
             return NotImplemented
-        if isinstance(value, type | FunctionType):  # its module may be only partly imported
+        if isinstance(value, type | FunctionType):  # by name, as pickle would try to import it
             return str, (f"{value.__module__}:{value.__qualname__}",)
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
             copy = getattr(value, "copy", lambda: value)()  # normalises the memory layout
-            return bytes, (codec.encode(copy, "a part of an input"),)
+            return bytes, (codec.encode(copy, "the input"),)
         reduced = value.__reduce_ex__(_PROTOCOL)
         if type(reduced) is tuple and len(reduced) > 2 and type(reduced[2]) is dict:
             constructor, arguments, attributes, *rest = reduced

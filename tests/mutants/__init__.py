@@ -76,6 +76,9 @@ TARGETS = {
             "pyboinc/master/changes_since_run.py",
             "pyboinc/master/outcome_loader.py",
             "pyboinc/master/calls.py",
+            "pyboinc/master/call_replay.py",
+            "pyboinc/master/slave_archives.py",
+            "pyboinc/master/outcome_handling.py",
         ),
         quick=(
             "tests/test_master.py",

@@ -1,4 +1,4 @@
-"""Computes a key (hash) of a program's source, ignoring the code that only handles results.
+"""Computes a hash of a program's source, ignoring the code that only handles results.
 
 If only a plot's label has changed, the program would make the same calls, and need not make them
 again.  That matters when inputs are drawn at random, because a new draw would differ.
@@ -11,35 +11,52 @@ import ast
 from pyboinc.app.source_digests import tree_digest
 from pyboinc.app.syntax import last_name, names_used_by
 
+_MAX_CALL_DEPTH = 10  # deeper chains of calls are taken for recursion
 _NAME_LOOKUP_FUNCTIONS = frozenset({"globals", "locals", "vars", "getattr", "eval", "exec"})
 _NODES_WITH_EFFECTS = ast.Call | ast.Await | ast.NamedExpr
 _LOOPS = ast.For | ast.AsyncFor | ast.While | ast.comprehension
 _DEFINITIONS = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
 
-def key_of_calls(source: str | bytes) -> str:
-    """Return a key that is equal for two versions of a program that make the same calls.
+def hash_of_calling_code(source: str | bytes) -> str | None:
+    """Return a hash that is equal for two versions of a program that make the same calls.
 
-    The key is empty if that cannot be determined: for example, if ``pyboinc_master`` is called
-    twice, since later calls may depend on results, or if the program looks up functions by name.
+    Return None if that cannot be determined: if ``pyboinc_master`` may be called twice, since later
+    calls may depend on results, or if the program looks up functions by name.
     """
     try:
         program = ast.parse(source)
     except (SyntaxError, ValueError):
-        return ""
-    calls = [node for node in ast.walk(program) if isinstance(node, ast.Call)]
-    masters = [call for call in calls if last_name(call.func) == "pyboinc_master"]
-    names = names_used_by([program], [])
-    if len(masters) != 1 or names & _NAME_LOOKUP_FUNCTIONS:
-        return ""
+        return None
+    masters = [call for call in _calls_in(program) if last_name(call.func) == "pyboinc_master"]
+    names = names_used_by([program], modules=[])
+    if len(masters) != 1 or names & _NAME_LOOKUP_FUNCTIONS or _may_repeat(masters[0], program):
+        return None
     [master] = masters
-    if any(_is_inside(master, loop) for loop in ast.walk(program) if isinstance(loop, _LOOPS)):
-        return ""
+    # Keep only the argument make_calls.  The handlers then become unused, and are dropped.
     master.args = master.args[:1]
     master.keywords = [keyword for keyword in master.keywords if keyword.arg == "make_calls"]
     _drop_what_follows(program, master)
     _drop_unused(program)
     return tree_digest(program, keeps_docstrings="__doc__" in names)
+
+
+def _calls_in(tree: ast.AST) -> list[ast.Call]:
+    return [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+
+
+def _may_repeat(call: ast.Call, program: ast.Module, depth: int = 0) -> bool:
+    """Whether *call* is in a loop, or in a function that is called twice or from a loop."""
+    for scope in ast.walk(program):
+        if isinstance(scope, _LOOPS) and _is_inside(call, scope):
+            return True
+        if isinstance(scope, ast.FunctionDef) and _is_inside(call, scope):
+            callers = [other for other in _calls_in(program) if last_name(other.func) == scope.name]
+            if len(callers) > 1 or depth > _MAX_CALL_DEPTH:
+                return True
+            if callers and _may_repeat(callers[0], program, depth + 1):
+                return True
+    return False
 
 
 def _is_inside(node: ast.AST, ancestor: ast.AST) -> bool:
@@ -61,7 +78,7 @@ def _drop_what_follows(program: ast.Module, master: ast.AST) -> None:
 def _drop_unused(program: ast.Module) -> None:
     """Remove the definitions that no other statement uses."""
     actions = [statement for statement in program.body if not _names_defined(statement)]
-    used = names_used_by(actions, [program])
+    used = names_used_by(actions, modules=[program])
     program.body = [
         statement
         for statement in program.body
@@ -74,7 +91,8 @@ def _names_defined(statement: ast.stmt) -> set[str]:
     if isinstance(statement, _DEFINITIONS):
         return set() if statement.decorator_list else {statement.name}
     if isinstance(statement, ast.Import | ast.ImportFrom):
-        return {(alias.asname or alias.name).partition(".")[0] for alias in statement.names}
+        names = {(alias.asname or alias.name).partition(".")[0] for alias in statement.names}
+        return set() if "*" in names else names  # a star may define any name
     if isinstance(statement, ast.Assign | ast.AnnAssign):
         targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target]
         names = {target.id for target in targets if isinstance(target, ast.Name)}

@@ -1,7 +1,13 @@
-"""Finds the variables that a function can read or change.
+"""Finds the variables that a function can read or change, by following the user's code.
 
-The search follows the functions, classes and modules that it uses, as long as they belong to the
-user.  The master uses this to record and restore what ``make_calls`` sets.
+The search alternates between two steps.  A function, class or module has variables: globals,
+closure cells, defaults and attributes.  Their values lead to more functions, classes and modules.
+Each variable gets a name that is the same in the next run::
+
+    rate                 a global of the script
+    model.rate           a global of the user's module ``model``
+    study.grid.size      an attribute of one of the user's objects
+    counter.<locals>.add.total    the closure cell ``total`` of a nested function
 """
 
 from __future__ import annotations
@@ -9,7 +15,8 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
+from enum import Enum, auto
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
@@ -29,7 +36,7 @@ _FUNCTION_WRAPPERS: dict[type, tuple[str, ...]] = {
 }
 """Maps each type that wraps a function to the attributes that hold that function."""
 
-CALLABLE_TYPES = (FunctionType, type, ModuleType, *_FUNCTION_WRAPPERS)
+_CODE_TYPES = (FunctionType, type, ModuleType, *_FUNCTION_WRAPPERS)
 """The types whose instances lead to more code: callables and modules."""
 
 _CONTAINER_TYPES = frozenset({dict, list, tuple, set, frozenset})
@@ -39,51 +46,66 @@ _MAX_ATTRIBUTE_DEPTH = 3
 """How many levels of attributes are followed, as in ``study.settings.grid.size``."""
 
 
-class Unset:
-    """A placeholder for the value of an unbound name."""
+class _Unset(Enum):
+    UNSET = auto()
+
+
+UNSET = _Unset.UNSET
+"""The value of a name that is not bound."""
 
 
 class Variable(NamedTuple):
     """A variable that outlives a function call: its value, and a way to assign to it."""
 
     value: Any
-    bind: Callable[[Any], object]
-    """Assigns a new value to the variable, or deletes it if given ``Unset()``."""
-    has_parts: bool = False
-    """Whether the value's attributes are tracked as separate variables."""
+    assign: Callable[[Any], object]
+    """Assigns a new value to the variable, or deletes it if given ``UNSET``."""
+    is_expanded: bool = False
+    """Whether the value's attributes are listed as separate variables."""
 
 
-class Dependencies:
-    """Collects by name the ``variables`` that *function* and its callees can read or change.
+def reachable_variables(function: Callable[..., object]) -> dict[str, Variable]:
+    """Return, by name, the variables that *function* and its callees can read or change."""
+    return _Search().run(function)
 
-    Attributes of the user's objects count as separate variables, such as ``study.calls``.
-    """
 
-    def __init__(self, function: Callable[..., object]) -> None:
-        self.variables: dict[str, Variable] = {}
-        self._pending: list[Any] = [function]
-        self._seen: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
+class _Search:
+    def __init__(self) -> None:
+        self._variables: dict[str, Variable] = {}
+        self._routes: dict[str, str | None] = {}  # the variable through which each was found
+        self._pending: list[tuple[Any, str]] = []  # code to visit, with its route
+        self._visited: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
+
+    def run(self, function: Callable[..., object]) -> dict[str, Variable]:
+        self._pending.append((function, ""))
         while self._pending:
-            item = self._pending.pop()
-            if id(item) not in self._seen and belongs_to_user(item):
-                self._seen[id(item)] = item
-                self._pending += _callees_of(item)
-                for name, variable in _variables_of(item):
-                    self._add(name, variable)
+            code, route = self._pending.pop()
+            if id(code) not in self._visited and belongs_to_user(code):
+                self._visited[id(code)] = code
+                self._pending += [(callee, route) for callee in _code_behind(code)]
+                for name, variable in _own_variables(code):
+                    self._add(name, variable, route)
+                for name, variable in _global_variables(code):
+                    self._add(name, variable, route=None)
+        return self._variables
 
-    def _add(self, name: str, variable: Variable, depth: int = 0) -> None:
+    def _add(self, name: str, variable: Variable, route: str | None, depth: int = 0) -> None:
         value = variable.value
-        self._pending += _callables_in(value)
+        self._pending += [(code, name) for code in _code_in_value(value)]
         if type(value) is ModuleType:
             return
-        has_parts = (
-            depth < _MAX_ATTRIBUTE_DEPTH and id(value) not in self._seen and has_attributes(value)
-        )
-        self.variables[name] = variable._replace(has_parts=has_parts)
-        if has_parts:
-            self._seen[id(value)] = value
-            for attribute, part in attributes_of(value).items():
-                self._add(f"{name}.{attribute}", part, depth + 1)
+        # Two closures from one factory, or two partials, have variables with equal names.
+        earlier_route = self._routes.get(name)
+        if earlier_route not in (None, route):
+            self._variables[f"{name} (via {earlier_route})"] = self._variables[name]
+        is_new = id(value) not in self._visited
+        is_expanded = is_new and depth < _MAX_ATTRIBUTE_DEPTH and is_plain_instance(value)
+        self._variables[name] = variable._replace(is_expanded=is_expanded)
+        self._routes[name] = route
+        if is_expanded:
+            self._visited[id(value)] = value
+            for attribute, inner in attributes_of(value).items():
+                self._add(f"{name}.{attribute}", inner, route, depth + 1)
 
 
 def belongs_to_user(value: Any) -> bool:
@@ -104,7 +126,13 @@ def belongs_to_user(value: Any) -> bool:
     return name == "__main__" or users_file(sys.modules.get(name)) != ""
 
 
-def has_attributes(value: Any) -> bool:
+def users_modules() -> dict[str, ModuleType]:
+    """Return ``__main__`` and the imported modules that are the user's, by name."""
+    modules = list(sys.modules.items())  # a copy, because another thread may import
+    return {name: module for name, module in modules if name == "__main__" or users_file(module)}
+
+
+def is_plain_instance(value: Any) -> bool:
     """Whether *value* is an instance of a user's class whose only state is its attributes."""
     new: Any = type(value).__new__  # subclasses of dict or list have a different __new__
     if new is not object.__new__ or not belongs_to_user(value):
@@ -118,42 +146,42 @@ def attributes_of(owner: Any) -> dict[str, Variable]:
     attributes = {}
     if type(namespace) is dict:
         for name, value in namespace.items():
-            attributes[name] = Variable(value, partial(_bind_key, namespace, name))
+            attributes[name] = Variable(value, partial(_assign_key, namespace, name))
     for name, slot in slots_of(type(owner)).items():
         try:
             value = slot.__get__(owner)
         except AttributeError:
-            value = Unset()
-        attributes[name] = Variable(value, partial(_bind_slot, slot, owner))
+            value = UNSET
+        attributes[name] = Variable(value, partial(_assign_slot, slot, owner))
     return attributes
 
 
-def _callables_in(value: Any) -> list[Any]:
-    """Return the callables that *value* leads to: itself, its class, or those of its items.
+def _code_in_value(value: Any) -> list[Any]:
+    """Return the code that *value* leads to: itself, its class, or those of its items.
 
     This finds the functions in a dictionary, and the methods of the objects in a list.
     """
-    callables: dict[int, Any] = {}
+    found: dict[int, Any] = {}
     seen_containers: set[int] = set()
     pending = [value]
     while pending:
         item = pending.pop()
         if type(item) not in _CONTAINER_TYPES:
-            code = item if _may_be_called(item) else type(item)
-            callables[id(code)] = code
+            code = item if _is_code(item) else type(item)
+            found[id(code)] = code
         elif id(item) not in seen_containers:
             seen_containers.add(id(item))
             members = item.values() if type(item) is dict else item
             if not _PLAIN_TYPES.issuperset(map(type, members)):
                 pending += members
-    return list(callables.values())
+    return list(found.values())
 
 
-def _may_be_called(value: Any) -> bool:
-    return issubclass(type(value), CALLABLE_TYPES)
+def _is_code(value: Any) -> bool:
+    return issubclass(type(value), _CODE_TYPES)
 
 
-def _callees_of(item: Any) -> Iterator[Any]:
+def _code_behind(item: Any) -> Iterator[Any]:
     """Yield the code that a function, class or object leads to other than through variables."""
     cls = type(item)
     if cls in _FUNCTION_WRAPPERS:
@@ -163,33 +191,30 @@ def _callees_of(item: Any) -> Iterator[Any]:
         yield owner if issubclass(type(owner), type) else type(owner)
     elif issubclass(cls, type):
         yield from item.__bases__
-        yield from filter(_may_be_called, vars(item).values())
-    elif cls not in CALLABLE_TYPES and callable(item):
+        yield from filter(_is_code, vars(item).values())
+    elif cls not in _CODE_TYPES and callable(item):
         yield item.__call__
 
 
-def _variables_of(item: Any) -> Iterator[tuple[str, Variable]]:
-    """Yield the name and the variable for each variable of a function, class or module."""
+def _own_variables(item: Any) -> Iterator[tuple[str, Variable]]:
+    """Yield the variables that belong to a function, method, partial or class itself."""
     cls = type(item)
     if cls is partial:
         for number, value in enumerate([*item.args, *item.keywords.values()]):
-            yield f"argument {number}", Variable(value, _bind_nothing)
+            yield f"argument {number}", Variable(value, _assign_nothing)
     elif cls is MethodType:
         for name, variable in _variables_of_method(item).items():
             yield f"{item.__qualname__}.{name}", variable
     elif issubclass(cls, type):
         for name, value in vars(item).items():
-            if not name.startswith("__") and not _may_be_called(value):
+            if not name.startswith("__") and not _is_code(value):
                 yield f"{item.__qualname__}.{name}", _attribute_variable(item, name, value)
     elif cls is FunctionType:
         yield from _variables_of_function(item)
-    elif cls is ModuleType:
-        names = [name for name in vars(item) if not name.startswith("__")]
-        yield from _global_variables(vars(item), names)
 
 
 def _variables_of_function(function: FunctionType) -> Iterator[tuple[str, Variable]]:
-    """Yield a function's closure variables, defaults, attributes, and the globals that it uses."""
+    """Yield a function's closure variables, defaults and attributes."""
     prefix, code = function.__qualname__, function.__code__
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
         try:
@@ -199,55 +224,61 @@ def _variables_of_function(function: FunctionType) -> Iterator[tuple[str, Variab
         yield f"{prefix}.{name}", variable
     defaults = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
     for number, value in enumerate(defaults):
-        yield f"{prefix}'s default {number}", Variable(value, _bind_nothing)
+        yield f"{prefix}'s default {number}", Variable(value, _assign_nothing)
     for name, value in vars(function).items():
         yield f"{prefix}.{name}", _attribute_variable(function, name, value)
-    yield from _global_variables(function.__globals__, sorted(names_in(code)))
 
 
 def _attribute_variable(owner: Any, name: str, value: Any) -> Variable:
-    return Variable(value, partial(_bind_attribute, owner, name))
+    return Variable(value, partial(_assign_attribute, owner, name))
 
 
 def _variables_of_method(method: MethodType) -> dict[str, Variable]:
-    """Return the attributes of the object bound to *method*, and those the method may add."""
+    """Return the attributes of the object bound to *method*, and those that it may add.
+
+    Any name in the method's code may become an attribute, unless the class already defines it.
+    """
     owner, code = method.__self__, getattr(method.__func__, "__code__", None)
     names = names_in(code) if code is not None and hasattr(owner, "__dict__") else set()
     names -= {name for cls in type(owner).__mro__ for name in vars(cls)}
-    added = {name: _attribute_variable(owner, name, Unset()) for name in names}
+    added = {name: _attribute_variable(owner, name, UNSET) for name in names}
     return {**added, **attributes_of(owner)}
 
 
-def _global_variables(
-    namespace: dict[str, Any], names: Iterable[str]
-) -> Iterator[tuple[str, Variable]]:
-    """Yield the variables with these *names* from a module's *namespace*."""
+def _global_variables(code: Any) -> Iterator[tuple[str, Variable]]:
+    """Yield the globals that a function uses, or all those of a module."""
+    if type(code) is FunctionType:
+        namespace, names = code.__globals__, sorted(names_in(code.__code__))
+    elif type(code) is ModuleType:
+        namespace, names = vars(code), [name for name in vars(code) if not name.startswith("__")]
+    else:
+        return
     prefix = "" if namespace.get("__name__") == "__main__" else f"{namespace.get('__name__')}."
     for name in names:
-        value = namespace.get(name, Unset())  # a function may create a new global
-        yield f"{prefix}{name}", Variable(value, partial(_bind_key, namespace, name))
+        value = namespace.get(name, UNSET)  # a function may create a new global
+        yield f"{prefix}{name}", Variable(value, partial(_assign_key, namespace, name))
 
 
-def _bind_key(namespace: dict[str, Any], name: str, value: object) -> None:
-    if isinstance(value, Unset):
+def _assign_key(namespace: dict[str, Any], name: str, value: object) -> None:
+    if value is UNSET:
         namespace.pop(name, None)
     else:
         namespace[name] = value
 
 
-def _bind_slot(slot: Any, owner: Any, value: object) -> None:
-    if not isinstance(value, Unset):
+def _assign_slot(slot: Any, owner: Any, value: object) -> None:
+    if value is not UNSET:
         slot.__set__(owner, value)
     elif hasattr(owner, slot.__name__):
         slot.__delete__(owner)
 
 
-def _bind_attribute(owner: Any, name: str, value: object) -> None:
-    if isinstance(value, Unset):
+def _assign_attribute(owner: Any, name: str, value: object) -> None:
+    if value is UNSET:
         delattr(owner, name)
     else:
         setattr(owner, name, value)
 
 
-def _bind_nothing(value: object) -> None:
+def _assign_nothing(value: object) -> None:
     """Do nothing: defaults and the arguments of a partial cannot be rebound."""

@@ -1,0 +1,106 @@
+"""Passes job outcomes (outputs and failure reports) to the handlers of a master program.
+
+What the handlers read and write is logged, so that the next run does not mistake their files for
+changes by the user.  A *phase* is one call of ``pyboinc_master``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+from pyboinc.backends import Failure, Job
+from pyboinc.errors import ReplayMismatch
+from pyboinc.jobdir import OUTPUT, OutcomeFile
+from pyboinc.jobdir.compact import HandledOutcome
+from pyboinc.master.batch import Batch
+from pyboinc.master.doubled_results import DoubledResultsCheck
+from pyboinc.master.handlers import add_job_note, wants_job
+from pyboinc.reuse.handler_log import HandlerLog
+from pyboinc.reuse.handler_recorder import HandlerRecorder
+
+Handler = Callable[..., object]
+
+
+class OutcomeHandling:
+    """Calls the handlers of the current phase of *batch*."""
+
+    def __init__(
+        self,
+        batch: Batch,
+        handle_result: Handler,
+        handle_error: Handler | None,
+        log: HandlerLog,
+        doubled_results: DoubledResultsCheck,
+    ) -> None:
+        self.unhandled_failures: list[Failure] = []
+        """The failures so far, if the program has no ``handle_error``."""
+        self._batch = batch
+        self._directory = batch.directory
+        self._handle_result = handle_result
+        self._handle_error = handle_error or self.unhandled_failures.append
+        self._wants_job = wants_job(handle_result)
+        self._recorder = HandlerRecorder(log)
+        self._doubled_results = doubled_results
+
+    def replay(self) -> None:
+        """Handle the outcomes that earlier runs handled in this phase, in the same order."""
+        batch, journal = self._batch, self._directory.journal
+        self._recorder.record_open_files()
+        for recorded in journal.handled:
+            if journal.program.phase_of(recorded.sequence) == batch.phase:
+                self._replay_outcome(recorded)
+                batch.display.show_replay(len(batch.handled), len(journal.handled))
+                batch.stop_if_requested()
+        self._doubled_results.check_replay()
+        if batch.outcomes.has_reissued:  # the new outcomes of those jobs are still in new/
+            batch.uncalled.reconcile_outcomes()
+        batch.calls.continue_at(batch.phase, len(journal.program))
+
+    def _replay_outcome(self, recorded: HandledOutcome) -> None:
+        """Replay one outcome; the handler must make the same calls as before."""
+        batch, calls = self._batch, self._batch.calls
+        file = self._directory.outcome(recorded.sequence, recorded.kind)
+        # Jump to the recorded position: a job redone in a later phase has later calls.
+        calls.continue_at(batch.phase, recorded.first_call, repeated=recorded.calls_made)
+        while (outcome := batch.outcomes.load_recorded(file)) is None:
+            batch.wait()
+        self._doubled_results.before_earlier_result()
+        batch.call_handler(file, outcome.content, self._call_handler)
+        calls_made = calls.position - recorded.first_call
+        if calls_made != recorded.calls_made:
+            raise ReplayMismatch(
+                f"handling job {self._directory.program.call_of(file.sequence)} made "
+                f"{recorded.calls_made} calls when it was recorded, and {calls_made} now (the "
+                f"first is call {recorded.first_call}). A restarted master must make the same "
+                "calls again; fix that, or start over with --fresh"
+            )
+
+    def handle_new(self, file: OutcomeFile, outcome: Any) -> None:
+        """Handle an outcome that was not replayed."""
+        if file.sequence in self._directory.journal.earlier_order:  # the program has changed since
+            self._doubled_results.before_earlier_result()
+        else:
+            self._doubled_results.before_new_result()
+        self._call_handler(file, outcome)
+
+    def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:
+        calls = self._batch.calls
+        index = self._directory.program.call_of(file.sequence)
+        assert index is not None
+        try:
+            with calls.recording(), self._recorder.recording():
+                if file.kind != OUTPUT:
+                    self._handle_error(replace(outcome, index=index))
+                elif self._wants_job:
+                    job = Job(index, file.job_name, self._batch.backend.describe, calls.input_of)
+                    self._handle_result(outcome, job)
+                else:
+                    self._handle_result(outcome)
+        except BaseException as error:
+            is_new = file.sequence not in self._directory.journal.handled.jobs
+            add_job_note(error, file, index, is_new)
+            raise
+        if self._directory.run_record.restarts:
+            self._doubled_results.check_appended_files()

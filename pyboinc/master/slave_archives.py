@@ -1,0 +1,111 @@
+"""Packs each slave that a program calls into an archive, and stores that in the job directory.
+
+A *slave* is the program that hosts run; an executor sends a function instead.  This module also
+lists the modules to *preload*: those that workers import once, before they start any slave.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable
+
+from pyboinc.app.bundle import Bundle, pack
+from pyboinc.app.output_rules import load_user_rules
+from pyboinc.app.user_classes import UserClasses
+from pyboinc.jobdir import JobDirectory
+from pyboinc.reuse.package_versions import installed_versions
+
+_DECODERS = {"numpy": "numpy", "pandas": "pyboinc.codec.tables"}
+"""Maps a package to the module whose name appears in an encoded input that needs the package."""
+
+
+class SlaveArchives:
+    """The archives of this run.  *include* names extra files to send with each slave.
+
+    The classes in each archive are added to *classes*, and so may occur in inputs and outputs.
+    """
+
+    def __init__(
+        self, directory: JobDirectory, classes: UserClasses, include: tuple[str, ...]
+    ) -> None:
+        self.include = include
+        self._directory = directory
+        self._classes = classes
+        self._slaves: dict[str, Bundle] = {}  # by each spelling of the name: "a.py", "./a.py"
+        self._functions: dict[str, Bundle] = {}
+        self._warnings: list[str] = []
+        self._input_modules: dict[str, None] = {}  # an ordered set
+
+    def pack(self, slave: str) -> Bundle:
+        """Return the archive of *slave*, packing and storing it on first use."""
+        # *slave* may have the wrong type, even an unhashable one; pack() reports that.
+        if isinstance(slave, str | os.PathLike) and slave in self._slaves:
+            return self._slaves[slave]
+        archive = pack(self._directory.path, slave, self.include)
+        if not self._slaves:  # report faulty validation rules before any job is created
+            load_user_rules(self._directory.path)
+        self._directory.archives.add(archive.digest, archive.data, archive.external)
+        self._slaves[slave] = self._slaves[archive.slave] = archive
+        self._warnings += archive.notes
+        self._classes.add(archive.modules)
+        return archive
+
+    def add_function(self, archive: Bundle) -> None:
+        """Store the archive of an executor's function."""
+        self._directory.archives.add(archive.digest, archive.data, archive.external)
+        self._functions[archive.slave] = archive
+        self._classes.add([*archive.modules, "__main__"])
+
+    def forget_slaves(self) -> None:
+        """Pack each slave again at its next call, because its files may have changed."""
+        self._slaves.clear()
+
+    def take_warnings(self) -> list[str]:
+        """Return and clear the warnings that packing has produced."""
+        warnings, self._warnings = self._warnings, []
+        return list(dict.fromkeys(warnings))
+
+    def of_slaves(self) -> list[Bundle]:
+        """Return the archives of the slaves called so far."""
+        return list({archive.slave: archive for archive in self._slaves.values()}.values())
+
+    def of_all(self) -> list[Bundle]:
+        """Return the archives of the slaves and functions called so far."""
+        return [*self.of_slaves(), *self._functions.values()]
+
+    def local_packages(self) -> dict[str, str]:
+        """Return the versions of the packages that the slaves import, if they run locally."""
+        if self._directory.run_record.backend != "local":
+            return {}
+        return installed_versions(name for slave in self.of_slaves() for name in slave.external)
+
+    def preload(self) -> list[str]:
+        """Return the third-party and standard modules that the slaves and their inputs need."""
+        imported = dict.fromkeys(name for archive in self.of_all() for name in archive.preload)
+        return list(imported | self._input_modules)
+
+    def preload_for_input(self, data: bytes) -> None:
+        """Preload the packages that a slave needs to decode the input *data*."""
+        for package, decoder in _DECODERS.items():
+            is_candidate = package in sys.modules and package not in self._input_modules
+            if is_candidate and decoder.encode() in data:
+                self._input_modules |= dict.fromkeys((package, decoder))
+
+    def preload_for_earlier_inputs(self, earlier_preload: Iterable[str]) -> None:
+        """Keep what an earlier run may have preloaded for its inputs, which are not read again."""
+        known = {*_DECODERS, *_DECODERS.values()}
+        self._input_modules |= dict.fromkeys(name for name in earlier_preload if name in known)
+
+    def are_saved(self) -> bool:
+        """Whether the run record lists every slave called so far."""
+        return {archive.slave for archive in self.of_all()} <= {*self._directory.run_record.slaves}
+
+    def save_to_run_record(self) -> None:
+        """Add the slaves called so far and their modules to the run record, and save it."""
+        record, archives = self._directory.run_record, self.of_all()
+        record.slaves = sorted({*record.slaves, *(archive.slave for archive in archives)})
+        record.modules = sorted(set(record.modules).union(*(x.modules for x in archives)))
+        record.packages = self.local_packages() | record.packages
+        record.preload = list(dict.fromkeys([*record.preload, *self.preload()]))
+        self._directory.save(record)

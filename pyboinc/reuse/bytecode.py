@@ -1,0 +1,120 @@
+"""Inspects compiled code: computes its hash, and finds the names that it uses."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import pickle
+import sys
+import threading
+import types
+from collections.abc import Iterable, Iterator
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+DIGEST_BYTES = 16
+
+_CO_NEWLOCALS = 0x2  # the code flag that distinguishes functions from modules and classes
+_GLOBAL_OPERATIONS = {"LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "IMPORT_NAME"}
+
+
+def digest(*data: bytes) -> bytes:
+    """Return the hash of *data*."""
+    return blake2b(b"\0".join(data), digest_size=DIGEST_BYTES).digest()
+
+
+def text_of(value: Any) -> bytes:
+    """Serialise a plain value, or a tuple of plain values, for hashing."""
+    try:
+        return repr(value).encode("utf-8", "surrogatepass")
+    except ValueError:  # repr refuses integers of more than 4300 digits
+        return pickle.dumps(value, 5)
+
+
+@functools.cache
+def hash_of_code(code: types.CodeType) -> bytes:
+    """Return the hash of compiled code, ignoring line numbers, file name and docstrings."""
+    constants = list(code.co_consts)
+    if _has_docstring(code):
+        constants[0] = None
+    names = repr((code.co_names, code.co_varnames, code.co_freevars, code.co_flags)).encode()
+    exception_table = getattr(code, "co_exceptiontable", b"")
+    return digest(code.co_code, names, exception_table, *map(_constant_text, constants))
+
+
+def _has_docstring(code: types.CodeType) -> bool:
+    """Whether *code* is a function whose first constant is a string that it never loads."""
+    is_function = code.co_flags & _CO_NEWLOCALS
+    if not (is_function and code.co_consts and type(code.co_consts[0]) is str):
+        return False
+    instructions = dis.get_instructions(code)
+    return not any(step.opcode in dis.hasconst and step.arg == 0 for step in instructions)
+
+
+def _constant_text(constant: Any) -> bytes:
+    if isinstance(constant, types.CodeType):
+        return hash_of_code(constant)
+    if isinstance(constant, frozenset):
+        return repr(sorted(map(repr, constant))).encode("utf-8", "surrogatepass")
+    return text_of(constant)
+
+
+class NamesUsed(NamedTuple):
+    """The names that occur in a piece of code."""
+
+    global_names: frozenset[str]
+    """Global variables and imported modules."""
+    all_names: frozenset[str]
+    """Those, and attributes too."""
+
+
+@functools.cache
+def names_used(code: types.CodeType) -> NamesUsed:
+    """Return the names that *code* and the functions nested in it use.
+
+    If the code calls ``getattr``, its string constants count as names too.  A name that a script
+    merely defines does not count as used.
+    """
+    global_names: set[str] = set()
+    all_names: set[str] = set()
+    for instruction in dis.get_instructions(code):
+        if instruction.opname in _GLOBAL_OPERATIONS:
+            global_names.add(instruction.argval)
+        if instruction.opcode in dis.hasname and instruction.opname != "STORE_NAME":
+            all_names.add(instruction.argval)
+    if "getattr" in all_names:
+        all_names.update(_strings_in(code.co_consts))
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            nested = names_used(constant)
+            global_names |= nested.global_names
+            all_names |= nested.all_names
+    return NamesUsed(frozenset(global_names), frozenset(all_names))
+
+
+def names_mentioned(script: types.CodeType, modules: Iterable[types.ModuleType]) -> set[str]:
+    """Return every name that the *script* or a function of these *modules* uses."""
+    names = set(names_used(script).all_names)
+    for module in modules:
+        for value in list(vars(module).values()):
+            if isinstance(value, types.FunctionType):
+                names |= names_used(value.__code__).all_names
+    return names
+
+
+def _strings_in(constants: Iterable[Any]) -> Iterator[str]:
+    for constant in constants:
+        if type(constant) is str:
+            yield constant
+        elif type(constant) in (tuple, frozenset):
+            yield from _strings_in(constant)
+
+
+def code_of_script() -> types.CodeType | None:
+    """Return the code object of the running script; None in a notebook."""
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    while frame is not None:
+        if frame.f_globals is vars(sys.modules["__main__"]) and frame.f_code.co_name == "<module>":
+            return frame.f_code
+        frame = frame.f_back
+    return None

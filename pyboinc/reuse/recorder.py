@@ -1,0 +1,72 @@
+"""The interface through which the listener reports what a process reads and changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import StrEnum
+
+from pyboinc.jobdir.ownership import is_byproduct_of_run
+from pyboinc.users_files import is_users_file
+
+
+class ReadKind(StrEnum):
+    """What a program has learned from a read.  The values are stored in job directories."""
+
+    CONTENT = "files"
+    METADATA = "dates"  # a file's size or modification time
+    LINK_TARGET = "links"
+    LISTING = "folders"
+    MATCHES = "patterns"  # of a glob pattern; an existence test is a pattern without wildcards
+    CODE = "code"  # the content of a Python file
+    ENVIRONMENT = "variables"
+
+
+class Recorder:
+    """Receives a listener's events; subclasses override the hooks that they need.
+
+    Paths are absolute.  Unless stated otherwise, a hook runs just before the operation.
+    """
+
+    def __init__(self) -> None:
+        self.written: set[str] = set()
+        """The files that the process wrote itself.  Reads of them are not reported."""
+        self.audit_hooks: dict[str, Callable[..., None]] = {}
+        """Callbacks for further audit events that only this recorder needs, by event name."""
+
+    def on_read(self, kind: ReadKind, name: str) -> None:
+        """A path, glob pattern or environment variable is read."""
+
+    def on_relative_path(self, path: str) -> None:
+        """A file is opened by a name that is relative to the working directory."""
+
+    def on_stream(self, path: str) -> None:
+        """A stream that the shell opened, such as standard input, is read."""
+
+    def on_database(self, path: str) -> None:
+        """An SQLite database is opened or created."""
+
+    def on_change(self, path: str) -> None:
+        """A path is created or changed.  By default, the next three hooks end up here."""
+
+    def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
+        """A file is opened for writing."""
+        if also_reads and may_be_data(path):
+            self.on_read(ReadKind.CONTENT, path)
+        self.on_change(path)
+
+    def on_removal(self, path: str) -> None:
+        """A file or directory is removed."""
+        self.on_change(path)
+
+    def on_rename(self, source: str, target: str) -> None:
+        """A file or directory is renamed."""
+        self.on_change(target)
+
+    def on_kernel_events(self, files: list[tuple[str, bool]]) -> None:
+        """The kernel has seen *files* opened earlier; each is a (path, was changed) pair."""
+
+
+def may_be_data(path: str) -> bool:
+    """Whether *path* may hold the user's data: it is not code, a library's or PyBOINC's own."""
+    is_code = path.endswith((".py", ".pyc"))
+    return not is_code and not is_byproduct_of_run(path) and is_users_file(path)

@@ -1,0 +1,95 @@
+"""Recognises values whose pickle is unfit for hashing, and says what to hash instead.
+
+Such a value cannot be pickled at all, or its pickle differs from run to run although the value
+means the same.  ``object_keys.py`` uses these functions.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+import threading
+import time
+import types
+from collections.abc import Callable
+from datetime import datetime
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+_STAT_START_TIME = 19  # the index of starttime in /proc/self/stat, counted after the command
+
+_DESCRIPTOR_TYPES = (property, classmethod, staticmethod, functools.cached_property)
+
+_VIEW_TYPES: dict[type, Callable[[Any], Any]] = {
+    types.MappingProxyType: dict,
+    memoryview: bytes,
+    type({}.keys()): list,
+    type({}.values()): list,
+    type({}.items()): list,
+}
+"""Maps each type that is only a view of another object to a function that copies its content."""
+
+
+def content_of(value: Any) -> tuple[Any, ...] | None:
+    """Return the content that matters of a view, descriptor, array or thread; otherwise None."""
+    cls = type(value)
+    if cls in _VIEW_TYPES:
+        return (_VIEW_TYPES[cls](value),)
+    if isinstance(value, _DESCRIPTOR_TYPES):
+        attributes = "fget", "fset", "__func__", "func"  # where each type keeps its functions
+        return b"member", [getattr(value, attribute, None) for attribute in attributes]
+    if cls.__name__ == "ndarray" and value.dtype != object:
+        return (_hash_of_array(value),)
+    if isinstance(value, threading.Condition):  # its other attributes only track waiters
+        return b"condition", value._lock  # type: ignore[attr-defined]
+    if isinstance(value, threading.Thread):
+        return (b"thread",)
+    return None
+
+
+def _hash_of_array(array: Any) -> bytes:
+    # SHA-256 is hardware-accelerated on most processors.
+    hasher = sha256(repr((array.dtype.descr, array.shape)).encode())
+    if array.nbytes:
+        contiguous = array if array.flags.c_contiguous else array.copy()
+        hasher.update(contiguous.reshape(-1).view("u1").data)
+    return hasher.digest()
+
+
+def is_shared_memory(value: Any) -> bool:
+    """Whether other processes see writes to *value*, as with a shared array, queue or mmap."""
+    while type(value).__name__ == "ndarray" and value.base is not None:
+        value = value.base
+    if isinstance(value, memoryview):
+        value = value.obj
+    if type(value).__name__ == "memmap":
+        return bool(value.flags.writeable)
+    module = type(value).__module__
+    if module.startswith("multiprocessing.") and not module.endswith(".synchronize"):
+        return True
+    return "_wrapper" in getattr(value, "__dict__", ())  # a RawArray
+
+
+def is_clock_reading(value: Any) -> bool:
+    """Whether *value* could have been read from a clock since this process started.
+
+    A script's ``started = time.time()`` must not make its results stale in every run.  The price
+    is that a changed parameter goes unnoticed if both its values look like such a reading.
+    """
+    if type(value) not in (float, datetime) or not sys.platform.startswith("linux"):
+        return False
+    age = time.clock_gettime(time.CLOCK_BOOTTIME) - _process_start_time()
+    if type(value) is datetime:
+        return 0 <= (datetime.now(value.tzinfo) - value).total_seconds() <= age
+    if value.is_integer():  # a whole number was probably typed by the user
+        return False
+    return any(0 <= clock() - value <= age for clock in (time.time, time.monotonic))
+
+
+@functools.cache
+def _process_start_time() -> float:
+    """Return the start time of this process, in seconds since boot."""
+    fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
+    return int(fields[_STAT_START_TIME]) / os.sysconf("SC_CLK_TCK")

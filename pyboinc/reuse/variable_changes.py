@@ -1,0 +1,158 @@
+"""Finds out which of the program's variables a function changes, and can undo those changes.
+
+The master uses this on ``make_calls``.  A variable counts as changed if its *state* differs after
+the call: the digest of its value or, if the value has none, the identity of the object.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from hashlib import blake2b
+from pickle import PickleBuffer, Pickler
+from typing import Any, NamedTuple
+
+from pyboinc.reuse.process_settings import settings_as_variables
+from pyboinc.reuse.random_states import random_states, restore_random_states
+from pyboinc.reuse.reachable_variables import UNSET, Variable, reachable_variables
+from pyboinc.reuse.refilling import refill_in_place
+from pyboinc.reuse.variable_values import decode_values, encode_values, values_with_aliases
+
+_MAX_DIGESTED_BYTES = 256 * 2**20
+
+
+class _Identity(NamedTuple):
+    """The state of a value that is too large to digest, or cannot be pickled."""
+
+    object_id: int
+    length: int | None
+
+
+def changeable_variables(function: Callable[[], object]) -> dict[str, Variable]:
+    """Return everything that *function* may change: variables and process-wide settings."""
+    return {**reachable_variables(function), **settings_as_variables()}
+
+
+class VariableTracker:
+    """Remembers the states of the variables of *function*, just before it is called.
+
+    If *may_undo* is true, it saves their values as well, so that :meth:`undo` can restore them.
+    """
+
+    def __init__(self, function: Callable[[], object], may_undo: bool = False) -> None:
+        self.function = function
+        variables = changeable_variables(function)
+        self._states = {name: _state_of(variable) for name, variable in variables.items()}
+        self._ids = {name: id(variable.value) for name, variable in variables.items()}
+        self._snapshot = _Snapshot(variables) if may_undo else None
+
+    def changed_names(self, variables: Mapping[str, Variable]) -> set[str]:
+        """Return the names of the *variables* that have changed."""
+        changed = set()
+        for name, variable in variables.items():
+            state = _state_of(variable)
+            # There is no way to tell whether a generator or open file was advanced, so assume so.
+            is_opaque = isinstance(state, _Identity) and issubclass(type(variable.value), Iterator)
+            if is_opaque or state != self._states.get(name):
+                changed.add(name)
+        return changed
+
+    def is_rebound(self, name: str, variable: Variable) -> bool:
+        """Whether a variable refers to a different object now, rather than a modified one."""
+        return id(variable.value) != self._ids.get(name)
+
+    def unchanged_digests(self, variables: Mapping[str, Variable]) -> dict[str, str]:
+        """Return the digests of those *variables* that have one and are unchanged."""
+        digests = {name: digest_of(variables[name]) for name in sorted(variables)}
+        return {
+            name: digest
+            for name, digest in digests.items()
+            if digest is not None and digest == self._states.get(name)
+        }
+
+    def undo(self) -> dict[str, str]:
+        """Undo all changes; return the reason for each variable that cannot be restored."""
+        assert self._snapshot is not None, "the tracker was created without may_undo"
+        current = changeable_variables(self.function)
+        changed = [
+            name
+            for name, state in self._states.items()
+            if name not in current or _state_of(current[name]) != state
+        ]
+        return self._snapshot.restore(changed, current)
+
+
+class _Snapshot:
+    """The objects that *variables* refer to, with an encoded copy of their contents."""
+
+    def __init__(self, variables: dict[str, Variable]) -> None:
+        self._variables = variables
+        self._random_states = random_states()
+        leaves = [
+            name
+            for name, variable in variables.items()
+            if not variable.is_expanded and variable.value is not UNSET
+        ]
+        self._copy, self._unsaved = encode_values(values_with_aliases(leaves, variables))
+
+    def restore(self, changed: list[str], current: dict[str, Variable]) -> dict[str, str]:
+        """Restore the *changed* variables; return the reason for each one that fails."""
+        originals = {name: variable.value for name, variable in self._variables.items()}
+        for name in changed:
+            self._variables[name].assign(originals[name])
+        self._restore_contents(changed, originals)
+        for name in current.keys() - originals:
+            if name.rpartition(".")[0] in originals:  # an object gained an attribute
+                current[name].assign(UNSET)
+        restore_random_states(self._random_states)
+        # An unsaved object is lost only if it was modified, and not merely replaced.
+        return {
+            name: self._unsaved[name]
+            for name in changed
+            if name in self._unsaved and name in current and current[name].value is originals[name]
+        }
+
+    def _restore_contents(self, changed: list[str], originals: dict[str, Any]) -> None:
+        copies = {
+            name: self._variables[name]._replace(value=value)
+            for name, value in decode_values(self._copy).items()
+        }
+        values = values_with_aliases([name for name in changed if name in copies], copies)
+        for name, value in refill_in_place(originals, values).items():
+            if value is not originals[name]:
+                self._variables[name].assign(value)
+
+
+def _state_of(variable: Variable) -> str | _Identity:
+    value = variable.value
+    length = len(value) if type(value) in (list, dict, set) else None
+    return digest_of(variable) or _Identity(id(value), length)
+
+
+def digest_of(variable: Variable) -> str | None:
+    """Return a digest of a variable's value; None if it is expanded, unpicklable or too large."""
+    if variable.is_expanded:  # its attributes have digests of their own
+        return None
+    file = _HashingFile()
+    try:
+        Pickler(file, protocol=5, buffer_callback=file.write_buffer).dump(variable.value)
+    except Exception:  # noqa: BLE001  # a class may refuse pickling with any exception
+        return None
+    return file.hash.hexdigest()
+
+
+class _HashingFile:
+    """A write-only file that hashes whatever is written to it, up to a limit."""
+
+    def __init__(self) -> None:
+        self.hash = blake2b(digest_size=12)
+        self._bytes_left = _MAX_DIGESTED_BYTES
+
+    def write(self, data: Any) -> None:
+        self._bytes_left -= memoryview(data).nbytes
+        if self._bytes_left < 0:
+            raise OverflowError
+        self.hash.update(data)
+
+    def write_buffer(self, buffer: PickleBuffer) -> None:
+        """Hash the data of an array without copying it."""
+        self.write(buffer.raw())
