@@ -24,7 +24,7 @@ from measuring import in_turns, median
 from pyboinc import codec
 from pyboinc.app import signing
 from pyboinc.app import versions as build
-from pyboinc.app.versions import python_form
+from pyboinc.app.versions import system_python
 from pyboinc.app.versions.runtimes import TARGETS
 from pyboinc.app.versions.self_contained import Builder
 from pyboinc.app.zip_writer import uncompressed_zip
@@ -72,17 +72,17 @@ def contestants(
     files = {"slave.zip": signed, "in": codec.encode(7), "init_data.xml": b"<app_init_data>\n"}
     target = f"{os.uname().machine}-unknown-linux-gnu"
     here = next(platform for platform, each in TARGETS.items() if each == target)
-    version = build.app_version("pyboinc", "1.0", here, public_key)
+    version = build.AppVersion("pyboinc", "1.0", here, public_key)
     builder = Builder(scratch, packages, mirror)
     builder.fetch([version.platform])
     forms = {
-        "python3 form": python_form.build(version),
+        "python3 form": system_python.build(version),
         "self-contained": builder.build(version)[0],
     }
     found = {NOTHING: Contestant([sys.executable, "-I", "-c", "pass"], {})}
     sizes = {}
     for form, built in forms.items():
-        build.place(version, scratch / form, built)
+        build.write_version(version, scratch / form, built)
         found[form] = Contestant([version.directory(scratch / form) / next(iter(built))], files)
         compressed = sum(len(gzip.compress(data)) for data in built.values())
         sizes[form] = f"{sum(map(len, built.values())):,} bytes, {compressed:,} with gzip"

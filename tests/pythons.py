@@ -16,15 +16,15 @@ from hashlib import sha256
 from pathlib import Path
 
 from pyboinc.app import versions
-from pyboinc.app.versions.runtimes import PYTHON_HERE, TARGETS, UNUSED_MODULES
+from pyboinc.app.versions.runtimes import OMITTED_FROM_STDLIB, PYTHON_VERSION, TARGETS
 
 RELEASE = "20260101"
 _TARGET = f"{os.uname().machine}-unknown-linux-gnu"
 HERE = next(platform for platform, target in TARGETS.items() if target == _TARGET)
 """BOINC's name of this computer's platform."""
 
-_LIBRARY = f"lib/python{PYTHON_HERE}"
-_DLL = f"python{PYTHON_HERE.replace('.', '')}.dll"
+_LIBRARY = f"lib/python{PYTHON_VERSION}"
+_DLL = f"python{PYTHON_VERSION.replace('.', '')}.dll"
 
 WINDOWS = {
     "python.exe": b"MZ",
@@ -35,8 +35,8 @@ WINDOWS = {
     "Lib/site-packages/pip/__init__.py": b"",
 }
 MACOS = {
-    f"bin/python{PYTHON_HERE}": b"\xcf\xfa\xed\xfe a signed program",
-    f"lib/libpython{PYTHON_HERE}.dylib": b"\xcf\xfa\xed\xfe for who embeds it",
+    f"bin/python{PYTHON_VERSION}": b"\xcf\xfa\xed\xfe a signed program",
+    f"lib/libpython{PYTHON_VERSION}.dylib": b"\xcf\xfa\xed\xfe for who embeds it",
     f"{_LIBRARY}/os.py": b"import abc\n",
     f"{_LIBRARY}/LICENSE.txt": b"PSF",
     f"{_LIBRARY}/lib-dynload/_dbm.so": b"\xcf\xfa\xed\xfe signed, too",
@@ -80,21 +80,21 @@ def packed(tree: Mapping[str, bytes]) -> bytes:
             member.size = len(content)
             archive.addfile(member, io.BytesIO(content))
         link = tarfile.TarInfo("python/bin/python3")
-        link.type, link.linkname = tarfile.SYMTYPE, f"python{PYTHON_HERE}"
+        link.type, link.linkname = tarfile.SYMTYPE, f"python{PYTHON_VERSION}"
         archive.addfile(link)
     return data.getvalue()
 
 
 def _this_python() -> Iterator[tuple[str, bytes]]:
     """Yield the files of the Python that runs this, where they are in an archive."""
-    program = Path(sys.base_exec_prefix, "bin", f"python{PYTHON_HERE}")
-    yield f"bin/python{PYTHON_HERE}", program.read_bytes()
+    program = Path(sys.base_exec_prefix, "bin", f"python{PYTHON_VERSION}")
+    yield f"bin/python{PYTHON_VERSION}", program.read_bytes()
     shared = Path(sysconfig.get_config_var("LIBDIR"), str(sysconfig.get_config_var("INSTSONAME")))
     if shared.suffix != ".a" and shared.is_file():
         yield f"lib/{shared.name}", shared.read_bytes()
     library = Path(sysconfig.get_path("stdlib"))
     # Not what is left out anyway, such as 45 MB for those who embed Python.
-    unwanted = {*UNUSED_MODULES, "tests", "site-packages", "__pycache__"}
+    unwanted = {*OMITTED_FROM_STDLIB, "tests", "site-packages", "__pycache__"}
     for folder, folders, names in os.walk(library):
         folders[:] = sorted(each for each in {*folders} - unwanted if "config-" not in each)
         for name in sorted(names):

@@ -128,11 +128,11 @@ def _builds(place: Place) -> Path:
     """Build what brings its own Python, as ``pyboinc build`` does; return its main program."""
     key = signing.generate()
     signing.save(key, place / "key.pem")
-    made = build.app_version("pyboinc", "1.0", pythons.HERE, signing.public_key(key))
+    made = build.AppVersion("pyboinc", "1.0", pythons.HERE, signing.public_key(key))
     builder = Builder(place / "scratch", mirror=str(pythons.mirror(place / "mirror")))
     builder.fetch([pythons.HERE])
     files, _ = builder.build(made)
-    build.place(made, place.path, files)
+    build.write_version(made, place.path, files)
     return made.directory(place.path) / next(iter(files))
 
 

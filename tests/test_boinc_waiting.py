@@ -18,7 +18,8 @@ from cli_apps import verb
 from contract import BoincSide
 from project_directory import cached_key
 
-from pyboinc.app.versions import app_version, place, version_xml
+from pyboinc.app.versions import AppVersion, write_version
+from pyboinc.app.versions.manifest import version_xml
 from pyboinc.backends.boinc import standstill, stuck_jobs, watch
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project
@@ -135,8 +136,8 @@ def test_a_package_that_no_volunteer_has(make: Make, capsys: pytest.CaptureFixtu
     (side.path / "app_slave.py").write_text("import polars\n")
     linux = "x86_64-pc-linux-gnu"
     folder = side.project.root / f"apps/pyboinc/1.0/{linux}"
-    made = app_version("pyboinc", "1.0", linux, cached_key("first"))
-    place(made, side.project.root, {"version.xml": version_xml(made, "main")})
+    made = AppVersion("pyboinc", "1.0", linux, cached_key("first"))
+    write_version(made, side.project.root, {"version.xml": version_xml(made, "main")})
     assert folder.is_dir()
     side.project.execute(
         "insert into app_version (appid, version_num, platformid, plan_class) "

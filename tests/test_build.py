@@ -27,11 +27,13 @@ from test_layering import MODULES, SLAVE_HALF, room_of
 from pyboinc import codec
 from pyboinc.app import signing
 from pyboinc.app import versions as build
-from pyboinc.app.versions import bytecode, python_form, slave_half, unix
-from pyboinc.app.versions.runtimes import PYTHON_HERE
+from pyboinc.app.versions import bytecode, slave_half, system_python, unix
+from pyboinc.app.versions.manifest import bundled_modules, version_xml
+from pyboinc.app.versions.runtimes import PYTHON_VERSION
 from pyboinc.app.versions.self_contained import Builder
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError, RejectedArchive
+from pyboinc.slave.archive import public_key_text
 
 PROGRAM = b"""
 import os, sys, time
@@ -85,12 +87,12 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, rsa.RSAPrivate
         if not key_file.exists():
             key = signing.generate()
             public_key = signing.public_key(key)
-            version = build.app_version("pyboinc", "1.0", HERE, public_key)
+            version = build.AppVersion("pyboinc", "1.0", HERE, public_key)
             builder = Builder(base, mirror=str(mirror(base / "pythons")))
             builder.fetch([HERE])
             files, _ = builder.build(version)
-            build.place(version, place / "self-contained", files)
-            build.place(version, place / "python3", python_form.build(version))
+            build.write_version(version, place / "self-contained", files)
+            build.write_version(version, place / "python3", system_python.build(version))
             signing.save(key, key_file)
         return place, signing.load(key_file)
 
@@ -271,7 +273,7 @@ def test_the_self_contained_form_needs_no_python(carried: Form, tmp_path: Path) 
     volunteer = Volunteer(tmp_path, carried)
     assert volunteer.ended(volunteer.begin("seven")) == (0, "")
     answer = volunteer.answer()
-    unpacked = volunteer.slot / unix.UNPACKED
+    unpacked = volunteer.slot / unix.RUNTIME_DIRECTORY
     assert answer["executable"] == str(unpacked / "bin/python3")
     places = {str(path) for path in answer["path"]}  # type: ignore[attr-defined]
     assert {path for path in places if not path.startswith(f"{unpacked}/")} == {
@@ -303,7 +305,7 @@ def test_a_slave_may_start_its_python(carried: Form, tmp_path: Path) -> None:
 def test_what_lies_where_python_is_unpacked_is_removed(carried: Form, tmp_path: Path) -> None:
     """Self-contained: files of a job that was killed, or of a server, are no part of Python."""
     volunteer = Volunteer(tmp_path, carried)
-    packages = volunteer.slot / unix.UNPACKED / f"lib/python{PYTHON_HERE}/site-packages"
+    packages = volunteer.slot / unix.RUNTIME_DIRECTORY / f"lib/python{PYTHON_VERSION}/site-packages"
     packages.mkdir(parents=True)
     (packages / "sitecustomize.py").write_text("raise SystemExit('theirs')\n")
     assert volunteer.ended(volunteer.begin("seven")) == (0, "")
@@ -339,10 +341,10 @@ def test_a_full_disk_is_told(carried: Form, tmp_path: Path) -> None:
     runtime.write_bytes(data[: len(data) // 2])
     status, stderr = volunteer.ended(volunteer.begin("seven"))
     assert status == 0
-    assert f"can not unpack Python in {volunteer.slot}: it takes tar, and " in stderr
+    assert f"cannot unpack Python in {volunteer.slot}: it needs tar and " in stderr
     told = (volunteer.slot / "boinc_temporary_exit").read_text()
     assert told == "600\nno room for Python on the disk\n"
-    assert not (volunteer.slot / unix.UNPACKED).exists()
+    assert not (volunteer.slot / unix.RUNTIME_DIRECTORY).exists()
     (tmp_path / "nowhere").mkdir()
     status, _ = volunteer.ended(volunteer.begin("seven", PATH=str(tmp_path / "nowhere")))
     assert status != 0, "a computer without tar never can"
@@ -396,7 +398,7 @@ def test_a_computer_without_python_is_told_so(script: Form, tmp_path: Path) -> N
     run = subprocess.run(["/bin/sh", program], capture_output=True, text=True, check=False)
     assert (run.returncode, run.stderr.count("\n")) == (1, 1)
     assert "no python3 on this computer; it needs Python 3.8" in run.stderr
-    main = slave_half.program("key")["__main__.py"].decode().replace("(3, 8)", "(4, 0)")
+    main = slave_half.runnable_files("key")["__main__.py"].decode().replace("(3, 8)", "(4, 0)")
     run = subprocess.run([sys.executable, "-c", main], capture_output=True, text=True, check=False)
     assert (run.returncode, run.stderr.count("\n")) == (1, 1)
     assert "python3 is 3." in run.stderr
@@ -429,9 +431,9 @@ def test_the_oldest_python_runs_it(script: Form, tmp_path: Path) -> None:
 def test_the_same_bytes_come_out_again(made: tuple[Path, rsa.RSAPrivateKey]) -> None:
     """python3: what is built depends on the sources and the key, on no date and no order."""
     place, key = made
-    version = build.app_version("pyboinc", "1.0", HERE, signing.public_key(key))
-    files = python_form.build(version)
-    assert build.place(version, place / "python3", files) is False
+    version = build.AppVersion("pyboinc", "1.0", HERE, signing.public_key(key))
+    files = system_python.build(version)
+    assert build.write_version(version, place / "python3", files) is False
 
 
 def test_only_the_slave_half_travels(script: Form) -> None:
@@ -443,11 +445,11 @@ def test_only_the_slave_half_travels(script: Form) -> None:
         "pyboinc/slave/",
         "pyboinc/slave/calls/",
     }
-    assert inside == {"__main__.py", *slave_half.files()}
+    assert inside == {"__main__.py", *slave_half.source_files()}
     halves = {one.name for one in MODULES if room_of(one.name) in SLAVE_HALF}
-    modules = {name.removesuffix(".py").replace("/", ".") for name in slave_half.files()}
+    modules = {name.removesuffix(".py").replace("/", ".") for name in slave_half.source_files()}
     assert {name.removesuffix(".__init__") for name in modules} == halves
-    for name, text in slave_half.files().items():
+    for name, text in slave_half.source_files().items():
         assert (PACKAGE.parent / name).read_bytes() == text
 
 
@@ -469,12 +471,12 @@ def test_the_directory_is_as_a_server_wants_it(either: Form) -> None:
 
 def test_names_are_for_ever(script: Form, tmp_path: Path) -> None:
     """App versions: what is there is never replaced; the same is fine, other files are refused."""
-    version = build.app_version("pyboinc", "1.0", HERE, signing.public_key(script.key))
-    files = python_form.build(version)
-    assert build.place(version, tmp_path, files) is True
-    assert build.place(version, tmp_path, files) is False
+    version = build.AppVersion("pyboinc", "1.0", HERE, signing.public_key(script.key))
+    files = system_python.build(version)
+    assert build.write_version(version, tmp_path, files) is True
+    assert build.write_version(version, tmp_path, files) is False
     with pytest.raises(ConfigurationError, match="give the next --version"):
-        build.place(version, tmp_path, {**files, "version.xml": b""})
+        build.write_version(version, tmp_path, {**files, "version.xml": b""})
     assert (version.directory(tmp_path) / "version.xml").read_bytes() == files["version.xml"]
     assert os.listdir(version.directory(tmp_path).parent) == [HERE]
 
@@ -494,19 +496,19 @@ def test_names_that_can_not_be(
 ) -> None:
     """App versions: a name that a server would not take is refused here."""
     with pytest.raises(ConfigurationError, match=why):
-        build.app_version(app, version, platform, signing.public_key(script.key))
+        build.AppVersion(app, version, platform, signing.public_key(script.key))
 
 
 def test_what_is_no_public_key_is_not_built_in() -> None:
     """App versions: a key that would check nothing is refused before anything is built."""
     with pytest.raises(RejectedArchive, match="not a PyBOINC public key"):
-        build.app_version("pyboinc", "1.0", HERE, "no key")
+        build.AppVersion("pyboinc", "1.0", HERE, "no key")
 
 
 def test_what_can_not_be_compiled_stays_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     """Self-contained: templates, files for another Python, and what marshal has no format for."""
     files = {"a.py": b"x = 1\n", "template.py": b"class {name}:\n", "zero.py": b"\0", "x.txt": b""}
-    found = bytecode.compiled(files)
+    found = bytecode.replace_with_pyc(files)
     assert set(found) == {"a.pyc", "template.py", "zero.py", "x.txt"}
     scope: dict[str, object] = {}
     exec(marshal.loads(found["a.pyc"][16:]), scope)
@@ -516,4 +518,22 @@ def test_what_can_not_be_compiled_stays_as_it_is(monkeypatch: pytest.MonkeyPatch
         raise ValueError("unmarshallable object")
 
     monkeypatch.setattr(marshal, "dumps", refuse)
-    assert bytecode.compiled({"slice.py": b"y = [1, 2][1:]\n"}) == {"slice.py": b"y = [1, 2][1:]\n"}
+    assert bytecode.replace_with_pyc({"slice.py": b"y = [1, 2][1:]\n"}) == {
+        "slice.py": b"y = [1, 2][1:]\n"
+    }
+
+
+def test_versions_are_listed_by_their_numbers(tmp_path: Path) -> None:
+    """App versions: 1.10 comes after 1.9."""
+    for version in ("1.10", "1.9"):
+        (tmp_path / version / HERE).mkdir(parents=True)
+
+    assert [found.version for found in build.versions_in(tmp_path)] == ["1.9", "1.10"]
+
+
+def test_a_compiled_module_counts_as_bundled() -> None:
+    """App versions: a package may be one extension; a directory of libraries is no module."""
+    version = build.AppVersion("pyboinc", "1.0", HERE, public_key_text((1 << 4096) - 1))
+    files = ["ujson.cpython-311-x86_64-linux-gnu.so", "PIL/Image.py", "pillow.libs/libz.so"]
+
+    assert bundled_modules(version_xml(version, "main", (), files)) == {"ujson", "PIL"}

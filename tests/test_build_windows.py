@@ -44,7 +44,7 @@ def public_key() -> str:
 
 def test_the_exe_has_a_whole_python_and_nothing_that_no_slave_needs(public_key: str) -> None:
     """Build: the launcher, and behind it a zip that anybody can look into."""
-    made = windows_exe.executable(RUNTIME, {"numpy/__init__.py": b"1\n"}, public_key)
+    made = windows_exe.build_exe(RUNTIME, {"numpy/__init__.py": b"1\n"}, public_key)
     assert made.startswith(b"MZ")
     with zipfile.ZipFile(io.BytesIO(made)) as members:
         names = {name for name in members.namelist() if not name.endswith("/")}
@@ -75,16 +75,16 @@ def test_the_exe_has_a_whole_python_and_nothing_that_no_slave_needs(public_key: 
 def test_the_exe_is_the_same_wherever_it_is_made(public_key: str) -> None:
     """Build: volunteers who have a file of a name never fetch another one."""
     another_order = dict(reversed(RUNTIME.items()))
-    made = windows_exe.executable(RUNTIME, {}, public_key)
-    assert made == windows_exe.executable(another_order, {}, public_key)
+    made = windows_exe.build_exe(RUNTIME, {}, public_key)
+    assert made == windows_exe.build_exe(another_order, {}, public_key)
 
 
 @pytest.mark.parametrize("missing", ["python.exe", "python311.dll", "Lib/os.py"])
 def test_a_runtime_that_is_none_is_refused(public_key: str, missing: str) -> None:
     """Bad input: a Python for another platform, or a folder too high."""
     runtime = {name: data for name, data in RUNTIME.items() if name != missing}
-    with pytest.raises(ConfigurationError, match="no CPython for Windows"):
-        windows_exe.executable(runtime, {}, public_key)
+    with pytest.raises(ConfigurationError, match="not a CPython for Windows"):
+        windows_exe.build_exe(runtime, {}, public_key)
 
 
 @pytest.mark.skipif(shutil.which(COMPILER) is None, reason=f"there is no {COMPILER}")

@@ -21,7 +21,7 @@ from click.testing import CliRunner, Result
 from pyboinc import cli
 from pyboinc.app import versions
 from pyboinc.app.versions import runtimes
-from pyboinc.app.versions.runtimes import PYTHON_HERE, TARGETS
+from pyboinc.app.versions.runtimes import PYTHON_VERSION, TARGETS
 from pyboinc.cli import keygen
 
 NOWHERE = os.environ["UV_PYTHON_INSTALL_MIRROR"]
@@ -81,7 +81,7 @@ def site(
 
     release = tmp_path / "site" / pythons.RELEASE
     shutil.copytree(folder, release)
-    monkeypatch.setattr(runtimes, "_PINNED", folder / runtimes.SUMS)
+    monkeypatch.setattr(runtimes, "_PINNED", folder / runtimes.CHECKSUMS_FILE)
     handler = functools.partial(Handler, directory=str(release.parent))
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
@@ -117,14 +117,14 @@ def test_a_mac_gets_its_files_unchanged(typed: Path, folder: Path) -> None:
         files = {each.name: each for each in archive if each.isreg()}
         program = archive.extractfile("bin/python3")
         assert program is not None
-        assert program.read() == pythons.MACOS[f"bin/python{PYTHON_HERE}"]
+        assert program.read() == pythons.MACOS[f"bin/python{PYTHON_VERSION}"]
     assert files["bin/python3"].mode == 0o755
-    short = PYTHON_HERE.replace(".", "")
+    short = PYTHON_VERSION.replace(".", "")
     assert set(files) == {
         "bin/python3",
         f"lib/python{short}.zip",
-        f"lib/python{PYTHON_HERE}/LICENSE.txt",
-        f"lib/python{PYTHON_HERE}/lib-dynload/_dbm.so",
+        f"lib/python{PYTHON_VERSION}/LICENSE.txt",
+        f"lib/python{PYTHON_VERSION}/lib-dynload/_dbm.so",
     }
 
 
@@ -191,8 +191,8 @@ def test_what_takes_a_network_says_so(typed: Path, words: list[str]) -> None:
         (["--python3", "--platform", "windows_x86_64"], "windows_x86_64 has no python3"),
         (["--python3", "--with", "numpy"], "leave out --python3, or --with"),
         (["--self-contained", "--platform", "i686-pc-linux-gnu"], "to bundle; use --python3"),
-        (["--mirror", "no/such/folder"], "neither a folder nor an address"),
-        (["--with", "=1"], "a package's name is expected"),
+        (["--mirror", "no/such/folder"], "neither a directory nor an http"),
+        (["--with", "=1"], "expected the name of a package"),
         (["--public-key", "mine"], "no public key mine: create one with pyboinc keygen"),
     ],
 )
@@ -209,9 +209,9 @@ def test_a_folder_without_the_archive_is_told(typed: Path, folder: Path, tmp_pat
     (tmp_path / "empty").mkdir()
     refused = run("build", "--mirror", tmp_path / "empty")
     assert (refused.exit_code, "can not be read: No such file" in refused.output) == (2, True)
-    sums = (folder / runtimes.SUMS).read_text()
-    other = sums.replace(f"cpython-{PYTHON_HERE}.", "cpython-3.99.")
-    (tmp_path / "empty" / runtimes.SUMS).write_text(other)
+    sums = (folder / runtimes.CHECKSUMS_FILE).read_text()
+    other = sums.replace(f"cpython-{PYTHON_VERSION}.", "cpython-3.99.")
+    (tmp_path / "empty" / runtimes.CHECKSUMS_FILE).write_text(other)
     refused = run("build", "--mirror", tmp_path / "empty")
     assert (refused.exit_code, "it has 3.99: run pyboinc with" in refused.output) == (2, True)
 
@@ -257,7 +257,7 @@ def test_every_platform_has_every_python() -> None:
 def wheel(folder: Path, name: str, tag: str, *requires: str) -> None:
     """Put a wheel NAME-VERSION for the platform *tag* into *folder*."""
     package = name.partition("-")[0]
-    python = "py3-none" if tag == "any" else f"cp{PYTHON_HERE.replace('.', '')}-abi3"
+    python = "py3-none" if tag == "any" else f"cp{PYTHON_VERSION.replace('.', '')}-abi3"
     lines = ["Metadata-Version: 2.1", f"Name: {package}", f"Version: {name.partition('-')[2]}"]
     lines += [f"Requires-Dist: {each}" for each in requires]
     with zipfile.ZipFile(folder / f"{name}-{python}-{tag}.whl", "w") as made:
@@ -313,7 +313,7 @@ def test_packages_are_those_of_each_platform(
     assert f"arm64-apple-darwin {python}, waves 1.0; needs macOS 11 or newer\n" in made.output
     (path,) = typed.rglob("*_x86_64-pc-linux-gnu_runtime")
     with tarfile.open(path) as archive:
-        packages = f"lib/python{PYTHON_HERE}/site-packages/"
+        packages = f"lib/python{PYTHON_VERSION}/site-packages/"
         names = {each.name.removeprefix(packages) for each in archive if packages in each.name}
     kept = {f"waves-1.0.dist-info/{name}" for name in ("METADATA", "WHEEL", "RECORD")}
     kept |= {"waves/__init__.py", "waves/tests/__init__.py", "waves_too.py"}
@@ -326,7 +326,7 @@ def test_a_package_that_a_platform_lacks_is_told(typed: Path, folder: Path, inde
     wheel(index, "waves-1.0", "win_amd64")
     refused = run("build", "--with", "waves", "--mirror", folder)
     assert refused.exit_code == 2
-    for word in ("--with waves", "x86_64-pc-linux-gnu", "those for windows_x86_64", "--platform"):
+    for word in ("--with waves", "x86_64-pc-linux-gnu", "ERROR: ", "--platform"):
         assert word in refused.output
     assert not (typed / "apps").exists()
     linux = ["--platform", "x86_64-pc-linux-gnu", "--mirror", folder]

@@ -231,7 +231,7 @@ def test_what_can_not_be_signed(pair: Path, tmp_path: Path) -> None:
     for words, why in (
         ([archive], "which key is to sign?"),
         ([archive, "--key", key, "--yes", "--slave", "other.py"], "no program 'other.py'"),
-        ([key, "--key", key, "--yes"], "no archive of a slave"),
+        ([key, "--key", key, "--yes"], "not a slave's archive"),
         (
             [damaged, "--key", key, "--yes"],
             "Bad CRC-32 for file 'data/x.txt'",

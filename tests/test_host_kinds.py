@@ -13,7 +13,7 @@ from served_masters import serve, stop
 from test_boinc_quorum import side
 
 from pyboinc.app import signing, versions
-from pyboinc.app.versions import version_xml
+from pyboinc.app.versions.manifest import version_xml
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.calls import Calls
 from pyboinc.master.notes import invalid_on_windows, notes_on_hosts
@@ -35,9 +35,9 @@ def built(place: Place, *platforms: str) -> None:
     key = private_key()
     signing.save(key, place / "key.pem")
     for platform in platforms:
-        version = versions.app_version("pyboinc", "1.0", platform, signing.public_key(key))
+        version = versions.AppVersion("pyboinc", "1.0", platform, signing.public_key(key))
         files = {version.name: b"", "version.xml": version_xml(version, version.name)}
-        versions.place(version, place.path, files)
+        versions.write_version(version, place.path, files)
 
 
 def asking(path: Path, types: str = "") -> Place:

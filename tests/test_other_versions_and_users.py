@@ -12,7 +12,7 @@ import pandas as pd
 import pytest
 
 from pyboinc.app import signing
-from pyboinc.app.versions.bytecode import with_compiled
+from pyboinc.app.versions.bytecode import add_pycache
 from pyboinc.app.versions.wheels import _unpacked
 from pyboinc.backends.served.app_versions import make_script
 from pyboinc.backends.served.attaching import other_users_can_start
@@ -61,7 +61,7 @@ def test_packages_keep_what_they_may_read(tmp_path: Path) -> None:
     with zipfile.ZipFile(tmp_path / "a.whl", "w") as wheel:
         for name in ("a/__init__.py", "a/__init__.pyi", "a/tests/helper.py", "a/fast.c"):
             wheel.writestr(name, "")
-    files = with_compiled(dict(_unpacked(tmp_path / "a.whl")))
+    files = add_pycache(dict(_unpacked(tmp_path / "a.whl")))
     assert {"a/__init__.py", "a/__init__.pyi", "a/tests/helper.py"} < files.keys()
     assert "a/fast.c" not in files
     assert f"a/__pycache__/__init__.{sys.implementation.cache_tag}.pyc" in files

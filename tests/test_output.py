@@ -18,7 +18,8 @@ import pytest
 from cli_apps import wait_for
 from masters import Place
 
-from pyboinc.app.shown_values import program_name, texts_of_job
+from pyboinc.app.function_jobs import program_name
+from pyboinc.app.shown_values import texts_of_job
 from pyboinc.slave import stdout
 
 SLAVE = """
@@ -153,7 +154,7 @@ class Scores(dict):  # type: ignore[type-arg]
         ("\x1b[2J", "'\\x1b[2J'"),
         (Numbers([1, 2]), "Numbers([1, 2])"),
         (Scores(a=1, b=[2]), "Scores({'a': 1, 'b': [2]})"),
-        (np.longdouble(1), " bytes, which only the program itself can read"),
+        (np.longdouble(1), " bytes, which only the program itself can read>"),
         ("x" * 5000, "... (5,002 characters)"),
     ],
 )
@@ -189,6 +190,9 @@ def test_what_is_no_list_of_calls_is_shown_as_it_is() -> None:
     given = pickle.dumps([((1,), {})], 4)
     texts = texts_of_job("fit.model.call.py", given, pickle.dumps("lies", 4))
     assert texts[:3] == ("[((1,), {})]", "'lies'", "")
+    assert texts_of_job("fit.model.call.py", given, pickle.dumps(([], 1), 4)).output == "([], 1)"
+    like_a_lambda = b"\x80\x04\x8c\x01m\x8c\t_function\x93)R."  # but without its arguments
+    assert texts_of_job("app_slave.py", given, like_a_lambda).output == "_function()"
 
 
 def test_a_function_is_called_by_its_name_and_file(tmp_path: Path) -> None:

@@ -90,7 +90,7 @@ def test_files_are_read_once_to_see_whether_they_have_changed(
         return file_digest(file, name)
 
     monkeypatch.setattr(file_digests, "file_digest", digest)
-    monkeypatch.setattr(file_digests, "_digests", {})
+    monkeypatch.setattr(file_digests, "_cache", file_digests._DigestCache())
     path = tmp_path / "data"
     path.write_text("1")
     keys = [file_digests.file_fingerprint(str(path)) for _ in range(2)]
@@ -113,7 +113,7 @@ def test_a_file_that_was_changed_just_before_it_was_read(
         return file_digest(file, name)
 
     monkeypatch.setattr(file_digests, "file_digest", digest)
-    monkeypatch.setattr(file_digests, "_digests", {})
+    monkeypatch.setattr(file_digests, "_cache", file_digests._DigestCache())
     path = tmp_path / "data"
     path.write_text("1")
     assert len({file_digests.file_fingerprint(str(path)) for _ in range(3)}) == 1
@@ -175,7 +175,7 @@ from pyboinc.app import file_digests
 read = []
 digest = file_digests.file_digest
 file_digests.file_digest = lambda file, name: read.append(file.name) or digest(file, name)
-file_digests._RECENT_NANOSECONDS = file_digests._MIN_BYTES_KEPT = 0
+file_digests._RECENT_NANOSECONDS = file_digests._MIN_BYTES_SAVED = 0
 
 def make_calls():
     with open("data") as file:

@@ -165,7 +165,7 @@ def test_a_batch_is_named_after_its_program_and_folder(site: Site) -> None:
 def test_inputs_and_results_are_shown_as_values(site: Site) -> None:
     """Pages: without the program's classes; what no codec has written is told by its size."""
     first, second = site.json("jobs?most=2")["jobs"]
-    assert first["input"] == "8 bytes, which only the program itself can read"
+    assert first["input"] == "<8 bytes, which only the program itself can read>"
     assert (first["output"], second["output"]) == ("42", "")
     assert site.json("jobs/0")["output"] == "42"
 

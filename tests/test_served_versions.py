@@ -15,7 +15,7 @@ from served_bench import ServedBench, has_signed, output
 
 from pyboinc.app import signing
 from pyboinc.app import versions as build
-from pyboinc.app.versions import python_form
+from pyboinc.app.versions import system_python
 from pyboinc.app.versions.runtimes import TARGETS
 from pyboinc.app.versions.self_contained import Builder
 from pyboinc.backends.served import app_versions, client_routes
@@ -53,9 +53,9 @@ def own_key(bench: ServedBench) -> str:
 
 def built(path: Path, platform: str, version: str = "1.0", trusts: str = "") -> Path:
     """Build the python3 form below *path*; return its main program."""
-    made = build.app_version("pyboinc", version, platform, trusts or public_key())
-    files = python_form.build(made)
-    build.place(made, path, files)
+    made = build.AppVersion("pyboinc", version, platform, trusts or public_key())
+    files = system_python.build(made)
+    build.write_version(made, path, files)
     return made.directory(path) / next(iter(files))
 
 
@@ -145,8 +145,8 @@ def test_what_was_built_for_all_platforms_is_served(bench: ServedBench, tmp_path
     builder = Builder(tmp_path, mirror=str(pythons.mirror(tmp_path / "mirror", runs=False)))
     builder.fetch(TARGETS)
     for platform in TARGETS:
-        made = build.app_version("pyboinc", "1.0", platform, own_key(bench))
-        build.place(made, bench.path, builder.build(made)[0])
+        made = build.AppVersion("pyboinc", "1.0", platform, own_key(bench))
+        build.write_version(made, bench.path, builder.build(made)[0])
     built(bench.path, "i686-pc-linux-gnu", trusts=own_key(bench))
     bench.reopen()
     for platform in build.PLATFORMS:

@@ -32,7 +32,8 @@ from project_directory import (
 from source import ROOT
 
 from pyboinc import disk
-from pyboinc.app.versions import app_version, place, version_xml
+from pyboinc.app.versions import AppVersion, write_version
+from pyboinc.app.versions.manifest import version_xml
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.app_versions import VersionId, VersionRow
 from pyboinc.backends.boinc.project import DatabaseLogin
@@ -641,8 +642,8 @@ def test_app_versions_with_another_key(project: Path, built: Path, tmp_path: Pat
     keys = [cached_key("first"), cached_key("second")]
     for name, key in zip(("ours", "other"), keys, strict=True):
         (tmp_path / name).write_text(key)
-        made = app_version("pyboinc", "1.1", "x86_64-pc-linux-gnu", key)
-        place(made, tmp_path / f"{name}_built", {"version.xml": version_xml(made, "main")})
+        made = AppVersion("pyboinc", "1.1", "x86_64-pc-linux-gnu", key)
+        write_version(made, tmp_path / f"{name}_built", {"version.xml": version_xml(made, "main")})
     assert setup(project, "--public-key", tmp_path / "ours").exit_code == 0
     result = setup(project, "--apps", tmp_path / "other_built")
     assert result.exit_code == 2

@@ -13,7 +13,8 @@ from cli_apps import verb
 from click.testing import Result
 from project_directory import cached_key
 
-from pyboinc.app.versions import app_version, place, version_xml
+from pyboinc.app.versions import AppVersion, write_version
+from pyboinc.app.versions.manifest import version_xml
 from pyboinc.backends.served import keys
 from pyboinc.slave.archive import key_id
 
@@ -43,10 +44,12 @@ class Site:
         """What `pyboinc build` would make, but for Python itself."""
         output = self.path / f"{key}-{version}"
         for platform in platforms or (LINUX,):
-            made = app_version("pyboinc", version, platform, self.key(key).read_text())
+            made = AppVersion("pyboinc", version, platform, self.key(key).read_text())
             packages = [f"{name}/__init__.pyc" for name in brings]
             text = version_xml(made, made.name, (), packages)
-            place(made, output, {made.name: made.key_statement.encode(), "version.xml": text})
+            write_version(
+                made, output, {made.name: made.key_statement.encode(), "version.xml": text}
+            )
         return output
 
     def setup(self, *flags: object) -> Result:

@@ -323,7 +323,7 @@ def test_a_key_is_kept_for_its_owner_alone(key: rsa.RSAPrivateKey, tmp_path: Pat
     finally:
         os.umask(before)
     assert path.stat().st_mode & 0o777 == 0o600
-    with pytest.raises(ConfigurationError, match="stays as it is"):
+    with pytest.raises(ConfigurationError, match="was not changed"):
         signing.save(key, path)
     assert signing.public_key(signing.load(path)) == signing.public_key(key)
     assert not signing.is_encrypted(path)
@@ -360,10 +360,10 @@ def test_what_is_no_key_is_said(tmp_path: Path) -> None:
         with pytest.raises(ConfigurationError, match="can not be read"):
             check(path)
     path.write_text("no key")
-    with pytest.raises(ConfigurationError, match="no private key that can be used"):
+    with pytest.raises(ConfigurationError, match="not a usable private key"):
         signing.load(path)
     path.write_bytes(pem(ec.generate_private_key(ec.SECP256R1())))
-    with pytest.raises(ConfigurationError, match="no RSA key"):
+    with pytest.raises(ConfigurationError, match="not an RSA key"):
         signing.load(path)
     path.write_bytes(pem(rsa.generate_private_key(public_exponent=65537, key_size=2048)))
     with pytest.raises(RejectedArchive, match="2048 bits"):
@@ -383,9 +383,9 @@ def test_a_damaged_key_is_refused(key: rsa.RSAPrivateKey, tmp_path: Path) -> Non
 
 def test_only_a_slaves_archive_is_signed(key: rsa.RSAPrivateKey) -> None:
     """Signing: what is no zip, or has no such program in it, is not signed."""
-    with pytest.raises(ConfigurationError, match="no archive of a slave"):
+    with pytest.raises(ConfigurationError, match="not a slave.s archive"):
         signing.sign_archive(b"PK", "app_slave.py", key)
-    with pytest.raises(ConfigurationError, match="damaged .*Bad CRC-32 for file 'app_slave"):
+    with pytest.raises(ConfigurationError, match="damaged; .*Bad CRC-32 for file 'app_slave"):
         signing.sign_archive(ZIPPED.replace(b"ours", b"hers"), "app_slave.py", key)
     with pytest.raises(ConfigurationError, match=r"no program 'other\.py'"):
         signing.sign_archive(ZIPPED, "other.py", key)

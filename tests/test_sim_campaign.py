@@ -420,6 +420,7 @@ CYCLE.append(CYCLE)
         (MAX_DOWNTIME_SECONDS, MAX_DOWNTIME_SECONDS, None),
         (float("nan"), float("nan"), None),
         (CYCLE, CYCLE, None),
+        ("a" * 99 + "b", "a" * 99 + "c", f"input was ...{'a' * 30}b' then, and is ...aaa"),
         (True, 1, "input was True then, and is 1 now"),
     ],
 )

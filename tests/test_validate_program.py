@@ -176,7 +176,7 @@ UNKNOWN: dict[str, tuple[Callable[[Server], Any], str]] = {
     "job directory is away": (lambda s: s.job.rename(s.job.with_name("x")), "can not be read"),
     "record is damaged": (lambda s: (s.job / ".pyboinc/run.json").write_text("{"), "not a check"),
     "half an app_types.py": (lambda s: s.say("def validate(output"), "can not be read: '\\(' was"),
-    "missing library": (lambda s: s.say("import no_such\n" + RULES), "install here what it"),
+    "missing library": (lambda s: s.say("import no_such\n" + RULES), "install what it"),
     "author's mistake": (lambda s: s.say("def validate(): pass"), "can not be called as"),
 }
 

@@ -17,8 +17,9 @@ from typing import Any
 import pytest
 from masters import PATIENCE, SLAVE, TYPES, Place
 
-from pyboinc.app.output_rules import OutputValidator, UserRules, defined_rules, load_user_rules
+from pyboinc.app.output_rules import OutputValidator
 from pyboinc.app.user_classes import UserClasses
+from pyboinc.app.user_rules import UserRules, load_user_rules
 from pyboinc.backends.local.records import Tally
 from pyboinc.backends.local.store import Store
 from pyboinc.codec import encode
@@ -182,7 +183,7 @@ def test_a_mistake_names_file_and_line(app: Say, mistake: str) -> None:
 )
 def test_a_module_that_can_not_be_imported(app: Say, line: str, why: str) -> None:
     """Mistakes: rules can only be had where app_types.py can be imported; without, it need not."""
-    with pytest.raises(ConfigurationError, match=rf"which outputs are valid .*{why}.*install here"):
+    with pytest.raises(ConfigurationError, match=rf"validate or compare, .*{why}.*install what"):
         load_user_rules(app("def validate(output): return True", line))
     assert load_user_rules(app(line)) == UserRules()
 
@@ -199,8 +200,7 @@ def test_only_what_says_something_is_imported(app: Say, tmp_path: Path) -> None:
     for line in ("from rules import validate", "from rules import *"):
         assert load_user_rules(app(line)).validate is not None
         sys.modules.pop("rules")
-    found = defined_rules(app("if True:", "    compare = validate = None") / "app_types.py")
-    assert set(found) == {"compare", "validate"}
+    assert load_user_rules(app("if True:", "    validate = bool")).validate is bool
     with pytest.raises(ConfigurationError, match="can not be read"):
         load_user_rules(app("def validate(output:"))
 
@@ -340,7 +340,7 @@ def test_further_modules(judge: Callable[..., Validator], tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("import no_such_module", "app_types.py says in line .*No module named 'no_such_module'"),
+        ("import no_such_module", "app_types.py defines .*No module named 'no_such_module'"),
     ],
 )
 def test_an_app_types_that_was_broken_meanwhile(

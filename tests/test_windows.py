@@ -25,6 +25,7 @@ from wine import WindowsClient, Wine
 from pyboinc import close_to, codec
 from pyboinc.app import signing, versions
 from pyboinc.app.bundle import pack
+from pyboinc.app.versions.manifest import version_xml
 
 pytestmark = [wine.needs_wine, pytest.mark.unmeasured]
 
@@ -259,10 +260,12 @@ def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path)
     place = place_of(tmp_path / "job", 60)
     slave = place / "app_slave.py"
     slave.write_text(f"import time\n{slave.read_text()}time.sleep(0.02)\n")
-    version = versions.app_version("pyboinc", "1.0", versions.WINDOWS, system.public_key)
+    version = versions.AppVersion("pyboinc", "1.0", versions.WINDOWS, system.public_key)
     program = system.app_version()
-    xml = versions.version_xml(version, program.name)
-    versions.place(version, place.path, {program.name: program.read_bytes(), "version.xml": xml})
+    xml = version_xml(version, program.name)
+    versions.write_version(
+        version, place.path, {program.name: program.read_bytes(), "version.xml": xml}
+    )
 
     def work(client: FakeClient, name: str, _: int) -> None:
         fetched = {of: urlopen(url).read() for of, url in client.tasks[name].files.items()}

@@ -74,7 +74,7 @@ def build(scratch: Path, public_key: str, *packages: str) -> bytes:
     """Return the exe that ``pyboinc build`` makes of the Python in *scratch*."""
     builder = Builder(scratch, packages, str(scratch / "mirror"))
     builder.fetch([versions.WINDOWS])
-    version = versions.app_version("pyboinc", "1.0", versions.WINDOWS, public_key)
+    version = versions.AppVersion("pyboinc", "1.0", versions.WINDOWS, public_key)
     files, _ = builder.build(version)
     return files[f"{version.name}.exe"]
 
@@ -157,7 +157,7 @@ def _install(place: Path, version: Path) -> None:
     for path in place.glob("*._pth"):  # which keeps it from all that others tell it
         path.unlink()
     packages = place / "Lib" / "site-packages"
-    for name, data in slave_half.files().items():
+    for name, data in slave_half.source_files().items():
         (packages / name).parent.mkdir(parents=True, exist_ok=True)
         (packages / name).write_bytes(data)
     for name in (

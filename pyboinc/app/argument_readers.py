@@ -14,8 +14,8 @@ from pathlib import Path
 
 from pyboinc.app.syntax import FUNCTION_NODES, literal_text, names_used_by, parse
 
-_ARGUMENT_READER_PATTERN = re.compile(r"argv|docopt|parse_(known_)?(intermixed_)?args")
-_VARIABLE_READER_PATTERN = re.compile(rb"\benviron|\bgetenv\b|\benvvar\b")
+_ARGUMENT_READER_NAME = re.compile(r"argv|docopt|parse_(known_)?(intermixed_)?args")
+_ENVIRONMENT_IN_SOURCE = re.compile(rb"\benviron|\bgetenv\b|\benvvar\b")
 _PROGRAM_NAME_PATTERN = re.compile(rb"\bargv\[0\]")
 
 _IGNORED_VARIABLE_PATTERN = re.compile(
@@ -31,12 +31,15 @@ def reads_arguments(program: bytes, modules: Iterable[bytes]) -> bool:
     module_trees = [_parse(module) for module in modules]
     on_import = [node for tree in module_trees for node in tree.body if _runs_on_import(node)]
     names = names_used_by([program_tree, *on_import], module_trees)
-    return any(map(_ARGUMENT_READER_PATTERN.fullmatch, names))
+    return any(map(_ARGUMENT_READER_NAME.fullmatch, names))
 
 
 def environment_variables_read(sources: Iterable[bytes]) -> list[str]:
-    """Return the variables that are set in this process and that *sources* appear to read."""
-    trees = [_parse(source) for source in sources if _VARIABLE_READER_PATTERN.search(source)]
+    """Return the variables that are set in this process and that *sources* appear to read.
+
+    That is any variable whose name is a string literal in a source that mentions the environment.
+    """
+    trees = [_parse(source) for source in sources if _ENVIRONMENT_IN_SOURCE.search(source)]
     literals = {literal_text(node) for tree in trees for node in ast.walk(tree)}
     variables = literals.intersection(os.environ)
     return sorted(name for name in variables if not _IGNORED_VARIABLE_PATTERN.fullmatch(name))

@@ -7,6 +7,7 @@ field helps the user to find the cause, such as a timestamp, a random number or 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import zip_longest
 from numbers import Number
 from pathlib import PurePath
 from random import Random
@@ -45,11 +46,11 @@ def _differences(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[st
         yield _describe_change(path, old, new)
     elif isinstance(old, list | tuple) and not hasattr(old, "_fields"):
         yield from _differences_of_items(old, new, path, seen)
-    elif hasattr(old, "reshape"):
+    elif hasattr(old, "reshape"):  # an array; numpy need not be installed
         yield from _differences_of_arrays(old, new, path, seen)
-    elif (state := _state_of_generator(old)) is not None:
-        if repr(state) != repr(_state_of_generator(new)):
-            yield f"{path or 'it'} had another state then; has it a seed?"
+    elif (state := _random_state(old)) is not None:
+        if repr(state) != repr(_random_state(new)):
+            yield f"{path or 'it'} had another state then; is it seeded?"
     else:
         yield from _differences_of_objects(old, new, path, seen)
 
@@ -96,7 +97,7 @@ def _is_same(old: Any, new: Any) -> bool:
     return bool(old == new or (old != old and new != new))
 
 
-def _state_of_generator(value: Any) -> Any:
+def _random_state(value: Any) -> Any:
     """Return the state of a Python or numpy random generator, or None for any other value."""
     if isinstance(value, Random):
         return value.getstate()
@@ -114,7 +115,7 @@ def _parts(value: Any) -> dict[str, Any] | None:
     if isinstance(value, MethodType):
         return {"": value.__self__}
     if type(value).__module__.partition(".")[0] == "pandas":
-        return _parts_of_table(value)
+        return _parts_of_pandas_object(value)
     slots = slots_of(type(value))
     is_object = bool(slots) or hasattr(value, "__dict__")
     if not is_object or isinstance(value, set | frozenset | PurePath | Number):
@@ -124,7 +125,7 @@ def _parts(value: Any) -> dict[str, Any] | None:
     return {f".{name}": item for name, item in attributes.items()}
 
 
-def _parts_of_table(value: Any) -> dict[str, Any] | None:
+def _parts_of_pandas_object(value: Any) -> dict[str, Any] | None:
     """Return the index and columns or values of a pandas object; None for a scalar."""
     if hasattr(value, "columns"):
         columns = {f"[{name!r}]": column.to_numpy() for name, column in value.items()}
@@ -136,9 +137,18 @@ def _parts_of_table(value: Any) -> dict[str, Any] | None:
 
 
 def _describe_change(path: str, old: Any, new: Any) -> str:
-    old_text = repr(old)[:_MAX_VALUE_CHARACTERS]
-    new_text = repr(new)[:_MAX_VALUE_CHARACTERS]
+    old_text, new_text = repr(old), repr(new)
+    pairs = enumerate(zip_longest(old_text, new_text))
+    first_difference = next((position for position, (a, b) in pairs if a != b), 0)
+    old_text, new_text = _excerpt(old_text, first_difference), _excerpt(new_text, first_difference)
     if old_text == new_text:
         old_text = f"{type(old).__name__} {old_text}"
         new_text = f"{type(new).__name__} {new_text}"
     return f"{path or 'it'} was {old_text} then, and is {new_text} now"
+
+
+def _excerpt(text: str, position: int) -> str:
+    """Return *text*, shortened if necessary to a part that includes *position*."""
+    start = 0 if position < _MAX_VALUE_CHARACTERS else position - _MAX_VALUE_CHARACTERS // 2
+    end = start + _MAX_VALUE_CHARACTERS
+    return ("..." if start else "") + text[start:end] + ("..." if end < len(text) else "")

@@ -1,7 +1,7 @@
-"""Hashes files to detect changes, caching the digests of large files between runs.
+"""Fingerprints the user's files to detect changes, without hashing an unchanged file twice.
 
 A program may read a large data set to prepare its jobs, and hashing it on every run would be slow.
-The cache is stored in the job directory and validated by each file's inode, size and timestamps.
+Digests are therefore cached, and trusted as long as the file's inode, size and timestamps match.
 """
 
 from __future__ import annotations
@@ -12,50 +12,82 @@ import time
 from contextlib import suppress
 from hashlib import file_digest, sha256
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.app.content_key import content_key
 
-_MIN_BYTES_KEPT = 16_000_000
+_MIN_BYTES_SAVED = 16_000_000
 """Digests of smaller files are quick to compute, and are not saved between runs."""
 
 _RECENT_NANOSECONDS = 2_000_000_000
-"""A file modified this recently could change again without getting new timestamps."""
+"""A newer file could change without getting new timestamps, on the coarsest file systems."""
 
 _TICK_SECONDS = 0.01
-"""The coarsest resolution of the clock that Linux uses for file timestamps."""
+"""The coarsest resolution of the clock that Linux uses for timestamps on its own file systems."""
 
-_DIGESTS_FILE = "large_files.json"
+_CACHE_FILE = "large_files.json"
 
-_digests: dict[str, list[int | str]] = {}
-"""Maps each path hashed in this run to ``[inode, size, mtime, ctime, digest]``."""
 
-_earlier_digests: dict[str, list[int | str]] = {}
-"""The entries saved by an earlier run, in the format of ``_digests``."""
+class _Entry(NamedTuple):
+    inode: int
+    size: int
+    mtime_ns: int
+    ctime_ns: int
+    digest: str
+
+
+class _DigestCache:
+    """The digests of files, by path."""
+
+    def __init__(self) -> None:
+        self._used: dict[str, _Entry] = {}  # in this run
+        self._saved: dict[str, _Entry] = {}
+
+    def digest_of(self, path: str) -> str:
+        """Return the SHA-256 of a file, from the cache if the file is unchanged."""
+        status = os.stat(path)
+        metadata = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+        # Decide this first: hashing may take so long that a recent change no longer looks recent.
+        age = time.time_ns() - max(status.st_mtime_ns, status.st_ctime_ns)
+        entry = self._used.get(path) or self._saved.get(path)
+        if entry is None or entry != (*metadata, entry.digest):
+            entry = _Entry(*metadata, _compute_digest(path, status))
+        if age > _RECENT_NANOSECONDS:
+            self._used[path] = entry
+        return entry.digest
+
+    def load(self, directory: Path) -> None:
+        """Load the digests that an earlier run saved in *directory*, if they are readable."""
+        if not self._saved:
+            with suppress(OSError, ValueError, TypeError, AttributeError):
+                stored = json.loads((directory / _CACHE_FILE).read_bytes())
+                self._saved = {path: _Entry(*fields) for path, fields in stored.items()}
+
+    def save(self, directory: Path) -> None:
+        """Save in *directory* the digests of the large files that this run has used."""
+        large = {path: used for path, used in self._used.items() if used.size >= _MIN_BYTES_SAVED}
+        if large and large != self._saved:
+            disk.publish(directory / _CACHE_FILE, json.dumps(large).encode())
+            self._saved = large
+
+
+_cache = _DigestCache()
+load_digests = _cache.load
+save_digests = _cache.save
 
 
 def file_fingerprint(path: str) -> str | None:
-    """Return the SHA-256 of a file, or size and mtime of a large one; None if it can't be read."""
+    """Return a text that changes with the content of a file; None if the file can't be read.
+
+    It is the SHA-256, or for a file of hundreds of megabytes its size and modification time.
+    """
     try:
         if not os.path.isfile(path):
             return None  # reading a pipe or a device could consume its data, or block forever
-        return content_key(path, _digest_of)
+        return content_key(path, _cache.digest_of)
     except OSError:
         return None
-
-
-def _digest_of(path: str) -> str:
-    """Return the digest of a file, from the cache if the file is unchanged."""
-    status = os.stat(path)
-    signature = [status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns]
-    # Decide this first: hashing may take so long that a recent change no longer looks recent.
-    is_cacheable = are_dates_reliable(status)
-    entry = _digests.get(path) or _earlier_digests.get(path) or []
-    if entry[:-1] != signature:
-        entry = [*signature, _compute_digest(path, status)]
-    if is_cacheable:
-        _digests[path] = entry
-    return str(entry[-1])
 
 
 def _compute_digest(path: str, status: os.stat_result) -> str:
@@ -83,36 +115,13 @@ def find_open_descriptor(status: os.stat_result) -> int | None:
     return None
 
 
-def are_dates_reliable(status: os.stat_result) -> bool:
-    """Return whether the next change to the file with *status* is sure to alter its timestamps.
-
-    Two changes within one clock tick get the same timestamp, so a recent timestamp is unreliable.
-    """
-    return max(status.st_mtime_ns, status.st_ctime_ns) < time.time_ns() - _RECENT_NANOSECONDS
-
-
 def wait_for_clock_tick(*paths: str) -> None:
-    """Wait for the next clock tick if any of *paths* was modified during the current one."""
+    """Wait until a change to any of *paths* would alter its modification time.
+
+    A caller that compares timestamps before and after some code needs this, if the file is new.
+    """
     for path in paths:
         with suppress(OSError):
             seconds_left = os.stat(path).st_mtime + _TICK_SECONDS - time.time()
             if 0 < seconds_left <= _TICK_SECONDS:  # otherwise the timestamp is old or in the future
                 time.sleep(seconds_left)
-
-
-def load_digests(state: Path) -> None:
-    """Load the digests that the previous run saved in the folder *state*."""
-    if not _earlier_digests:
-        try:
-            _earlier_digests.update(json.loads((state / _DIGESTS_FILE).read_bytes()))
-        except (OSError, ValueError):
-            pass  # the cache is missing or damaged, so large files are hashed again
-
-
-def save_digests(state: Path) -> None:
-    """Save the digests of large files in the folder *state* for the next run."""
-    large = {path: entry for path, entry in _digests.items() if int(entry[1]) >= _MIN_BYTES_KEPT}
-    if large and large != _earlier_digests:
-        disk.publish(state / _DIGESTS_FILE, json.dumps(large).encode())
-        _earlier_digests.clear()
-        _earlier_digests.update(large)

@@ -11,26 +11,18 @@ The ``cryptography`` package is slow to import, so each function imports it on d
 from __future__ import annotations
 
 import os
-from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING
 from unicodedata import normalize
-from zipfile import ZipFile
 
 from pyboinc import disk
-from pyboinc.app.bundle import FUNCTION_SUFFIX
-from pyboinc.app.file_names import has_control_characters
+from pyboinc.app.archive_inspection import program_in
 from pyboinc.errors import ConfigurationError, RejectedArchive
-from pyboinc.printed import printable_line
 from pyboinc.slave.archive import MIN_KEY_BITS, modulus_of, public_key_text, seal, signed_part
-from pyboinc.slave.files import EXECUTOR_DIRECTORY
 from pyboinc.typed.files import decode_text
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
-
-DEFAULT_SLAVE = "app_slave.py"
-"""The program to run if the archive contains this file and no other program is specified."""
 
 
 def generate() -> RSAPrivateKey:
@@ -60,7 +52,7 @@ def save(private_key: RSAPrivateKey, path: Path, passphrase: str = "") -> None:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except FileExistsError:
         raise ConfigurationError(
-            f"{path} is there already and stays as it is; name another file"
+            f"{path} already exists and was not changed; name another file"
         ) from None
     except OSError as error:
         raise disk.job_directory_error("write", path, error) from error
@@ -72,36 +64,38 @@ def save(private_key: RSAPrivateKey, path: Path, passphrase: str = "") -> None:
 
 def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
     """Load a private key; raise :class:`~pyboinc.errors.ConfigurationError` if it is unusable."""
-    from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    text = _private_text(path).encode()
-    for spelling in _passphrases_to_try(passphrase):
-        try:
-            # OpenSSL's validation takes fifty times as long as a signature; _can_sign() stands in.
-            key = load_pem_private_key(
-                text, spelling.encode() or None, unsafe_skip_rsa_key_validation=True
-            )
-            break
-        except TypeError:
-            problem = "has no passphrase" if passphrase else "has a passphrase, and none was given"
-            raise ConfigurationError(f"the private key {path} {problem}") from None
-        except (ValueError, UnsupportedAlgorithm):
-            continue
-    else:
-        wrong = ", or the passphrase is wrong" if passphrase else ""
-        raise ConfigurationError(
-            f"{path} is no private key that can be used here{wrong}; pyboinc keygen makes one"
-        )
+    key = _decrypt_key_file(path, passphrase)
     if not isinstance(key, RSAPrivateKey):
-        raise ConfigurationError(f"{path} is no RSA key; pyboinc keygen makes one")
+        raise ConfigurationError(f"{path} is not an RSA key; pyboinc keygen makes one")
     modulus_of(public_key(key))  # raises if hosts would not accept this key
     if not _can_sign(key):
         raise ConfigurationError(
             f"{path} is damaged: nobody would accept what it signs; use a copy of this key"
         )
     return key
+
+
+def _decrypt_key_file(path: Path, passphrase: str) -> object:
+    """Return the private key in a PEM file, whatever its algorithm."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    pem = _read_key_file(path).encode()
+    for spelling in _passphrases_to_try(passphrase):
+        try:
+            # OpenSSL's validation takes fifty times as long as a signature; _can_sign() stands in.
+            return load_pem_private_key(
+                pem, spelling.encode() or None, unsafe_skip_rsa_key_validation=True
+            )
+        except TypeError:  # this is how the library reports a missing or superfluous passphrase
+            problem = "has no passphrase" if passphrase else "has a passphrase, and none was given"
+            raise ConfigurationError(f"the private key {path} {problem}") from None
+        except (ValueError, UnsupportedAlgorithm):
+            continue
+    wrong = ", or the passphrase is wrong" if passphrase else ""
+    raise ConfigurationError(f"{path} is not a usable private key{wrong}; pyboinc keygen makes one")
 
 
 def _can_sign(key: RSAPrivateKey) -> bool:
@@ -118,7 +112,7 @@ def _can_sign(key: RSAPrivateKey) -> bool:
     return True
 
 
-def _private_text(path: Path) -> str:
+def _read_key_file(path: Path) -> str:
     """Return the text of a private key file, in whichever encoding an editor saved it."""
     try:
         return decode_text(path.read_bytes(), path, or_latin1=True)
@@ -149,12 +143,13 @@ def _passphrases_to_try(passphrase: str) -> list[str]:
 
 def is_encrypted(path: Path) -> bool:
     """Return whether the private key in *path* has a passphrase."""
-    return "ENCRYPTED" in _private_text(path)
+    return "ENCRYPTED" in _read_key_file(path)
 
 
 def read_public_key(path: Path) -> str:
     """Return the public key in *path*, restored to its canonical form.
 
+    That form has three lines: a title of two words, the modulus in hexadecimal, and the exponent.
     An editor or mail client may have changed whitespace and case, or quoted lines with ``>``.
     Raises :class:`~pyboinc.errors.RejectedArchive` if the file does not hold a public key.
     """
@@ -162,7 +157,7 @@ def read_public_key(path: Path) -> str:
     title, digits, exponent = words[:2], "".join(words[2:-1]), "".join(words[-1:])
     text = f"{' '.join(title)}\n{digits}\n{exponent}\n".lower()
     try:
-        modulus_of(text)
+        modulus_of(text)  # raises unless it is a valid key
     except RejectedArchive as error:
         raise RejectedArchive(f"{path}: {error}") from None
     return text
@@ -171,61 +166,6 @@ def read_public_key(path: Path) -> str:
 def public_key(private_key: RSAPrivateKey) -> str:
     """Return the text of the public key that belongs to *private_key*."""
     return public_key_text(private_key.public_key().public_numbers().n)
-
-
-def checked_names(zipped: bytes) -> list[str]:
-    """Return the file names in the zip archive *zipped*; raise if it must not be signed.
-
-    The signer approves the archive from a printed list of these names, so no name may contain
-    control characters that could erase or forge a line of that list.
-    """
-    try:
-        with ZipFile(BytesIO(zipped)) as archive:
-            names = archive.namelist()
-            for member in archive.infolist():
-                archive.read(member)  # raises an error if its checksum is wrong
-    except Exception as error:  # noqa: BLE001  # zipfile raises many types for damaged data
-        raise ConfigurationError(
-            "what is to be signed is no archive of a slave, or was damaged on its way here; copy"
-            f" it anew ({error!r})"
-        ) from None
-    for name in names:
-        if has_control_characters(name):
-            raise ConfigurationError(
-                f"the archive is not signed: the name {printable_line(name)} in it has a control"
-                " character; rename that file, and pack the slave anew"
-            )
-    return names
-
-
-def program_in(zipped: bytes, slave: str = "") -> str:
-    """Return the name of the program to run in the archive *zipped*.
-
-    In order of preference: *slave*, ``app_slave.py``, the only file that returns an output, or the
-    only Python file.
-    """
-    names = checked_names(zipped)
-    if slave and slave not in names:
-        raise ConfigurationError(
-            f"the archive has no program {slave!r} to be run; in it are {', '.join(names)}"
-        )
-    if slave or DEFAULT_SLAVE in names:
-        return slave or DEFAULT_SLAVE
-    sources = [
-        name for name in names if name.endswith(".py") and not name.startswith(EXECUTOR_DIRECTORY)
-    ]
-    with ZipFile(BytesIO(zipped)) as archive:
-        programs = [
-            name
-            for name in sources
-            if name.endswith(FUNCTION_SUFFIX) or b"pyboinc_return_output" in archive.read(name)
-        ]
-    if len(programs) == 1 or len(sources) == 1:
-        return (programs or sources)[0]
-    raise ConfigurationError(
-        "it is not clear which program of the archive is to be run; name it: --slave PROGRAM, one "
-        f"of {', '.join(programs or sources or names)}"
-    )
 
 
 def sign_archive(zipped: bytes, slave: str, private_key: RSAPrivateKey) -> bytes:

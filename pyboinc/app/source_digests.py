@@ -1,4 +1,4 @@
-"""Hashes source files so that changes to comments or formatting leave the hash (key) unchanged."""
+"""Computes digests of source files that stay the same when only comments or formatting change."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _FIELDS_WITHOUT_EFFECT = frozenset({"ctx", "kind", "type_comment", "type_ignores
 
 @lru_cache(maxsize=512)
 def source_digest(name: str, data: bytes) -> str:
-    """Return a hash of the file *name*, whose content is *data*.
+    """Return a digest of the file *name*, whose content is *data*.
 
     Python files are hashed by syntax tree, which ignores comments and, unless the source mentions
     ``__doc__``, docstrings.  Other files are hashed by their bytes.
@@ -27,9 +27,11 @@ def source_digest(name: str, data: bytes) -> str:
 
 
 def tree_digest(tree: ast.AST, keeps_docstrings: bool) -> str:
-    """Return a hash of a syntax tree that is stable across Python versions.
+    """Return a digest of a syntax tree that is stable across Python versions.
 
-    Empty fields are skipped, because newer versions add fields to the nodes.
+    The tree is flattened into words, such as ``Name id= x )``: a node ends with ")" and a list with
+    "]".  Empty fields are skipped, because newer versions add fields to the nodes.  The walk is
+    iterative, because generated code can be nested deeper than Python's recursion limit.
     """
     words: list[str] = []
     pending: list[Any] = [tree]  # a stack of nodes, lists of nodes, field values and finished words
@@ -38,7 +40,7 @@ def tree_digest(tree: ast.AST, keeps_docstrings: bool) -> str:
         node_type = type(node)
         if node_type is str:
             words.append(node)
-        elif node_type is ast.Constant:
+        elif node_type is ast.Constant:  # its value may be None, and 1, "1" and 1.0 must differ
             words += ["Constant", "value=", f"{type(node.value).__name__} {node.value!r}", ")"]
         elif node_type is list:
             pending += ["]", *reversed(node)]

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from types import ModuleType, TracebackType
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__)
-_PYBOINC_FOLDER = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+_PYBOINC = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+_LIBRARY_PREFIXES = (_PYBOINC, _STANDARD_LIBRARY, "<frozen ")
 
 
 def install_shadowing_hooks() -> None:
@@ -33,14 +34,14 @@ def install_shadowing_hooks() -> None:
     def excepthook(
         kind: type[BaseException], error: BaseException, trace: TracebackType | None
     ) -> None:
-        culprit = _find_shadowing_module(error, trace)
+        culprit = _shadowing_module(error, trace)
         if culprit is None:
             previous_hook(kind, error, trace)
             return
         name, file = culprit
         sys.stderr.write(
             f"pyboinc: {file} has the name of the standard library's module"
-            f" {name!r}, which PyBOINC needs and did not get; rename the file\n"
+            f" {name!r}, which PyBOINC needs; rename the file\n"
         )
         if not (hasattr(sys, "ps1") or sys.flags.inspect):  # don't close an interactive prompt
             sys.exit(2)
@@ -62,32 +63,32 @@ class _StandardModuleFinder:
         program = getattr(sys.modules.get("__main__"), "__file__", None) or ""
         if name not in sys.stdlib_module_names or os.path.basename(program) != f"{name}.py":
             return None
-        program_folder = os.path.dirname(os.path.realpath(program))
-        other_folders = [
-            folder for folder in sys.path if os.path.realpath(folder) != program_folder
-        ]
-        return PathFinder.find_spec(name, other_folders, target)
+        directory = os.path.dirname(os.path.realpath(program))
+        other_entries = [entry for entry in sys.path if os.path.realpath(entry) != directory]
+        return PathFinder.find_spec(name, other_entries, target)
 
 
-def _find_shadowing_module(
-    error: BaseException, trace: TracebackType | None
-) -> tuple[str, str] | None:
+def _shadowing_module(error: BaseException, trace: TracebackType | None) -> tuple[str, str] | None:
     """Return the name and file of the shadowing module that caused *error*, or None."""
-    in_library = False
+    is_in_library = False
     while trace is not None:
-        name = trace.tb_frame.f_globals.get("__name__", "")
-        code = trace.tb_frame.f_code
-        called_by_library = in_library
-        in_library = code.co_filename.startswith((_PYBOINC_FOLDER, _STANDARD_LIBRARY, "<frozen "))
-        is_imported = called_by_library and not in_library and code.co_name == "<module>"
-        if is_imported and name in sys.stdlib_module_names:
-            return name, code.co_filename
+        code, name = trace.tb_frame.f_code, trace.tb_frame.f_globals.get("__name__", "")
+        is_imported_by_library = is_in_library and code.co_name == "<module>"
+        is_in_library = code.co_filename.startswith(_LIBRARY_PREFIXES)
+        if is_imported_by_library and not is_in_library and name in sys.stdlib_module_names:
+            return name, code.co_filename  # the user's file failed while it was being imported
         trace = trace.tb_next
-    if not in_library or not isinstance(error, (ImportError, AttributeError)):
-        return None  # the error is in the user's own code, where its traceback is enough
+    # If the error is in the user's own code, its traceback is enough.
+    return _shadowing_module_named_in(error) if is_in_library else None
+
+
+def _shadowing_module_named_in(error: BaseException) -> tuple[str, str] | None:
+    """Find the module in a message such as "module 'random' has no attribute 'Random'"."""
+    if not isinstance(error, (ImportError, AttributeError)):
+        return None
     for name in sys.stdlib_module_names:
-        if f"'{name}'" in str(error):
-            file = getattr(sys.modules.get(name), "__file__", None)
-            if file and not file.startswith(_STANDARD_LIBRARY) and "-packages" not in file:
+        if f"'{name}'" in str(error) and (file := getattr(sys.modules.get(name), "__file__", None)):
+            is_installed = "-packages" in file  # site-packages, or Debian's dist-packages
+            if not is_installed and not file.startswith(_STANDARD_LIBRARY):
                 return name, file
     return None

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 
 from pyboinc.app import signing, versions
-from pyboinc.app.versions import python_form
+from pyboinc.app.versions import system_python
 from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
 from pyboinc.app.versions.self_contained import Builder
 from pyboinc.backends.boinc.project import setup_command
@@ -119,7 +119,7 @@ def command(
     kind = _choose_kind(small, must_bundle=self_contained or bool(packages))
     public_key = signing.read_public_key(key_file)
     app_versions = [
-        versions.app_version(app, version, platform, public_key)
+        versions.AppVersion(app, version, platform, public_key)
         for platform in _platforms_to_build(platforms, kind)
     ]
     if kind is _Kind.SMALL:
@@ -187,7 +187,7 @@ def build_versions(
 def _build_small(app_versions: Sequence[versions.AppVersion], output: Path) -> None:
     for app_version in app_versions:
         if _Kind.SMALL.supports(app_version.platform):
-            files = python_form.build(app_version)
+            files = system_python.build(app_version)
             _write_and_list(app_version, output, files, "run by the volunteer's python3")
 
 
@@ -206,7 +206,7 @@ def _write_and_list(
     app_version: versions.AppVersion, output: Path, files: Mapping[str, bytes], description: str
 ) -> None:
     """Write the *files* of an app version below *output*, and print their names and sizes."""
-    is_new = versions.place(app_version, output, files)
+    is_new = versions.write_version(app_version, output, files)
     echo(f"{app_version.directory(output)} {description}{'' if is_new else ' (unchanged)'}")
     for name, data in files.items():
         echo(f"  {len(data):>11,} {name}")

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.app.versions import app_version, built_for, system_of, versions_in
+from pyboinc.app.versions import AppVersion, built_platforms, operating_system_of, versions_in
 from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed, Runtimes
 from pyboinc.backends.boinc.app_versions import VersionId, next_version_text
 from pyboinc.cli.build import MIRROR_VARIABLE, build_versions
@@ -43,7 +43,8 @@ def update_versions(lab: Path, public_key: str, new_packages: Sequence[str] = ()
         version_text = next_version_text(map(VersionId.of, existing))
         _build(lab, public_key, version_text, platforms, new_packages)
     for platform, error in skipped.items():
-        say(f"pyboinc: computers with {system_of(platform)} ({platform}) get no jobs: {error}")
+        system = operating_system_of(platform)
+        say(f"pyboinc: computers with {system} ({platform}) get no jobs: {error}")
     if skipped:
         say(f"pyboinc: the lab tries again at its next start; {_MIRROR_ADVICE}")
 
@@ -53,7 +54,7 @@ def update_versions_or_warn(lab: Path, public_key: str) -> None:
     try:
         update_versions(lab, public_key)
     except ConfigurationError as error:
-        if platforms := built_for(lab, _APP):
+        if platforms := built_platforms(lab, _APP):
             working = f"{', '.join(platforms)} work"
         else:
             working = "Linux or macOS work, using their own python3 and packages"
@@ -66,7 +67,7 @@ def _download_errors(platforms: Iterable[str]) -> dict[str, str]:
     def download(platform: str) -> str | None:
         try:
             runtimes = Runtimes(os.environ.get(MIRROR_VARIABLE, ""))
-            runtimes.fetch(runtimes.archive(platform))
+            runtimes.fetch(runtimes.find_archive(platform))
         except ConfigurationError as error:
             return str(error)
         return None
@@ -87,7 +88,7 @@ def _build(
     # Keyed by package name, so that a new requirement ("scipy==1.15") replaces an earlier one.
     packages = {re.split("[^A-Za-z0-9_.-]", text)[0]: text for text in [*earlier, *new_packages]}
     requirements = list(packages.values())
-    app_versions = [app_version(_APP, version, platform, public_key) for platform in platforms]
+    app_versions = [AppVersion(_APP, version, platform, public_key) for platform in platforms]
     try:
         build_versions(app_versions, lab, requirements, os.environ.get(MIRROR_VARIABLE, ""))
     except DownloadFailed as error:

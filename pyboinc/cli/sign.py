@@ -16,6 +16,7 @@ import click
 
 from pyboinc import config, disk
 from pyboinc.app import signing
+from pyboinc.app.archive_inspection import program_in
 from pyboinc.app.versions import slave_half
 from pyboinc.cli.keygen import PRIVATE_KEY_FILE, passphrase_flag, read_passphrase
 from pyboinc.cli.options import confirm, echo
@@ -57,7 +58,7 @@ class SignableArchive:
         starts with a summary of what is shipped with its function.
         """
         library_files = {
-            f"{LIBRARY_DIRECTORY}/{name}": data for name, data in slave_half.files().items()
+            f"{LIBRARY_DIRECTORY}/{name}": data for name, data in slave_half.source_files().items()
         }
         with ZipFile(BytesIO(self.data)) as members:
             if SUMMARY_FILE in members.namelist():
@@ -146,7 +147,7 @@ def _archives_in(place: Path, slave: str) -> Iterator[SignableArchive]:
     """Yield the archives to sign in *place*, which is a job directory or a single archive."""
     if place.is_file():
         data = disk.read_bounded(place, MAX_SIGNED_BYTES)
-        yield SignableArchive(place, data, signing.program_in(data, slave))
+        yield SignableArchive(place, data, program_in(data, slave))
         return
     directory = JobDirectory(place.absolute(), read_only=True)
     try:
@@ -165,7 +166,7 @@ def _archives_in(place: Path, slave: str) -> Iterator[SignableArchive]:
             path = directory.bundle_path(digest)
             check_archive(path, digest)
             data = disk.read_bounded(path, MAX_SIGNED_BYTES)
-            yield SignableArchive(path, data, signing.program_in(data, program))
+            yield SignableArchive(path, data, program_in(data, program))
         if changes := find_relevant_slave_changes(directory):
             echo(
                 f"Not signed is what was changed since ({'; '.join(sorted(changes))}): start the "

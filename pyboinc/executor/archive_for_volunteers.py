@@ -149,7 +149,7 @@ def pack_archive(
     }
     # What follows is not counted: the library is ours, and shared values have their own limit.
     check_size(f"{function.name}()", {name: len(content) for name, content in members.items()})
-    members |= _in_directory(layout.LIBRARY_DIRECTORY, slave_half.files())
+    members |= _in_directory(layout.LIBRARY_DIRECTORY, slave_half.source_files())
     members |= _in_directory(layout.SHARED_VALUES_DIRECTORY, shared_values)
     members[_entry_script_name(function)] = _ENTRY_SCRIPT.read_bytes()
     data = uncompressed_zip(members)

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import config
-from pyboinc.app.versions import built_for, modules_in, versions_in
+from pyboinc.app.versions import built_platforms, versions_in
+from pyboinc.app.versions.manifest import bundled_modules
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.served.attaching import ProjectAccess
@@ -79,11 +80,13 @@ class BatchManager:
         """Return the platforms and modules available to jobs (None if hosts use their own)."""
         modules: set[str] | None = None
         for version in versions_in(self._app_directory):
-            included = modules_in((self._app_directory / str(version) / "version.xml").read_bytes())
+            included = bundled_modules(
+                (self._app_directory / str(version) / "version.xml").read_bytes()
+            )
             if included is not None:
                 modules = (modules or set()) | included
         return {
-            "platforms": built_for(self._path, _APP),
+            "platforms": built_platforms(self._path, _APP),
             "modules": None if modules is None else sorted(modules),
         }
 

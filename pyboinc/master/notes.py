@@ -9,8 +9,8 @@ from zipfile import ZipFile
 
 from pyboinc.app.argument_readers import environment_variables_read, reads_arguments
 from pyboinc.app.bundle import Bundle
-from pyboinc.app.output_rules import load_user_rules
-from pyboinc.app.versions import system_of
+from pyboinc.app.user_rules import load_user_rules
+from pyboinc.app.versions import operating_system_of
 from pyboinc.backends import Backend
 from pyboinc.codec.agreement import bitwise
 from pyboinc.jobdir import JobDirectory
@@ -41,7 +41,7 @@ def notes_on_hosts(
 ) -> Iterator[str]:
     """Yield warnings about the operating systems for which *backend* has app versions."""
     platforms, may_mix = backend.platforms()
-    systems = sorted({system_of(platform) for platform in platforms})
+    systems = sorted({operating_system_of(platform) for platform in platforms})
     if "Windows" in systems:
         archives = calls.archives.of_all()
         if names := {name for archive in archives for name in invalid_on_windows(archive.members)}:

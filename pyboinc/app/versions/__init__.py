@@ -9,8 +9,8 @@ The files are laid out as a BOINC server expects them:
 Every app version contains the "slave half" of PyBOINC, the part that runs the user's code on a
 volunteer's computer.  There are two forms, both of which can be built on any computer:
 
-* *self-contained*, with its own Python and packages (:mod:`pyboinc.app.versions.self_contained`);
-* *python3*, one 300 kB file for the volunteer's Python (:mod:`pyboinc.app.versions.python_form`).
+* self-contained, with its own Python and packages (:mod:`pyboinc.app.versions.self_contained`);
+* one 300 kB file that needs the volunteer's own Python (:mod:`pyboinc.app.versions.system_python`).
 
 Published files are immutable: a client never downloads the same name twice, and
 ``bin/update_versions`` rejects a changed file.  Each name therefore includes app, version and
@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -45,12 +45,7 @@ WINDOWS = "windows_x86_64"
 
 _APP_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,39}")
 _VERSION_PATTERN = re.compile(r"(0|[1-9][0-9]{0,3})\.[0-9]{1,2}")
-_VERSION_FOLDER_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
-
-_MODULES_LABEL = "Modules of packages in it: "
-
-#: Clients only offer shared memory to apps that declare API version 6.0 or later.
-_API_VERSION = "7.0.0"
+_VERSION_DIRECTORY_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +56,21 @@ class AppVersion:
     version: str
     platform: str
     public_key: str
+
+    def __post_init__(self) -> None:
+        if not _APP_PATTERN.fullmatch(self.app):
+            raise ConfigurationError(
+                f"an app's name is a word of letters, digits and underscores, not {self.app!r}"
+            )
+        if not _VERSION_PATTERN.fullmatch(self.version):
+            raise ConfigurationError(
+                f"BOINC's versions are two numbers, as in 1.0 or 2.15, not {self.version!r}"
+            )
+        if self.platform not in PLATFORMS:
+            raise ConfigurationError(
+                f"there is no platform {self.platform!r}; choose from {', '.join(PLATFORMS)}"
+            )
+        modulus_of(self.public_key)  # raises if the key is invalid
 
     @property
     def name(self) -> str:
@@ -93,110 +103,45 @@ class Version(NamedTuple):
         return f"{self.version}/{self.platform}"
 
 
-def versions_in(folder: Path) -> list[Version]:
-    """Return the app versions found in *folder* as VERSION/PLATFORM subdirectories."""
-    if not folder.is_dir():
+def versions_in(directory: Path) -> list[Version]:
+    """Return the app versions in *directory*, as VERSION/PLATFORM subdirectories, oldest first."""
+    if not directory.is_dir():
         return []
-    return sorted(
-        Version(version.name, platform.name)
-        for version in folder.iterdir()
-        if _VERSION_FOLDER_PATTERN.fullmatch(version.name) and version.is_dir()
-        for platform in version.iterdir()
+    versions = [
+        Version(numbered.name, platform.name)
+        for numbered in directory.iterdir()
+        if _VERSION_DIRECTORY_PATTERN.fullmatch(numbered.name) and numbered.is_dir()
+        for platform in numbered.iterdir()
         if platform.is_dir() and not platform.name.startswith(".")
-    )
+    ]
+    return sorted(versions, key=lambda version: (version.number, version))
 
 
-def system_of(platform: str) -> str:
+def operating_system_of(platform: str) -> str:
     """Return the usual name of the operating system of BOINC's *platform*."""
     names = {"windows": "Windows", "android": "Android", "linux": "Linux", "darwin": "macOS"}
     return next((name for part, name in names.items() if part in platform), platform)
 
 
-def app_version(app: str, version: str, platform: str, public_key: str) -> AppVersion:
-    """Return a validated :class:`AppVersion`; raise ``ConfigurationError`` for an invalid name."""
-    if not _APP_PATTERN.fullmatch(app):
-        raise ConfigurationError(
-            f"an app's name is a word of letters, digits and underscores, not {app!r}"
-        )
-    if not _VERSION_PATTERN.fullmatch(version):
-        raise ConfigurationError(
-            f"BOINC's versions are two numbers, as in 1.0 or 2.15, not {version!r}"
-        )
-    if platform not in PLATFORMS:
-        raise ConfigurationError(
-            f"there is no platform {platform!r}; there is {', '.join(PLATFORMS)}"
-        )
-    modulus_of(public_key)  # raises if the key is invalid
-    return AppVersion(app, version, platform, public_key)
-
-
-def version_xml(
-    version: AppVersion, main: str, others: Collection[str] = (), packages: Iterable[str] = ()
-) -> bytes:
-    """Return the version.xml for the program *main* and the additional files *others*.
-
-    Files that contain a Python are marked for gzip transfer, which cuts them to a third of their
-    size.  *packages* lists the files in site-packages.
-    """
-    modules = " ".join(_top_level_modules(packages)) or "-"
-    lines = [
-        "<version>",
-        f"    <!-- {version.key_statement} -->",
-        f"    <!-- {_MODULES_LABEL}{modules} -->",
-    ]
-    for name in [main, *others]:
-        lines += ["    <file>", f"        <physical_name>{name}</physical_name>"]
-        if name == main:
-            lines.append("        <main_program/>")
-        if name in others or name.endswith(".exe"):
-            lines.append("        <gzip/>")
-        lines.append("    </file>")
-    lines += [f"    <api_version>{_API_VERSION}</api_version>", "</version>\n"]
-    return "\n".join(lines).encode()
-
-
-def _top_level_modules(packages: Iterable[str]) -> list[str]:
-    """Return the top-level modules that a program can import from these files in site-packages."""
-    names = {path.partition("/")[0].partition(".")[0] for path in packages if ".py" in path}
-    return sorted(name for name in names if name.isidentifier() and not name.startswith("_"))
-
-
-def modules_in(text: bytes) -> frozenset[str] | None:
-    """Return the third-party modules in an app version, given the *text* of its ``version.xml``.
-
-    Return None if it was built by an earlier PyBOINC that did not record them.
-    """
-    match = re.search(rb"<!-- " + _MODULES_LABEL.encode() + rb"([^<>]*) -->", text)
-    if match is None:
-        return frozenset() if b"_python3</physical_name>" in text else None
-    return frozenset(match[1].decode().split()) - {"-"}
-
-
-def key_in(text: bytes) -> str:
-    """Return the id of the key that a ``version.xml`` or main program trusts; empty if none."""
-    match = re.search(rb"the key ([0-9a-f]{16}) has signed", text)
-    return match[1].decode() if match else ""
-
-
-def built_for(directory: Path, app: str) -> list[str]:
+def built_platforms(directory: Path, app: str) -> list[str]:
     """Return the platforms for which *directory*/apps contains a version of *app*."""
     return sorted({version.platform for version in versions_in(directory / "apps" / app)})
 
 
-def place(version: AppVersion, output: Path, files: Mapping[str, bytes]) -> bool:
+def write_version(app_version: AppVersion, output: Path, files: Mapping[str, bytes]) -> bool:
     """Write *files* (name -> content) of an app version below *output*.
 
     Return False if identical files already exist.  Raise ``ConfigurationError`` if different files
     exist, because volunteers who have downloaded those would never fetch the new ones.
     """
-    directory = version.directory(output)
+    directory = app_version.directory(output)
     if directory.exists():
         existing = {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
         if existing == files:
             return False
         raise ConfigurationError(
-            f"{directory} is there already, with other files; volunteers who have them would "
-            "never fetch these: give the next --version"
+            f"{directory} already exists, with other files; volunteers who have those would "
+            "never fetch the new ones: give the next --version"
         )
     disk.make_directory(directory.parent)
     temporary = directory.with_name(f".{directory.name}.{os.getpid()}.tmp")

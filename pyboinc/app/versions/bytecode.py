@@ -12,37 +12,37 @@ import sys
 import warnings
 from collections.abc import Mapping
 
-_UNCHECKED = (1).to_bytes(4, "little")
+_UNCHECKED_PYC_FLAGS = (1).to_bytes(4, "little")
 """The .pyc flags that make Python use the file without checking its source (PEP 552)."""
 
-_WITHOUT_REFERENCES = 2
+_MARSHAL_VERSION = 2
 """A marshal format version whose output does not depend on reference counts."""
 
 
-def with_compiled(files: Mapping[str, bytes]) -> dict[str, bytes]:
+def add_pycache(files: Mapping[str, bytes]) -> dict[str, bytes]:
     """Return *files* together with their compiled forms in ``__pycache__``.
 
     The sources are kept because some packages read their own source, as numba does for its cache.
     """
     result = dict(files)
     for path, data in files.items():
-        code = _compiled(path, data) if path.endswith(".py") else None
+        code = _compile_to_pyc(path, data) if path.endswith(".py") else None
         if code is not None:
-            folder, _, name = path.rpartition("/")
+            directory, _, name = path.rpartition("/")
             cached = f"__pycache__/{name.removesuffix('.py')}.{sys.implementation.cache_tag}.pyc"
-            result[f"{folder}/{cached}".lstrip("/")] = code
+            result[f"{directory}/{cached}".lstrip("/")] = code
     return result
 
 
-def compiled(files: Mapping[str, bytes]) -> dict[str, bytes]:
+def replace_with_pyc(files: Mapping[str, bytes]) -> dict[str, bytes]:
     """Return *files* (path -> content) with each .py replaced by a .pyc.
 
     A source is kept if it doesn't compile, such as a template or code for another Python version.
-    On Python 3.14 so is a source with constant slices, which our marshal format can't represent.
+    It is also kept if our marshal version can't store its code, as with slices in Python 3.14.
     """
     result = {}
     for path, data in files.items():
-        code = _compiled(path, data) if path.endswith(".py") else None
+        code = _compile_to_pyc(path, data) if path.endswith(".py") else None
         if code is None:
             result[path] = data
         else:
@@ -51,12 +51,13 @@ def compiled(files: Mapping[str, bytes]) -> dict[str, bytes]:
 
 
 @functools.lru_cache(maxsize=10_000)  # the standard library is nearly the same on all platforms
-def _compiled(path: str, source: bytes) -> bytes | None:
+def _compile_to_pyc(path: str, source: bytes) -> bytes | None:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         try:
             code = compile(source, path, "exec", dont_inherit=True, optimize=0)
-            data = marshal.dumps(code, _WITHOUT_REFERENCES)
+            data = marshal.dumps(code, _MARSHAL_VERSION)
         except (SyntaxError, ValueError):
             return None
-    return importlib.util.MAGIC_NUMBER + _UNCHECKED + importlib.util.source_hash(source) + data
+    header = importlib.util.MAGIC_NUMBER + _UNCHECKED_PYC_FLAGS + importlib.util.source_hash(source)
+    return header + data

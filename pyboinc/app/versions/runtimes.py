@@ -26,7 +26,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.log import say
 
 RELEASES = "https://github.com/astral-sh/python-build-standalone/releases/download"
-"""The base URL of all releases; each release is in a folder named after its date."""
+"""The base URL of all releases; each release is in a directory named after its date."""
 
 TARGETS = {
     "windows_x86_64": "x86_64-pc-windows-msvc",
@@ -37,10 +37,10 @@ TARGETS = {
 }
 """Maps the BOINC platforms that have a runtime to their names in python-build-standalone."""
 
-PYTHON_HERE = f"{sys.version_info.major}.{sys.version_info.minor}"
+PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The running Python's version, which volunteers also get: the user's code was tested on it."""
 
-UNUSED_MODULES = frozenset(
+OMITTED_FROM_STDLIB = frozenset(
     {
         "__pycache__",
         "_ctypes_test",
@@ -64,9 +64,9 @@ UNUSED_MODULES = frozenset(
         "venv",
     }
 )
-"""Standard library modules for user interfaces and development, which jobs don't need."""
+"""What app versions leave out of the standard library: mostly user interfaces and tools."""
 
-SUMS = "SHA256SUMS"
+CHECKSUMS_FILE = "SHA256SUMS"
 _PINNED = Path(__file__).with_name("pythons.sha256")
 _CHECKSUM_LINE_PATTERN = re.compile(
     r"(?P<digest>[0-9a-f]{64}) [ *]?"
@@ -108,26 +108,26 @@ def _parse_checksums(sums: str) -> dict[tuple[str, str], Archive]:
 class Runtimes:
     """Downloads Python runtimes into the user's cache, optionally from a *mirror*.
 
-    A mirror is a URL that replaces :data:`RELEASES`, or a local folder that holds the archives.
-    Such a folder may contain its own SHA256SUMS, for runtimes from other builders.
+    A mirror is a URL that replaces :data:`RELEASES`, or a local directory that holds the archives.
+    Such a directory may contain its own SHA256SUMS, for runtimes from other builders.
     """
 
     def __init__(self, mirror: str = "") -> None:
-        self._folder = _mirror_folder(mirror)
+        self._local_mirror = _local_mirror(mirror)
         self._base_url = (mirror or RELEASES).rstrip("/")
         cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
         self._cache = Path(cache).expanduser() / "pyboinc" / "pythons"
         self._sums = _PINNED
-        if self._folder is not None and (self._folder / SUMS).is_file():
-            self._sums = self._folder / SUMS
+        if self._local_mirror is not None and (self._local_mirror / CHECKSUMS_FILE).is_file():
+            self._sums = self._local_mirror / CHECKSUMS_FILE
         self._archives = _parse_checksums(self._sums.read_text("utf-8", "replace"))
 
-    def archive(self, platform: str) -> Archive:
+    def find_archive(self, platform: str) -> Archive:
         """Return the archive for the BOINC *platform* that matches the running Python's version."""
-        archive = self._archives.get((PYTHON_HERE, TARGETS[platform]))
+        archive = self._archives.get((PYTHON_VERSION, TARGETS[platform]))
         if archive is None:
             others = [python for python, target in self._archives if target == TARGETS[platform]]
-            message = f"{self._sums} names no Python {PYTHON_HERE} for {platform}"
+            message = f"{self._sums} names no Python {PYTHON_VERSION} for {platform}"
             if others:
                 message += f"; it has {', '.join(others)}: run pyboinc with one of them"
             raise ConfigurationError(message)
@@ -135,7 +135,7 @@ class Runtimes:
 
     def fetch(self, archive: Archive) -> None:
         """Download *archive* unless it is available locally; may raise :class:`DownloadFailed`."""
-        if self._folder is not None:
+        if self._local_mirror is not None:
             self._read(archive)  # to learn now, not in the middle of a build, that it is missing
             return
         cached = self._local_path(archive)
@@ -152,8 +152,8 @@ class Runtimes:
         disk.make_directory(cached.parent)
         disk.publish(cached, data)
 
-    def files(self, archive: Archive) -> dict[str, bytes]:
-        """Return the contents of a fetched *archive*, keyed by path without the top folder."""
+    def read_files(self, archive: Archive) -> dict[str, bytes]:
+        """Return the contents of a fetched *archive*, keyed by path without the top directory."""
         return dict(_members(self._read(archive)))
 
     def _read(self, archive: Archive) -> bytes:
@@ -169,14 +169,14 @@ class Runtimes:
         return data
 
     def _local_path(self, archive: Archive) -> Path:
-        """Return the path of *archive* in the cache or in the mirror folder; it need not exist.
+        """Return the path of *archive* in the cache or in the mirror directory; it need not exist.
 
-        A mirror folder may have a subfolder for each release.
+        A mirror directory may have a subdirectory for each release.
         """
-        if self._folder is None:
+        if self._local_mirror is None:
             return self._cache / archive.name
-        in_release = self._folder / archive.release / archive.name
-        return in_release if in_release.is_file() else self._folder / archive.name
+        in_release = self._local_mirror / archive.release / archive.name
+        return in_release if in_release.is_file() else self._local_mirror / archive.name
 
 
 def _describe_error(error: Exception) -> str:
@@ -187,17 +187,17 @@ def _describe_error(error: Exception) -> str:
     return str(getattr(reason, "strerror", None) or reason)
 
 
-def _mirror_folder(mirror: str) -> Path | None:
-    """Return the local folder that *mirror* refers to, or None if it is empty or a web URL."""
+def _local_mirror(mirror: str) -> Path | None:
+    """Return the local directory that *mirror* refers to, or None if it is empty or a web URL."""
     parts = urlsplit(mirror)
     if not mirror or parts.scheme in ("http", "https"):
         return None
     path = Path(url2pathname(parts.path) if parts.scheme == "file" else mirror).expanduser()
-    if path.is_file():  # the user named a downloaded archive instead of its folder
+    if path.is_file():  # the user named a downloaded archive instead of its directory
         path = path.parent
     if not path.is_dir():
         raise ConfigurationError(
-            f"the mirror {mirror} is neither a folder nor an address that begins with https://"
+            f"the mirror {mirror} is neither a directory nor an http:// or https:// URL"
         )
     return path
 
@@ -207,7 +207,7 @@ def _check_digest(archive: Archive, data: bytes, source: object) -> None:
     if sha256(data).hexdigest() != archive.digest:
         raise ConfigurationError(
             f"{source} is not the file that was published (its {len(data):,} bytes have another "
-            "sha256), and nothing of it was used: fetch it again, or take another mirror"
+            "sha256), and nothing of it was used: fetch it again, or use another mirror"
         )
 
 

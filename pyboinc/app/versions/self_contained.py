@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from pyboinc.app.versions import WINDOWS, AppVersion, unix, version_xml, windows_exe
-from pyboinc.app.versions.bytecode import with_compiled
+from pyboinc.app.versions import WINDOWS, AppVersion, unix, windows_exe
+from pyboinc.app.versions.bytecode import add_pycache
+from pyboinc.app.versions.manifest import version_xml
 from pyboinc.app.versions.runtimes import Runtimes
 from pyboinc.app.versions.wheels import Wheels
 
@@ -14,7 +15,7 @@ from pyboinc.app.versions.wheels import Wheels
 class Builder:
     """Builds app versions with the user's *packages* and a CPython, optionally from a *mirror*.
 
-    *scratch* is an empty folder for temporary files.
+    *scratch* is an empty directory for temporary files.
     """
 
     def __init__(self, scratch: Path, packages: Sequence[str] = (), mirror: str = "") -> None:
@@ -23,7 +24,7 @@ class Builder:
 
     def fetch(self, platforms: Iterable[str]) -> None:
         """Download Python and the packages for *platforms*."""
-        pythons = {platform: self._runtimes.archive(platform) for platform in platforms}
+        pythons = {platform: self._runtimes.find_archive(platform) for platform in platforms}
         for archive in pythons.values():
             self._runtimes.fetch(archive)
         self._wheels.fetch(pythons)
@@ -33,13 +34,13 @@ class Builder:
 
         :meth:`fetch` must have been called for its platform.
         """
-        archive = self._runtimes.archive(version.platform)
-        python = self._runtimes.files(archive)
+        archive = self._runtimes.find_archive(version.platform)
+        python = self._runtimes.read_files(archive)
         packages = self._wheels.packages(version.platform)
-        modules = with_compiled(packages.files)
+        modules = add_pycache(packages.files)
         if version.platform == WINDOWS:
             name = f"{version.name}.exe"
-            program = windows_exe.executable(python, modules, version.public_key)
+            program = windows_exe.build_exe(python, modules, version.public_key)
             files = {name: program, "version.xml": version_xml(version, name, (), modules)}
         else:
             files = unix.build(version, python, modules)

@@ -1,4 +1,4 @@
-"""Collects the "slave half" of PyBOINC: the modules that run jobs on volunteers' computers."""
+"""Collects PyBOINC's slave half: those of its modules that run jobs on volunteers' computers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pyboinc
 
-PATTERNS = (
+SOURCE_GLOBS = (
     "__init__.py",
     "public_names.py",
     "in_slave.py",
@@ -26,7 +26,7 @@ if sys.version_info < (3, 8):
 
 import os
 
-# A client starts us as ../../projects/..., and a slave may go elsewhere before all is imported.
+# The client starts us by a relative path, which would break imports if the job calls chdir.
 sys.path[0] = os.path.abspath(sys.path[0])
 
 from pyboinc.slave import volunteer
@@ -35,17 +35,17 @@ volunteer.main(PUBLIC_KEY)
 """
 
 
-def files() -> dict[str, bytes]:
+def source_files() -> dict[str, bytes]:
     """Return the contents of the slave half's files, keyed by their paths in an archive."""
     package = Path(pyboinc.__file__).parent
-    found = sorted(path for pattern in PATTERNS for path in package.glob(pattern))
+    found = sorted(path for pattern in SOURCE_GLOBS for path in package.glob(pattern))
     return {f"pyboinc/{path.relative_to(package).as_posix()}": path.read_bytes() for path in found}
 
 
-def program(public_key: str) -> dict[str, bytes]:
+def runnable_files(public_key: str) -> dict[str, bytes]:
     """Return the slave half plus a ``__main__.py``, so that Python can run a zip of the files.
 
     The main program embeds *public_key* and takes no arguments.
     """
     main = _MAIN.replace("PUBLIC_KEY", repr(public_key))
-    return {"__main__.py": main.encode(), **files()}
+    return {"__main__.py": main.encode(), **source_files()}

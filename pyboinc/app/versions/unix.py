@@ -22,38 +22,41 @@ import re
 import tarfile
 from collections.abc import Iterator, Mapping
 
-from pyboinc.app.versions import AppVersion, slave_half, version_xml
-from pyboinc.app.versions.bytecode import compiled
-from pyboinc.app.versions.python_form import RESET_LIBRARY_PATH
-from pyboinc.app.versions.runtimes import PYTHON_HERE, UNUSED_MODULES
+from pyboinc.app.versions import AppVersion, slave_half
+from pyboinc.app.versions.bytecode import replace_with_pyc
+from pyboinc.app.versions.manifest import version_xml
+from pyboinc.app.versions.runtimes import OMITTED_FROM_STDLIB, PYTHON_VERSION
+from pyboinc.app.versions.system_python import RESET_LIBRARY_PATH
 from pyboinc.app.zip_writer import uncompressed_zip
 
-UNPACKED = "_runtime"
-"""The folder in the slot that the archive is unpacked into."""
+RUNTIME_DIRECTORY = "_runtime"
+"""The directory in the slot that the archive is unpacked into."""
 
-_LIBRARY = f"lib/python{PYTHON_HERE}"
-_ZIPPED = f"lib/python{PYTHON_HERE.replace('.', '')}.zip"
-"""CPython looks for its standard library here first."""
+_STDLIB = f"lib/python{PYTHON_VERSION}"
+_STDLIB_ZIP = f"lib/python{PYTHON_VERSION.replace('.', '')}.zip"
+"""CPython looks for its standard library here first.  The zip also holds our modules and a
+``__main__.py``, so it is the program that is run as well."""
 
 _TIMESTAMP = 315532800
 """1980-01-01, the timestamp of all files; real timestamps would make builds differ."""
 
-_MAIN = """\
+_LAUNCHER_SCRIPT = """\
 #!/bin/sh
 # {name}: unpacks the Python in {runtime}, which lies beside it, and runs it.
 # {key_statement}
-{reset_library_path}case "$0" in
+{reset_library_path}
+case "$0" in
     */*) runtime=${{0%/*}}/{runtime} ;;
     *) runtime=./{runtime} ;;
 esac
-# What is there may be left of a job that was killed, or a server's.
+# Don't trust an existing directory: a killed job or the server may have put it there.
 rm -rf ./{unpacked}
 if ! {{ mkdir {unpacked} && tar -xf "$runtime" -C {unpacked}; }}
 then
-    echo "pyboinc: can not unpack Python in $(pwd): it takes tar, and {megabytes} MB of disk" >&2
+    echo "pyboinc: cannot unpack Python in $(pwd): it needs tar and {megabytes} MB of disk" >&2
     if [ -f init_data.xml ] && command -v tar > /dev/null
     then
-        # The client starts this task again in ten minutes: there may be room then.
+        # We run under a BOINC client (init_data.xml), and the disk is full: ask it to retry later.
         rm -rf ./{unpacked}
         printf '600\\nno room for Python on the disk\\n' > boinc_temporary_exit && exit 0
     fi
@@ -65,57 +68,61 @@ exit 1
 
 
 def build(
-    version: AppVersion, python: Mapping[str, bytes], packages: Mapping[str, bytes]
+    version: AppVersion, cpython: Mapping[str, bytes], packages: Mapping[str, bytes]
 ) -> dict[str, bytes]:
     """Return the files of the app version *version*: name -> content.
 
-    *python* and *packages* map paths to contents, for a CPython installation and its site-packages.
+    *cpython* and *packages* map paths to contents, for an installation and its site-packages.
     """
-    runtime = f"{version.name}_runtime"
-    data = _tar(dict(_runtime_files(python, packages, version.public_key)))
-    main = _MAIN.format(
+    tar_name = f"{version.name}_runtime"
+    data = _tar(_runtime_files(cpython, packages, version.public_key))
+    main = _LAUNCHER_SCRIPT.format(
         name=version.name,
-        runtime=runtime,
+        runtime=tar_name,
         key_statement=version.key_statement,
         reset_library_path=RESET_LIBRARY_PATH,
-        unpacked=UNPACKED,
+        unpacked=RUNTIME_DIRECTORY,
         megabytes=len(data) // 1_000_000 + 1,
-        zipped=_ZIPPED,
+        zipped=_STDLIB_ZIP,
     )
-    xml = version_xml(version, version.name, [runtime], packages)
-    return {version.name: main.encode(), runtime: data, "version.xml": xml}
+    xml = version_xml(version, version.name, [tar_name], packages)
+    return {version.name: main.encode(), tar_name: data, "version.xml": xml}
 
 
 def _runtime_files(
-    python: Mapping[str, bytes], packages: Mapping[str, bytes], public_key: str
-) -> Iterator[tuple[str, bytes]]:
-    """Yield the path and content of each file that is unpacked on a volunteer's computer."""
-    interpreter = python[f"bin/python{PYTHON_HERE}"]
-    yield "bin/python3", interpreter
+    cpython: Mapping[str, bytes], packages: Mapping[str, bytes], public_key: str
+) -> dict[str, bytes]:
+    """Return the files that are unpacked on a volunteer's computer, by path."""
+    interpreter = cpython[f"bin/python{PYTHON_VERSION}"]
+    files = {"bin/python3": interpreter}
+    files |= {f"{_STDLIB}/site-packages/{path}": data for path, data in packages.items()}
+
+    # Most interpreters are linked statically, so ship libpython only if a binary refers to it.
     binaries = [interpreter, *(data for path, data in packages.items() if path.endswith(".so"))]
-    modules = slave_half.program(public_key)
-    for path, data in python.items():
-        folder, _, name = path.rpartition("/")
-        stdlib_path = path.removeprefix(f"{_LIBRARY}/")
-        if folder == "lib" and name.startswith("libpython"):
-            # Most interpreters are linked statically, so ship this only if a binary refers to it.
-            if any(name.encode() in binary for binary in binaries):
+    for path, data in cpython.items():
+        directory, _, name = path.rpartition("/")
+        is_libpython = directory == "lib" and name.startswith("libpython")
+        if is_libpython and any(name.encode() in binary for binary in binaries):
+            files[path] = data
+
+    zipped_modules = slave_half.runnable_files(public_key)
+    for path, data in _needed_stdlib_files(cpython):
+        if path.endswith(".py"):
+            zipped_modules[path] = data
+        elif path.startswith("lib-dynload/") or path == "LICENSE.txt":
+            files[f"{_STDLIB}/{path}"] = data
+    files[_STDLIB_ZIP] = uncompressed_zip(replace_with_pyc(zipped_modules))
+    return files
+
+
+def _needed_stdlib_files(cpython: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
+    """Yield the standard library's files that a job may need, with paths relative to it."""
+    for full_path, data in cpython.items():
+        if full_path.startswith(f"{_STDLIB}/"):
+            path = full_path.removeprefix(f"{_STDLIB}/")
+            module = re.split("[/.]", path.removeprefix("lib-dynload/"), maxsplit=1)[0]
+            if module not in OMITTED_FROM_STDLIB and not module.startswith(("config-", "_test")):
                 yield path, data
-        elif stdlib_path == path or not _is_needed(stdlib_path.removeprefix("lib-dynload/")):
-            continue
-        elif stdlib_path.endswith(".py"):
-            modules[stdlib_path] = data
-        elif stdlib_path.startswith("lib-dynload/") or stdlib_path == "LICENSE.txt":
-            yield path, data
-    yield _ZIPPED, uncompressed_zip(compiled(modules))
-    for path, data in packages.items():
-        yield f"{_LIBRARY}/site-packages/{path}", data
-
-
-def _is_needed(path: str) -> bool:
-    """Return whether a slave may need the file *path* of the standard library."""
-    name = re.split("[/.]", path, maxsplit=1)[0]
-    return name not in UNUSED_MODULES and not name.startswith(("config-", "_test"))
 
 
 def _tar(tree: Mapping[str, bytes]) -> bytes:
@@ -123,9 +130,9 @@ def _tar(tree: Mapping[str, bytes]) -> bytes:
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
         # Python complains on stderr if this directory is missing.
-        folder = tarfile.TarInfo(f"{_LIBRARY}/lib-dynload")
-        folder.type, folder.mode, folder.mtime = tarfile.DIRTYPE, 0o755, _TIMESTAMP
-        archive.addfile(folder)
+        directory = tarfile.TarInfo(f"{_STDLIB}/lib-dynload")
+        directory.type, directory.mode, directory.mtime = tarfile.DIRTYPE, 0o755, _TIMESTAMP
+        archive.addfile(directory)
         for path in sorted(tree):
             member = tarfile.TarInfo(path)
             member.size, member.mtime = len(tree[path]), _TIMESTAMP

@@ -19,37 +19,39 @@ from importlib.metadata import distributions, packages_distributions
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions.runtimes import PYTHON_HERE, Archive
+from pyboinc.app.versions.runtimes import PYTHON_VERSION, Archive
 from pyboinc.errors import ConfigurationError
 
 
-def _manylinux_tags(machine: str) -> list[str]:
+class _Target(NamedTuple):
+    """A platform, as Python's packaging tools see it."""
+
+    os_name: str
+    sys_platform: str
+    system: str
+    machine: str
+    #: the tags of the wheels that run on it, from the oldest system to the newest
+    tags: list[str]
+
+
+def _linux(machine: str) -> _Target:
     tags = [f"manylinux_2_{minor}_{machine}" for minor in range(17, 40)]
-    return [tags[0], f"manylinux2014_{machine}", *tags[1:]]
+    tags.insert(1, f"manylinux2014_{machine}")  # an older name of the first
+    return _Target("posix", "linux", "Linux", machine, tags)
 
 
-_MACOS_VERSIONS = ("10_15", "11_0", "12_0", "13_0", "14_0")
+def _macos(machine: str, *versions: str) -> _Target:
+    tags = [f"macosx_{version}_{machine}" for version in versions]
+    return _Target("posix", "darwin", "Darwin", machine, tags)
 
-_TAGS = {
-    "windows_x86_64": ["win_amd64"],
-    "x86_64-pc-linux-gnu": _manylinux_tags("x86_64"),
-    "aarch64-unknown-linux-gnu": _manylinux_tags("aarch64"),
-    "arm64-apple-darwin": [f"macosx_{version}_arm64" for version in _MACOS_VERSIONS[1:]],
-    "x86_64-apple-darwin": [f"macosx_{version}_x86_64" for version in _MACOS_VERSIONS],
+
+_TARGETS = {
+    "windows_x86_64": _Target("nt", "win32", "Windows", "AMD64", ["win_amd64"]),
+    "x86_64-pc-linux-gnu": _linux("x86_64"),
+    "aarch64-unknown-linux-gnu": _linux("aarch64"),
+    "arm64-apple-darwin": _macos("arm64", "11_0", "12_0", "13_0", "14_0"),
+    "x86_64-apple-darwin": _macos("x86_64", "10_15", "11_0", "12_0", "13_0", "14_0"),
 }
-"""The tags of wheels that run on each platform, from the oldest system to the newest.
-
-A wheel with the first tag runs wherever the platform's Python does.
-"""
-
-_SYSTEMS = {
-    "windows_x86_64": ("nt", "win32", "Windows", "AMD64"),
-    "x86_64-pc-linux-gnu": ("posix", "linux", "Linux", "x86_64"),
-    "aarch64-unknown-linux-gnu": ("posix", "linux", "Linux", "aarch64"),
-    "arm64-apple-darwin": ("posix", "darwin", "Darwin", "arm64"),
-    "x86_64-apple-darwin": ("posix", "darwin", "Darwin", "x86_64"),
-}
-"""``os.name``, ``sys.platform``, ``platform.system()`` and ``platform.machine()``, by platform."""
 
 # pip can select wheels for another platform, but it always evaluates dependency markers, such as
 # "colorama; sys_platform == 'win32'", for the local one.  No option changes that, so this script
@@ -76,7 +78,8 @@ _BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
 imports its tests, and scikit-image reads its ``.pyi`` files."""
 
 
-class _WheelName(NamedTuple):
+class _WheelFile(NamedTuple):
+    path: Path
     name: str
     version: str
     tags: str
@@ -93,104 +96,101 @@ class Packages:
     oldest_system: str
 
 
-class Wheels:
-    """Fetches the packages *names*, and those that they need, for every platform.
+class _PipFailed(ConfigurationError):
+    """pip reached the package index, but found no suitable wheels."""
 
-    The wheels are kept in the folder *scratch*.
-    """
+
+class Wheels:
+    """Fetches the packages *names*, and those that they need, into the directory *scratch*."""
 
     def __init__(self, names: Sequence[str], scratch: Path) -> None:
         self._requirements = [_requirement(name) for name in names]
-        #: the newest version of each distribution that is allowed on any platform
-        self._max_versions = _installed_versions()
         self._scratch = scratch
 
-    def fetch(self, pythons: Mapping[str, Archive]) -> None:
-        """Fetch the packages for each platform, in the same versions for all.
+    def fetch(self, runtimes: Mapping[str, Archive]) -> None:
+        """Fetch the packages for the platforms of *runtimes*, in the same versions for all.
 
-        If a platform only has an older version of a package, that version becomes the upper bound,
-        and the other platforms are fetched again until all agree.
+        Each download lowers the upper bounds to the versions that it got.  A platform that got a
+        newer version than a later one is fetched again, until all agree.
         """
-        fetched: dict[str, dict[str, str]] = {}
-        pending = list(pythons) if self._requirements else []
+        upper_bounds = _installed_versions()
+        fetched: dict[str, dict[str, str]] = {}  # the versions of each platform
+        pending = list(runtimes) if self._requirements else []
         while pending:
-            for platform in pending:
-                error = self._download(platform, pythons[platform])
-                if error and not fetched:  # the installed versions may predate all suitable wheels
-                    self._max_versions.clear()
-                    error = self._download(platform, pythons[platform])
-                if error:
-                    raise ConfigurationError(self._no_wheels_message(platform, error, fetched))
-                fetched[platform] = {
-                    wheel.name: wheel.version for wheel in self._parse_names(platform)
-                }
-                self._max_versions |= fetched[platform]
-            pending = [
+            platform = pending.pop(0)
+            try:
+                self._download(platform, runtimes[platform], upper_bounds)
+            except _PipFailed:
+                if fetched:
+                    raise
+                upper_bounds = {}  # the installed versions may predate all suitable wheels
+                self._download(platform, runtimes[platform], upper_bounds)
+            fetched[platform] = self._versions(platform)
+            upper_bounds |= fetched[platform]
+            pending = pending or [
                 platform
                 for platform, versions in fetched.items()
-                if any(self._max_versions[name] != version for name, version in versions.items())
+                if not versions.items() <= upper_bounds.items()
             ]
-
-    def _no_wheels_message(self, platform: str, error: str, others: Mapping[str, object]) -> str:
-        """Return the error message for packages that have no wheels for *platform*."""
-        if others:
-            error = f"none as old as those for {', '.join(others)}"
-        return (
-            f"--with {' '.join(self._requirements)}: pip finds no wheels for {platform} and Python "
-            f"{PYTHON_HERE}: {error}. Name another version (--with numpy==2.2.0), or with "
-            "--platform only those that have them"
-        )
 
     def packages(self, platform: str) -> Packages:
         """Return the unpacked packages that :meth:`fetch` downloaded for *platform*."""
-        names = self._parse_names(platform)
+        wheels = self._downloaded(platform)
         return Packages(
-            {wheel.name: wheel.version for wheel in names},
-            {path: data for wheel in self._wheels(platform) for path, data in _unpacked(wheel)},
-            _oldest_system(platform, [wheel.tags for wheel in names]),
+            self._versions(platform),
+            {path: data for wheel in wheels for path, data in _unpacked(wheel.path)},
+            _oldest_system(platform, [wheel.tags for wheel in wheels]),
         )
 
-    def _wheels(self, platform: str) -> list[Path]:
-        return sorted((self._scratch / platform).glob("*.whl"))
+    def _versions(self, platform: str) -> dict[str, str]:
+        return {wheel.name: wheel.version for wheel in self._downloaded(platform)}
 
-    def _parse_names(self, platform: str) -> list[_WheelName]:
-        matches = [_WHEEL_NAME_PATTERN.fullmatch(wheel.name) for wheel in self._wheels(platform)]
-        return [_WheelName(*match.groups()) for match in matches if match]
+    def _downloaded(self, platform: str) -> list[_WheelFile]:
+        return [
+            _WheelFile(path, *match.groups())
+            for path in sorted((self._scratch / platform).glob("*.whl"))
+            if (match := _WHEEL_NAME_PATTERN.fullmatch(path.name))
+        ]
 
-    def _download(self, platform: str, python: Archive) -> str | None:
-        """Download the wheels for *platform*; return pip's error message, or None on success."""
-        folder = self._scratch / platform
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir()
-        constraints = folder / "constraints.txt"
-        lines = [f"{name}<={version}\n" for name, version in self._max_versions.items()]
-        constraints.write_text("".join(lines))
-        command = ["download", *self._requirements, "--dest", str(folder)]
-        command += ["--constraint", str(constraints)]
+    def _download(self, platform: str, python: Archive, upper_bounds: Mapping[str, str]) -> None:
+        directory = self._scratch / platform
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir()
+        constraints = directory / "constraints.txt"
+        constraints.write_text("".join(f"{name}<={upper_bounds[name]}\n" for name in upper_bounds))
+        markers = json.dumps(_marker_environment(platform, python))
+        command = [sys.executable, "-P", "-c", _PIP_SCRIPT, markers, "download"]
+        command += [*self._requirements, "--dest", str(directory), "--constraint", str(constraints)]
         command += ["--only-binary=:all:", "--retries=2", "--quiet", "--disable-pip-version-check"]
         command += ["--implementation", "cp", "--python-version", python.version]
-        command += [word for tag in _TAGS[platform] for word in ("--platform", tag)]
-        markers = json.dumps(_marker_environment(platform, python))
-        command = [sys.executable, "-P", "-c", _PIP_SCRIPT, markers, *command]
-        process = subprocess.run(
-            command, capture_output=True, text=True, errors="replace", check=False
-        )
-        if process.returncode == 0:
-            return None
-        lines = process.stderr.strip().splitlines() or ["pip failed"]
-        if "connection broken by" in process.stderr:
-            raise ConfigurationError(
-                f"--with {' '.join(self._requirements)}: the package index can not be reached; "
-                "check the network and pip's settings"
+        command += [word for tag in _TARGETS[platform].tags for word in ("--platform", tag)]
+        pip = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+        if pip.returncode != 0:
+            raise self._pip_error(platform, pip.stderr)
+
+    def _pip_error(self, platform: str, stderr: str) -> ConfigurationError:
+        option = f"--with {' '.join(self._requirements)}"
+        if "connection broken by" in stderr:  # pip's exit status does not tell
+            return ConfigurationError(
+                f"{option}: the package index can not be reached; check the network and pip's "
+                "settings"
             )
-        return next((line for line in lines if line.startswith("ERROR: ")), lines[-1])
+        lines = stderr.strip().splitlines() or ["pip failed"]
+        cause = next((line for line in lines if line.startswith("ERROR: ")), lines[-1])
+        return _PipFailed(
+            f"{option}: pip finds no wheels for {platform} and Python {PYTHON_VERSION}: {cause}. "
+            "All platforms need the same version; name another one (--with numpy==2.2.0), or "
+            "choose fewer platforms with --platform"
+        )
 
 
 def _requirement(name: str) -> str:
     """Return the pip requirement for *name*, translating an import name to its distribution."""
     match = _REQUIREMENT_PATTERN.fullmatch(name.strip())
     if match is None:
-        raise ConfigurationError(f"--with {name}: a package's name is expected, as in --with numpy")
+        raise ConfigurationError(
+            f"--with {name}: expected the name of a package, as in --with numpy"
+        )
     package, rest = match.groups()
     return packages_distributions().get(package, [package])[0] + rest
 
@@ -205,19 +205,19 @@ def _installed_versions() -> dict[str, str]:
 
 def _marker_environment(platform: str, python: Archive) -> dict[str, str]:
     """Return the values of the dependency markers (PEP 508) for *platform*."""
-    os_name, sys_platform, system, machine = _SYSTEMS[platform]
+    target = _TARGETS[platform]
     return {
         "implementation_name": "cpython",
         "implementation_version": python.version,
-        "os_name": os_name,
-        "platform_machine": machine,
+        "os_name": target.os_name,
+        "platform_machine": target.machine,
         "platform_python_implementation": "CPython",
         "platform_release": "",
-        "platform_system": system,
+        "platform_system": target.system,
         "platform_version": "",
         "python_full_version": python.version,
-        "python_version": PYTHON_HERE,
-        "sys_platform": sys_platform,
+        "python_version": PYTHON_VERSION,
+        "sys_platform": target.sys_platform,
     }
 
 
@@ -234,7 +234,7 @@ def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
 
 def _oldest_system(platform: str, wheel_tags: Iterable[str]) -> str:
     """Return the oldest system that can run all wheels, given the platform tags of each."""
-    tags_by_age = _TAGS[platform]
+    tags_by_age = _TARGETS[platform].tags
     required_index = 0
     for tags in wheel_tags:
         indexes = [tags_by_age.index(tag) for tag in tags.split(".") if tag in tags_by_age]

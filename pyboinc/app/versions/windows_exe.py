@@ -23,8 +23,8 @@ from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 
 from pyboinc.app.versions import slave_half
-from pyboinc.app.versions.bytecode import compiled
-from pyboinc.app.versions.runtimes import UNUSED_MODULES
+from pyboinc.app.versions.bytecode import replace_with_pyc
+from pyboinc.app.versions.runtimes import OMITTED_FROM_STDLIB
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 
@@ -35,17 +35,15 @@ _TOP_FILE_PATTERN = re.compile(r"python\.exe|.+\.dll|LICENSE\.txt", re.I)
 _UNUSED_DLL_PATTERN = re.compile(r"_test|_ctypes_test|_tkinter|tcl|tk|winsound|zlib1", re.I)
 """Name prefixes of the files in ``DLLs`` that only tests and user interfaces need."""
 
-_UNUSED_MODULES = {*UNUSED_MODULES, "tests"}
 
-
-def executable(
+def build_exe(
     runtime: Mapping[str, bytes], packages: Mapping[str, bytes], public_key: str
 ) -> bytes:
     """Return a Windows exe that runs code signed by the holder of *public_key*.
 
     *runtime* maps paths to contents for a Windows CPython of the running Python's version:
-    ``python.exe``, ``python311.dll``, ``DLLs/_ssl.pyd``, ``Lib/os.py`` and so on, as in the folder
-    ``python`` of python-build-standalone's ``install_only`` archives.  Unneeded files are dropped.
+    ``python.exe``, ``python311.dll``, ``DLLs/_ssl.pyd``, ``Lib/os.py`` and so on, as in the
+    ``install_only`` archives of python-build-standalone.  Unneeded files are dropped.
 
     *packages* maps paths in ``site-packages``, such as ``numpy/__init__.py``, to contents.  All of
     these files are included.
@@ -56,19 +54,21 @@ def executable(
     python_dlls = [name for name in runtime if _PYTHON_DLL_PATTERN.fullmatch(name)]
     if len(python_dlls) != 1 or "python.exe" not in runtime or "Lib/os.py" not in runtime:
         raise ConfigurationError(
-            "this is no CPython for Windows, which has python.exe, python311.dll or another, and "
-            f"Lib/os.py; it has {', '.join(sorted(runtime)[:3]) or 'no file'}"
+            "this is not a CPython for Windows: it needs python.exe, one python3XY.dll and "
+            f"Lib/os.py, but it has {', '.join(sorted(runtime)[:3]) or 'no file'}"
         )
-    name = python_dlls[0].removesuffix(".dll")
-    modules = compiled({path: data for path, data in runtime.items() if _is_stdlib_module(path)})
+    stem = python_dlls[0].removesuffix(".dll")
+    modules = replace_with_pyc(
+        {path: data for path, data in runtime.items() if _is_stdlib_module(path)}
+    )
     stdlib = {path.removeprefix("Lib/"): data for path, data in modules.items()}
     stdlib |= _time_zones()
     payload = {path: data for path, data in runtime.items() if _is_kept_as_file(path)}
     payload |= {f"Lib/site-packages/{path}": data for path, data in packages.items()}
     payload |= {
-        f"{name}.zip": uncompressed_zip(stdlib),
-        f"{name}._pth": f"{name}.zip\npyboinc.zip\nDLLs\nLib/site-packages\nimport site\n".encode(),
-        "pyboinc.zip": uncompressed_zip(compiled(slave_half.program(public_key))),
+        f"{stem}.zip": uncompressed_zip(stdlib),
+        f"{stem}._pth": f"{stem}.zip\npyboinc.zip\nDLLs\nLib/site-packages\nimport site\n".encode(),
+        "pyboinc.zip": uncompressed_zip(replace_with_pyc(slave_half.runnable_files(public_key))),
     }
     return LAUNCHER.read_bytes() + uncompressed_zip(payload)
 
@@ -85,12 +85,13 @@ def _time_zones() -> dict[str, bytes]:
 def _is_stdlib_module(path: str) -> bool:
     """Return whether *path* is a standard library module that a job may need."""
     first, *parts = PurePosixPath(path).with_suffix("").parts
-    return first == "Lib" and path.endswith(".py") and _UNUSED_MODULES.isdisjoint(parts)
+    is_needed = OMITTED_FROM_STDLIB.isdisjoint(parts) and "tests" not in parts
+    return first == "Lib" and path.endswith(".py") and is_needed
 
 
 def _is_kept_as_file(path: str) -> bool:
     """Return whether the runtime file *path* must be unpacked as a real file, not into a zip."""
-    folder, _, name = path.rpartition("/")
-    if folder == "DLLs":
+    directory, _, name = path.rpartition("/")
+    if directory == "DLLs":
         return name.endswith((".dll", ".pyd")) and not _UNUSED_DLL_PATTERN.match(name)
-    return not folder and _TOP_FILE_PATTERN.fullmatch(name) is not None
+    return not directory and _TOP_FILE_PATTERN.fullmatch(name) is not None

@@ -11,7 +11,8 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions import Version, key_in, modules_in, versions_in
+from pyboinc.app.versions import Version, versions_in
+from pyboinc.app.versions.manifest import bundled_modules, trusted_key_id
 from pyboinc.backends.boinc.batch_table import find_app_id
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import Project
@@ -69,7 +70,7 @@ def read_contents(version: Version, directory: Path) -> VersionContents:
         xml = (directory / "version.xml").read_bytes()
     except OSError:
         xml = b""
-    return VersionContents(VersionId.of(version), key_in(xml) or None, modules_in(xml))
+    return VersionContents(VersionId.of(version), trusted_key_id(xml) or None, bundled_modules(xml))
 
 
 def read_newest_versions(ids: Iterable[VersionId], project: Project) -> list[VersionContents]:

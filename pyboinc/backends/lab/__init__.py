@@ -14,8 +14,8 @@ from dataclasses import astuple
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.output_rules import load_user_rules
 from pyboinc.app.user_classes import UserClasses
+from pyboinc.app.user_rules import load_user_rules
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, unpack
 from pyboinc.backends.lab.membership import joined_lab

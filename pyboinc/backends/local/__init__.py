@@ -220,9 +220,9 @@ class LocalBackend(Backend):
         """Return the platforms with an app version, and False: a job never mixes platforms here."""
         if self._settings.serve is None and not self._discovery.has_shared_server():
             return [], False  # no BOINC client can connect
-        from pyboinc.app.versions import built_for
+        from pyboinc.app.versions import built_platforms
 
-        return built_for(self._directory.path, self._settings.app), False
+        return built_platforms(self._directory.path, self._settings.app), False
 
     def _sequences_at_clients(self) -> set[int]:
         return {sequence_of(sent.job_id) for sent in self._sent_instances() if sent.is_at_client}

@@ -17,7 +17,8 @@ import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions import Version, key_in, slave_half, versions_in
+from pyboinc.app.versions import Version, slave_half, versions_in
+from pyboinc.app.versions.manifest import trusted_key_id
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError
@@ -50,7 +51,7 @@ def make_script(public_key: str, python: str | None) -> bytes:
         lines.append(f'test -x {quoted} && exec {quoted} -I "$0" "$@"')
     lines.append('exec python3 -I "$0" "$@"')
     script = "".join(f"{line}\n" for line in lines)
-    return script.encode() + uncompressed_zip(slave_half.program(public_key))
+    return script.encode() + uncompressed_zip(slave_half.runnable_files(public_key))
 
 
 def built_versions(job_directory: Path, app: str) -> list[BuiltVersion]:
@@ -120,7 +121,7 @@ def _find_trusted_key(directory: Path, program: str) -> str:
     """Return the ID of the trusted key named in ``version.xml`` or *program*; raise if absent."""
     for name in ("version.xml", program):
         with open(directory / name, "rb") as file:
-            if key := key_in(file.read(_MAX_KEY_OFFSET)):
+            if key := trusted_key_id(file.read(_MAX_KEY_OFFSET)):
                 return key
     raise ConfigurationError(
         f"{directory / program} does not say which key it trusts: it was not made by this "

@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable
 from typing import NamedTuple
 
-from pyboinc.app.versions import system_of
+from pyboinc.app.versions import operating_system_of
 from pyboinc.backends.local.records import Execution, JobResult, StoredJob
 from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.backends.served.scheduler_reply import FLOPS, AppVersion
@@ -182,9 +182,11 @@ class Dispatcher:
         """
         if job.workunit.min_quorum < 2:
             return True
-        system = system_of(platform)
+        system = operating_system_of(platform)
         hosts = map(self._registry.host_named, quorum_hosts(job.results))
-        is_same_os = all(host is None or system_of(host.platform) == system for host in hosts)
+        is_same_os = all(
+            host is None or operating_system_of(host.platform) == system for host in hosts
+        )
         return is_same_os or self.tolerates_rounding()
 
     def _hosts_that_tried(self, job: StoredJob) -> set[str | None]:

@@ -180,7 +180,7 @@ def _apply_rules(output_name: str, outputs: Sequence[bytes], check: Check) -> st
 
 def _require_modules(rules: OutputValidator, import_all: bool = False) -> None:
     """Raise if a module with classes of outputs has failed to import on this computer."""
-    if missing := rules.missing(everything=import_all):
+    if missing := rules.describe_import_errors(try_all_modules=import_all):
         raise RulesUnavailable(f"{missing}; what it needs has to be installed for {sys.executable}")
 
 

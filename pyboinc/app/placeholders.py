@@ -1,0 +1,142 @@
+"""Decodes pickled values for display, without importing or executing the user's classes.
+
+Whoever inspects a batch may not have its program.  Every class and function is therefore replaced
+by a placeholder that knows only its name, and whose instances print like ``Output(square=49)``.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from reprlib import recursive_repr
+from typing import Any
+
+from pyboinc import codec
+from pyboinc.codec.load_context import LoadContext
+from pyboinc.codec.rebuilders import Rebuilder
+from pyboinc.codec.registry import Registry
+from pyboinc.errors import RejectedResult
+from pyboinc.slave.calls.portable_paths import is_encoded_path
+
+MAX_VALUE_BYTES = 16 << 20
+"""A larger value is not read; only its size is shown."""
+
+_BUDGET = codec.Budget(bytes=MAX_VALUE_BYTES, unfolded=200_000)  # shared objects count each time
+
+
+def decode_for_display(data: bytes) -> Any:
+    """Return the value in *data*, with placeholders; raise ``RejectedResult`` if it is invalid."""
+    return codec.decode(data, _PlaceholderRegistry({}), _BUDGET)
+
+
+def decode_or_describe(data: bytes) -> Any:
+    """Return the value in *data*, or a placeholder that states its size if it can't be decoded."""
+    try:
+        return decode_for_display(data)
+    except RejectedResult:
+        return _Placeholder(f"<{len(data):,} bytes, which only the program itself can read>")
+
+
+def format_value(value: object) -> str:
+    """Return ``repr(value)``, with NumPy's numbers as ``0.5`` and not ``np.float64(0.5)``."""
+    numpy = sys.modules.get("numpy")  # decoding has imported it if the value needs it
+    if numpy is None or numpy.__version__.startswith("1."):
+        return repr(value)
+    with numpy.printoptions(legacy="1.25"):
+        return repr(value)
+
+
+def format_call(function: str, arguments: Iterable[Any], keywords: Mapping[str, Any]) -> str:
+    """Return a call as it would be written: ``model(1.0, power=2)``."""
+    keyword_texts = (f"{name}={format_value(value)}" for name, value in keywords.items())
+    return f"{function}({', '.join([*map(format_value, arguments), *keyword_texts])})"
+
+
+class _Placeholder(Rebuilder):
+    """Stands for the class or function *name*, or for the result of calling it with *args*.
+
+    The loader asks a class's ``Rebuilder`` to create and fill its instances.  This one records what
+    it is asked to do, and its instances are placeholders too.
+    """
+
+    def __init__(self, name: str, args: tuple[Any, ...] | None = None) -> None:
+        self.name = name
+        self.args = args
+        self.contents: list[Any] = []
+        self.state: Any = None
+        # For the loader: the instances' class, which runs no user code and is hashed by identity.
+        self.cls = _Placeholder
+        self.runs_setstate = False
+        self.is_safe_key = True
+        self.slots: dict[str, Any] = {}
+
+    def new(self, args: tuple[Any, ...]) -> _Placeholder:
+        """Return a placeholder for an instance of this class."""
+        return _Placeholder(self.name, args)
+
+    def call(self, args: tuple[Any, ...], context: LoadContext) -> _Placeholder:
+        """Return a placeholder for the result of a call, usually an enum member."""
+        return _Placeholder(self.name, args)
+
+    def fill(self, instance: _Placeholder, state: Any, context: LoadContext) -> None:
+        """Store the *state* of *instance* exactly as its class serialised it."""
+        context.mark_filled(instance)
+        instance.state = state
+
+    def extend(self, instance: _Placeholder, items: Iterable[Any]) -> None:
+        """Store the items of a list-like *instance*."""
+        instance.contents.append(list(items))
+
+    def update(self, instance: _Placeholder, pairs: Iterable[tuple[Any, Any]]) -> None:
+        """Store the keys and values of a dict-like *instance*."""
+        instance.contents.append(dict(pairs))
+
+    def key_parts(self, instance: Any) -> Sequence[Any]:
+        """Return no parts, because placeholders are hashed and compared by identity."""
+        return ()
+
+    def children(self, instance: _Placeholder) -> Sequence[Any]:
+        """Return the values that *instance* contains."""
+        return [instance.args, instance.contents, instance.state]
+
+    @recursive_repr()
+    def __repr__(self) -> str:
+        match self.name, self.args, self.state:
+            case _, None, _:
+                return self.name
+            case "_function", (_, _, code_name, *_), _:  # how our pickler writes a lambda
+                return str(code_name)
+            case "NamedClass", _, {"name": full_name}:  # and a class, as "module:name"
+                return str(full_name).rpartition(":")[2]
+            case "partial", _, (function, tuple(arguments), dict() | None as keywords, _):
+                return format_call("partial", (function, *arguments), keywords or {})
+        positional = [*(self.args or ()), *self.contents]
+        fields: dict[str, Any] = {}
+        states = self.state if type(self.state) is tuple else (self.state,)  # (__dict__, slots)
+        for state in states:
+            if type(state) is dict:
+                fields.update(state)
+            elif type(state) is list:
+                positional += state
+        return format_call(self.name, positional, fields)
+
+
+class _PlaceholderRegistry(Registry):
+    """A registry that resolves every class and function to a placeholder."""
+
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder:
+        """Return a placeholder for the class or function *name*."""
+        return _Placeholder(name)
+
+    def persistent_load(self, name: str) -> Any:
+        """Return a placeholder for a large value that is stored separately, or a decoded path."""
+        if name.startswith("/"):  # local jobs store large arrays as files
+            return _Placeholder("<array>")
+        if is_encoded_path(name):
+            return name.partition(" ")[2]
+        without_digest = name.rpartition("-")[0]  # the name ends with -TYPE-DIGEST
+        return _Placeholder(f"<{without_digest.rpartition('-')[2]}>")
+
+    def bound_method(self, instance: Any, name: str) -> Any:
+        """Return a placeholder for a bound method."""
+        return _Placeholder(f"{instance!r}.{name}")

@@ -1,0 +1,137 @@
+"""Imports the modules of a slave (the program that computes jobs), but only when necessary.
+
+The classes of inputs and outputs are defined in these modules.  Importing one can have any side
+effect, and hosts choose which classes their outputs name, so a module's source is checked first.
+"""
+
+from __future__ import annotations
+
+import ast
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from types import ModuleType
+from typing import NamedTuple
+
+from pyboinc.app.partial_import import import_as_package, import_tolerantly
+from pyboinc.app.syntax import module_level_nodes, names_bound
+
+
+class _Binding(NamedTuple):
+    """A module-level name that may refer to a class."""
+
+    #: ``*`` for a star import
+    name: str
+    #: the module that the name is imported from; None if it is defined in place
+    imported_from: str | None
+
+
+class SlaveModules:
+    """The modules of the slaves in *job_directory*."""
+
+    def __init__(self, job_directory: Path) -> None:
+        self._job_directory = job_directory
+        self._search_directories = [job_directory]
+        self._names: set[str] = set()
+        #: the modules whose import was tried; None for one that was not found
+        self._imported: dict[str, ModuleType | None] = {}
+        self._bindings_cache: dict[str, set[_Binding] | None] = {}
+        #: the error message of each failed import, by module name
+        self.errors: dict[str, str] = {}
+
+    def add(self, entries: Iterable[str]) -> None:
+        """Add modules by name; an entry such as "src/" is a directory to search for them."""
+        for entry in entries:
+            if not entry.endswith("/"):
+                self._names.add(entry)
+            elif self._job_directory / entry not in self._search_directories:
+                self._search_directories.append(self._job_directory / entry)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._names
+
+    def loaded(self) -> list[ModuleType]:
+        """Return the modules that we or the program have imported, even if only in part."""
+        for name in self._names & sys.modules.keys():
+            self._imported[name] = sys.modules[name]
+        return [module for name in sorted(self._imported) if (module := self._imported[name])]
+
+    def import_all_with_classes(self) -> None:
+        """Import every module that may define a class."""
+        for name in sorted(self._names):
+            bindings = self._bindings(name) or set()
+            defines_classes = any(binding.imported_from is None for binding in bindings)
+            if defines_classes and name not in self._imported:
+                self._import(name)
+
+    def try_import_for(self, module: str, class_name: str) -> bool:
+        """Import *module* if it is new and may have that class; return whether that was tried."""
+        if module in self._imported or not self._may_have(module, class_name):
+            return False
+        self._import(module)
+        return True
+
+    def _may_have(self, module: str, class_name: str) -> bool:
+        bindings = self._bindings(module)
+        if bindings is None:
+            return True  # the source can't be read, so only an import can tell
+        names = (class_name.partition(".")[0], "*")
+        # An import from another of these modules counts: the class may have been moved there.
+        sources = [binding.imported_from for binding in bindings if binding.name in names]
+        return any(source is None or self._may_be_one_of_ours(source) for source in sources)
+
+    def _may_be_one_of_ours(self, module: str) -> bool:
+        """Return whether *module* is one of these modules, or the end of such a name."""
+        return any(name == module or name.endswith(f".{module}") for name in self._names)
+
+    def _import(self, name: str) -> None:
+        if module := sys.modules.get(name):
+            self._imported[name] = module
+            return
+        directories = map(str, self._search_directories)
+        sys.path[:0] = [directory for directory in directories if directory not in sys.path]
+        if package := self._root_package_in(name):
+            import_as_package(self._job_directory, package)
+        self._imported[name], error = import_tolerantly(name)
+        if error:
+            self.errors[name] = error
+
+    def _root_package_in(self, module: str) -> str | None:
+        """Return the prefix of *module* that is the job directory's own package name, if any.
+
+        After ``python -m campaign.app_master`` it is ``campaign``.  Job directories do not store
+        that name as such, but it is the one module that has no file in the search directories.
+        """
+        parts = module.split(".")
+        for length in range(1, len(parts) + 1):
+            package = ".".join(parts[:length])
+            if package in self._names:
+                return package if self._read_bindings(package) is None else None
+        return None
+
+    def _bindings(self, module: str) -> set[_Binding] | None:
+        if module not in self._bindings_cache:
+            name = module.removeprefix(self._root_package_in(module) or "").lstrip(".")
+            self._bindings_cache[module] = self._read_bindings(name)
+        return self._bindings_cache[module]
+
+    def _read_bindings(self, module: str) -> set[_Binding] | None:
+        """Return the names in *module* that may be classes; None if its source can't be read."""
+        for directory in self._search_directories:
+            path = directory.joinpath(*module.split("."))
+            for file in (path / "__init__.py", path.with_suffix(".py")):
+                try:
+                    return _bindings_in(ast.parse(file.read_bytes()))
+                except (OSError, SyntaxError, ValueError):
+                    continue
+        return None
+
+
+def _bindings_in(tree: ast.Module) -> set[_Binding]:
+    bindings: set[_Binding] = set()
+    for node in module_level_nodes(tree):
+        if isinstance(node, ast.ImportFrom):
+            bindings.update(_Binding(name, node.module or ".") for name in names_bound(node))
+        elif isinstance(node, ast.ClassDef | ast.Name):  # as in Point = namedtuple(...)
+            bindings.update(_Binding(name, None) for name in names_bound(node))
+    return bindings
