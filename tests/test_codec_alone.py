@@ -59,6 +59,9 @@ ALLOWED = {
         )
         for use in ("marshal.loads", "pickle.Unpickler")
     },
+    ("pyboinc/slave/calls/random_generators.py", "torch.*"): (
+        "torch.Generator() alone, which reads no bytes"
+    ),
     ("pyboinc/worker/framing.py", "marshal.loads"): (
         "messages between our own processes, over sockets and pipes that no slave has"
     ),

@@ -273,7 +273,7 @@ def test_an_extension_that_is_registered_is_refused_all_the_same() -> None:
     """EXT codes: what the process has registered with copyreg is no way in."""
     copyreg.add_extension("codec_traps", "fire", 240)
     try:
-        with pytest.raises(RejectedResult, match="EXT1"):
+        with pytest.raises(RejectedResult, match="the opcode 0x82 is not allowed"):
             decode(pickled(b"\x82\xf0", b")R"), CLASSES)
         assert codec_traps.ran == []
     finally:

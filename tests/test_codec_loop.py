@@ -196,5 +196,5 @@ def test_parts_of_a_value_may_stand_elsewhere() -> None:
     assert len(data) < 100
     first, others = decode(data, registry)
     assert first is points is others["again"] and others["few"] == [1, 2]
-    with pytest.raises(RejectedResult, match="BINPERSID"):
+    with pytest.raises(RejectedResult, match="a persistent id is not allowed"):
         decode(data, CLASSES)

@@ -74,7 +74,7 @@ class _Placeholder(Rebuilder):
         """Return a placeholder for an instance of this class."""
         return _Placeholder(self.name, args)
 
-    def call(self, args: tuple[Any, ...], context: LoadContext) -> _Placeholder:
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> _Placeholder:
         """Return a placeholder for the result of a call, usually an enum member."""
         return _Placeholder(self.name, args)
 

@@ -12,14 +12,11 @@ from __future__ import annotations
 
 from datetime import date, datetime, timedelta
 from math import prod
+from typing import Any
 
 from pyboinc.codec.dtypes import RECORD_CLASS, import_numpy, is_dtype, is_shape, make_dtype
 from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, Refusal, safe_repr
 from pyboinc.codec.standard_types import Constructor, PendingValue, check_types, refuse_call
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any
 
 _MAX_DIMENSIONS = 32
 _MAX_CODE_POINT = 0x10FFFF

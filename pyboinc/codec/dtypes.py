@@ -12,12 +12,10 @@ m timedelta, S bytes, U text, O object, and V a structure of fields.
 
 from __future__ import annotations
 
+from typing import Any
+
 from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, NotInstalled, Refusal, safe_repr
 from pyboinc.codec.standard_types import Constructor, PendingValue, check_types, refuse_call
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any
 
 _ITEM_SIZES = {  # the valid sizes in bytes, by dtype.kind
     "b": (1,),

@@ -12,13 +12,11 @@ read out of bounds if the state held an invalid position.
 
 from __future__ import annotations
 
+from typing import Any, Iterator
+
 from pyboinc.codec.dtypes import import_numpy
 from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, Refusal
 from pyboinc.codec.standard_types import Constructor
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, Iterator
 
 _BIT_GENERATORS = frozenset(["MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64"])
 _GENERATOR_CLASSES = frozenset(

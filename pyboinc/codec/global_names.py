@@ -99,7 +99,7 @@ def _combine_flags(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if type(rebuilder) is EnumRebuilder and type(args[1]) in (rebuilder.cls, int):
         first, second = (arg if type(arg) is int else arg._value_ for arg in args)
         if type(first) is int and type(second) is int:
-            return rebuilder.call((first | second,), context)
+            return rebuilder.call(context, (first | second,))
     raise Refusal("operator.or_ of something that is not a flag")
 
 

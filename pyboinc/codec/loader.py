@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from pyboinc.codec.inspection import validate_value
 from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal, describe_error
-from pyboinc.codec.opcodes import OPCODES, REFUSED_OPCODES, STOP
+from pyboinc.codec.opcodes import OPCODES, STOP
 from pyboinc.errors import RejectedResult
 
 TYPE_CHECKING = False
@@ -76,8 +76,7 @@ def _run_opcodes(context: LoadContext) -> Any:
         elif code == STOP:
             return _final_value(context)
         else:
-            name = REFUSED_OPCODES.get(code, "without a name")
-            raise Refusal(f"the opcode {name} ({code:#04x}) is not allowed")
+            raise Refusal(f"the opcode {code:#04x} is not allowed")
     raise Refusal(
         f"more than {context.budget.opcodes} opcodes, one for each number, text or object: "
         "send numpy arrays"

@@ -225,12 +225,9 @@ def _new_object(context: LoadContext, _: None) -> None:
 
 def _call(context: LoadContext, _: None) -> None:
     stand_in, args = _pop_call(context)
-    if issubclass(type(stand_in), Constructor):
-        context.stack.append(stand_in.call(context, args))
-    elif issubclass(type(stand_in), Rebuilder):
-        context.stack.append(stand_in.call(args, context))
-    else:
+    if not issubclass(type(stand_in), (Constructor, Rebuilder)):
         raise Refusal(f"cannot call a {type(stand_in).__name__}")
+    context.stack.append(stand_in.call(context, args))
 
 
 def _set_state(context: LoadContext, _: None) -> None:
@@ -308,18 +305,3 @@ OPCODES: dict[int, tuple[Callable[[LoadContext, Any], object], Any]] = {
 """Maps each opcode to (function, argument), called as ``function(context, argument)``."""
 
 STOP = 0x2E
-
-REFUSED_OPCODES = {
-    0x80: "PROTO in the middle",
-    0x50: "PERSID",
-    0x82: "EXT1",
-    0x83: "EXT2",
-    0x84: "EXT4",
-    0x69: "INST",
-    0x6F: "OBJ",
-    0x92: "NEWOBJ_EX",
-    0x97: "NEXT_BUFFER",
-    0x98: "READONLY_BUFFER",
-    0x32: "DUP",
-}
-"""The names of some other opcodes, for messages."""

@@ -61,7 +61,7 @@ class Rebuilder:
         """Return an instance without attributes (the opcode NEWOBJ)."""
         raise Refusal(f"{self.name} cannot be created with __new__")
 
-    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         """Return what a call of the class would return (REDUCE)."""
         raise Refusal(f"{self.name} would have to be called to be rebuilt")
 
@@ -108,7 +108,7 @@ class RefusingRebuilder(Rebuilder):
     def new(self, args: tuple[Any, ...]) -> Any:
         raise Refusal(self.reason)
 
-    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         raise Refusal(self.reason)
 
 
@@ -325,7 +325,7 @@ class EnumRebuilder(Rebuilder):
         has_default_eq = class_attribute(cls, "__eq__") is object.__eq__
         self.is_safe_key = has_builtin_hash(cls) or (has_enum_hash and has_default_eq)
 
-    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         if len(args) != 1:
             raise Refusal(f"{self.name} must be looked up by one value")
         (value,) = args
@@ -405,7 +405,7 @@ METHOD_REBUILDER = MethodRebuilder(MethodType)
 class PartialRebuilder(Rebuilder):
     """Rebuilds a `functools.partial` without calling the function that it wraps."""
 
-    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         if len(args) != 1 or not callable(args[0]):
             raise Refusal(f"{self.name} of something that is not a function")
         return self.cls(args[0])
@@ -434,7 +434,7 @@ class PartialRebuilder(Rebuilder):
 class GetterRebuilder(Rebuilder):
     """Rebuilds an `operator.itemgetter`, `attrgetter` or `methodcaller` without calling it."""
 
-    def call(self, args: tuple[Any, ...], context: LoadContext) -> Any:
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         return self.cls(*args)
 
     def attributes(self, instance: Any) -> dict[str, Any]:

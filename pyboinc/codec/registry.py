@@ -151,7 +151,7 @@ class Registry:
 
     def persistent_load(self, name: str) -> Any:
         """Return the validated item with the persistent id *name*; by default there is none."""
-        raise Refusal("the opcode BINPERSID (0x51) is not allowed")
+        raise Refusal("a persistent id is not allowed here")
 
 
 class OwnClasses(Registry):

@@ -117,7 +117,7 @@ class _ListOfParts(Rebuilder):
     def new(self, args: tuple[Any, ...]) -> list[Any]:
         return [self.name, args]
 
-    def call(self, args: tuple[Any, ...], context: LoadContext) -> list[Any]:
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> list[Any]:
         return [self.name, args]
 
     def fill(self, instance: list[Any], state: Any, context: LoadContext) -> None:

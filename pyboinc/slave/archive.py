@@ -128,7 +128,7 @@ def _is_valid_signature(signature: str, signed: memoryview, modulus: int) -> boo
     size = (modulus.bit_length() + 7) // 8
     number = int(signature, 16)
     if len(signature) != 2 * size or number >= modulus:
-        return False  # only one encoding is valid, so that a signed archive can not be altered
+        return False  # only one encoding is valid, so that a signed archive cannot be altered
     digest = _SHA256_PREFIX + sha256(signed).digest()
     block = b"\x00\x01" + b"\xff" * (size - 3 - len(digest)) + b"\x00" + digest
     return pow(number, _EXPONENT, modulus).to_bytes(size, "big") == block

@@ -25,8 +25,9 @@ _MAX_FILES_SHOWN = 3
 def files_in(directory: str) -> list[str]:
     """Return the relative paths of files under *directory*, except hidden, cache and log files."""
     files = []
-    for parent, folders, names in os.walk(directory):
-        folders[:] = sorted(name for name in folders if name[0] != "." and name != "__pycache__")
+    for parent, subdirectories, names in os.walk(directory):
+        visible = (name for name in subdirectories if name[0] != "." and name != "__pycache__")
+        subdirectories[:] = sorted(visible)
         paths = [os.path.join(parent, name) for name in sorted(names) if name[0] != "."]
         files += [os.path.relpath(path, directory) for path in paths]
     return [name for name in files if not LOG_FILE_NAME.search(name.replace(os.sep, "/"))]

@@ -176,7 +176,7 @@ class Program:
 
 
 def _raise(error: OSError) -> None:
-    """Raise *error*; by default ``os.walk`` silently skips a directory that it can not list."""
+    """Raise *error*; by default ``os.walk`` silently skips a directory that it cannot list."""
     raise error
 
 

@@ -106,7 +106,7 @@ def main(public_key: str) -> NoReturn:
         if os.path.exists("init_data.xml"):
             from pyboinc.slave.boinc_api import supervise_child
 
-            supervise_child(os.getcwd())
+            supervise_child(os.getcwd())  # returns only in the child
         status = run(public_key)
     except (PyboincError, OSError) as error:
         sys.stderr.write(f"pyboinc: {error}\n")
@@ -115,19 +115,14 @@ def main(public_key: str) -> NoReturn:
     os._exit(status)
 
 
-def _public_key(arguments: Sequence[str]) -> str:
-    """Return the text of the public key that the command line names."""
-    if len(arguments) != 2 or arguments[0] != "--public-key":
-        raise ConfigurationError("usage: python -m pyboinc.slave.volunteer --public-key FILE")
-    with open(arguments[1], encoding="ascii", errors="replace") as file:
-        return file.read()
-
-
 def command(arguments: Sequence[str]) -> NoReturn:
-    """Run :func:`main` with the public key that the command line names."""
+    """Run :func:`main` with the public key that the command line *arguments* name."""
+    if len(arguments) != 2 or arguments[0] != "--public-key":
+        sys.exit("pyboinc: usage: python -m pyboinc.slave.volunteer --public-key FILE")
     try:
-        key = _public_key(arguments)
-    except (ConfigurationError, OSError) as error:
+        with open(arguments[1], encoding="ascii", errors="replace") as file:
+            key = file.read()
+    except OSError as error:
         sys.exit(f"pyboinc: {error}")
     main(key)
 
