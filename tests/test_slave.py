@@ -181,9 +181,10 @@ def test_only_paths_in_the_jobs_directory_are_made_portable(tmp_path: Path) -> N
     """Results: a path whose name merely begins like that directory's is left as it is."""
     (tmp_path / MANIFEST_FILE).parent.mkdir()
     (tmp_path / MANIFEST_FILE).write_bytes(codec.encode({"job_directory": "_", "modules": {}}))
-    program = ImportedProgram(str(tmp_path), "/slot/files")
+    root = str(tmp_path / "files")
+    program = ImportedProgram(str(tmp_path), root)
 
-    encoded = map(program.encode_path, ["/slot/files/_/a", "/slot/files", "/slot/files2/a"])
+    encoded = map(program.encode_path, [root + "/_/a", root, root + "2/a"])
 
     assert list(encoded) == ["path a", "path ..", None]
 

@@ -61,7 +61,7 @@ class ImportedProgram:
         return encode_path(value, self.directory, self._is_within_root)
 
     def _is_within_root(self, path: str) -> bool:
-        return path == self.root or path.startswith(self.root + os.sep)
+        return (path + "/").startswith((self.root + "/", self.root + os.sep))
 
     def import_modules(self) -> None:
         """Make this process resemble the user's, and import the script and the user's modules."""
