@@ -96,14 +96,14 @@ class Hosts:
         for host in waiting:
             first = await self._ask(session, request(self.key, host, 0, 0))
             hostid = re.search("<hostid>([0-9]+)<", first)
-            result = re.search("<result>\n    <name>([0-9_]+)<", first)
+            result = re.search("<result>\n<name>([0-9_]+)<", first)
             if hostid is None or result is None:
                 self.lost.append(f"host {host}: {first[:300]}")
                 continue
             self.given.add(result.group(1))
             said = request(self.key, host, int(hostid.group(1)), 1, result.group(1))
             second = await self._ask(session, said)
-            if f"<result_ack>\n    <name>{result.group(1)}<" not in second:
+            if f"<result_ack>\n<name>{result.group(1)}<" not in second:
                 self.lost.append(f"host {host}: {second[:300]}")
 
     async def _ask(self, session: aiohttp.ClientSession, body: bytes) -> str:

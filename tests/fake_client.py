@@ -203,7 +203,7 @@ class FakeClient:
         name, workunit = one(text, "name"), one(text, "wu_name")
         output = one(text, "file_name")
         (info,) = re.findall(
-            f"<file_info>\n    <name>{re.escape(output)}</name>.*?</file_info>", answer, re.DOTALL
+            rf"<file_info>\s*<name>{re.escape(output)}</name>.*?</file_info>", answer, re.DOTALL
         )
         return Task(
             name,
@@ -260,7 +260,7 @@ def _files(workunit: str, answer: str) -> Iterator[tuple[str, str]]:
     infos = re.findall("<file_info>.*?</file_info>", answer, re.DOTALL)
     addresses = {one(info, "name"): one(info, "url") for info in infos}
     (mine,) = re.findall(
-        f"<workunit>\n    <name>{re.escape(workunit)}</name>.*?</workunit>", answer, re.DOTALL
+        rf"<workunit>\s*<name>{re.escape(workunit)}</name>.*?</workunit>", answer, re.DOTALL
     )
     version = re.search("<app_version>.*?</app_version>", answer, re.DOTALL)
     for text in (version.group() if version else "", mine):

@@ -14,7 +14,7 @@ import pytest
 from masters import PATIENCE
 from served_masters import command_lines
 
-from pyboinc.backends.served.client_keeper import Client
+from pyboinc.backends.served.client_keeper import Client, ClientVersion
 
 CLIENT = """#!/bin/sh
 [ "$1" = --version ] && { echo "7.20.5 x86_64-pc-linux-gnu"; exit; }
@@ -85,12 +85,14 @@ def test_the_next_keeper_waits_for_the_clients_of_the_last(tmp_path: Path) -> No
     assert said() == ["begins", "ends"] * 2
 
 
-@pytest.mark.parametrize(("version", "is_told"), [("7.20.5", False), ("8.2.15", True)])
-def test_a_client_starts_no_container(tmp_path: Path, version: str, is_told: bool) -> None:
+@pytest.mark.parametrize(("version", "is_told"), [((7, 20, 5), False), ((8, 2, 15), True)])
+def test_a_client_starts_no_container(
+    tmp_path: Path, version: ClientVersion, is_told: bool
+) -> None:
     """Real clients: from 8.0 on they would fetch one at their start; also after an upgrade."""
     client = Client(tmp_path / "1", "boinc")
-    for each in ("7.16.1", version):
-        client.prepare("http://127.0.0.1:1/pyboinc_0/", KEYS[0], 2, each.split("."))
+    for each in ((7, 16, 1), version):
+        client.prepare("http://127.0.0.1:1/pyboinc_0/", KEYS[0], 2, each)
     configuration = (tmp_path / "1/cc_config.xml").read_text()
     assert ("<dont_use_docker>1</dont_use_docker>" in configuration) is is_told
 

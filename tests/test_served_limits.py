@@ -37,7 +37,7 @@ def bench(tmp_path: Path) -> Iterator[ServedBench]:
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    monkeypatch.setattr(connections, "max_connections", lambda: FEW)
+    monkeypatch.setattr(connections, "reserve_descriptors", lambda: FEW)
     site = Site(tmp_path)
     yield site
     site.stop()
@@ -104,7 +104,7 @@ def test_a_third_of_the_descriptors_is_for_connections() -> None:
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(before[1], 512), before[1]))
-        most = connections.max_connections()
+        most = connections.reserve_descriptors()
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         assert most == soft // 3 and soft == min(hard, 1024)
     finally:

@@ -166,7 +166,7 @@ def test_all_files_are_signed_and_can_be_fetched(bench: ServedBench) -> None:
     catalogue = bench.project.catalogue
     for path in (main, main.with_name("python_1.0.dll")):
         (info,) = re.findall(
-            f"<file_info>\n    <name>{path.name}</name>.*?</file_info>", answer, re.S
+            rf"<file_info>\s*<name>{path.name}</name>.*?</file_info>", answer, re.S
         )
         assert one(info, "url") == f"{bench.project.url}download/{path.name}"
         assert one(info, "nbytes") == str(path.stat().st_size)

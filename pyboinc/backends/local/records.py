@@ -35,8 +35,15 @@ class WorkunitDetails:
     @classmethod
     def from_call(cls, call: SpooledCall, limits: Limits) -> WorkunitDetails:
         return cls(
-            *(call.sequence, call.slave, call.bundle, call.offset, call.size, call.crc32),
-            *(limits.memory, limits.disk, limits.fpops),
+            call.sequence,
+            call.slave,
+            call.bundle,
+            call.offset,
+            call.size,
+            call.crc32,
+            limits.memory,
+            limits.disk,
+            limits.fpops,
         )
 
 

@@ -42,13 +42,14 @@ _POLL_SECONDS = 0.5
 _MAX_DEATHS = 5
 """A client that dies more often than this is not started again."""
 
+ClientVersion = tuple[int, int, int]
+
 _PATH = "/usr/local/bin:/usr/bin:/bin"
 
-_QUICK_OPTIONS = (
+_BACKOFF_OPTIONS = (
     *("--sched_retry_delay_min", "1", "--sched_retry_delay_max", "2"),
     *("--pers_retry_delay_min", "1", "--pers_retry_delay_max", "2"),
     *("--master_fetch_interval", "5", "--master_fetch_retry_cap", "1000"),
-    *("--redirectio", "--allow_multiple_clients"),
 )
 """Cuts a client's back-off to seconds, from minutes (failed task) or a day (no server)."""
 
@@ -116,7 +117,10 @@ _STATE_FILE = """\
 </project>
 </client_state>
 """
-"""Pretends that the client already fetched the project's page, which saves a few seconds."""
+"""Pretends that the client has already fetched the project's page, which saves a few seconds.
+
+``sched_rpc_pending`` makes it contact the scheduler at once; 6 is BOINC's ``RPC_REASON_INIT``.
+"""
 
 
 @dataclass
@@ -128,24 +132,24 @@ class Client:
     deaths: int = 0
     process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
 
-    def prepare(self, url: str, key: str, cpus: int, version: Sequence[str]) -> None:
+    def prepare(self, url: str, key: str, cpus: int, version: ClientVersion | None) -> None:
         """Create the data directory, or reuse it if it belongs to the same project and key."""
         marker = self.directory / "attached"
         if not marker.exists() or marker.read_text() != f"{url}\n{key}\n":
             self._make_directory(url, key, version)
             marker.write_text(f"{url}\n{key}\n")
-        docker = _NO_DOCKER if not version or int(version[0]) >= 8 else ""
+        docker = _NO_DOCKER if version is None or version >= (8, 0, 0) else ""
         configuration = _CONFIGURATION_FILE.format(cpus=cpus, docker=docker)
         (self.directory / "cc_config.xml").write_text(configuration)
 
-    def _make_directory(self, url: str, key: str, version: Sequence[str]) -> None:
+    def _make_directory(self, url: str, key: str, version: ClientVersion | None) -> None:
         shutil.rmtree(self.directory, ignore_errors=True)
         self.directory.mkdir(parents=True)
         files = {
             "global_prefs_override.xml": _PREFERENCES_FILE,
             f"account_{_url_to_file_name(url)}.xml": _ACCOUNT_FILE.format(url=url, key=key),
         }
-        if len(version) == 3:
+        if version is not None:
             files["client_state.xml"] = _STATE_FILE.format(*version, url=url)
         for name, text in files.items():
             (self.directory / name).write_text(text)
@@ -159,7 +163,7 @@ class Client:
         keeper_pid = os.getpid()
         command = [self.program, "--dir", str(self.directory), "--gui_rpc_port", str(port)]
         self.process = subprocess.Popen(
-            [*command, *_QUICK_OPTIONS],
+            [*command, "--redirectio", "--allow_multiple_clients", *_BACKOFF_OPTIONS],
             cwd=self.directory,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
@@ -196,12 +200,13 @@ def _free_port() -> int:
         return port
 
 
-def _version_of(program: str) -> Sequence[str]:
-    """Return the three numbers of the client's version, or fewer if it does not print them."""
+def _version_of(program: str) -> ClientVersion | None:
+    """Return the client's version, or None if it does not print one."""
     output = subprocess.run(
         [program, "--version"], capture_output=True, text=True, check=False, timeout=30
     ).stdout
-    return re.findall("[0-9]+", output.split()[0])[:3] if output.strip() else []
+    match = re.match(r"\s*([0-9]+)\.([0-9]+)\.([0-9]+)", output)
+    return (int(match[1]), int(match[2]), int(match[3])) if match else None
 
 
 def keep_running(clients: Sequence[Client], pipe: int) -> None:
@@ -249,7 +254,7 @@ def main() -> int:
     fcntl.flock(lock, fcntl.LOCK_EX)  # wait until the keeper of a killed master has exited
     program, keys = settings["program"], settings["keys"]
     version = _version_of(program)
-    cpus = max(2, count_cores() // len(keys))
+    cpus = max(2, count_cores() // len(keys))  # every client runs at least two tasks at a time
     clients = []
     for number, key in enumerate(keys, start=1):
         client = Client(directory / str(number), program)

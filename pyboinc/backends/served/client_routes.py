@@ -16,7 +16,6 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from functools import partial
-from xml.sax.saxutils import escape
 
 from aiohttp import web
 
@@ -26,7 +25,7 @@ from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.project_thread import RunInProject
 from pyboinc.backends.served.scheduler import Scheduler
-from pyboinc.backends.served.scheduler_reply import Reply, write_reply
+from pyboinc.backends.served.scheduler_reply import Reply, block, tag, write_reply
 from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, parse_request
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.tag_scanner import clean_line
@@ -122,24 +121,23 @@ class ClientRoutes:
 
 
 def _xml_response(text: str) -> web.Response:
-    return web.Response(text=text, content_type="text/xml")
+    return web.Response(text=f"{text}\n", content_type="text/xml")
 
 
 def configuration_xml(project: ServedProject) -> str:
     """Return the project's configuration, which clients read before they attach."""
-    name, url = escape(project.name), escape(project.url)
-    platforms = "".join(
-        f"<platform><platform_name>{escape(platform)}</platform_name></platform>\n"
-        for platform in project.catalogue.platforms or _USUAL_PLATFORMS
+    platforms = project.catalogue.platforms or _USUAL_PLATFORMS
+    configuration = block(
+        "project_config",
+        tag("name", project.name),
+        tag("master_url", project.url),
+        tag("web_rpc_url_base", project.url),
+        tag("web_stopped", 0),
+        tag("sched_stopped", 0),
+        tag("min_passwd_length", 6),
+        block("platforms", *(block("platform", tag("platform_name", name)) for name in platforms)),
     )
-    return (
-        '<?xml version="1.0" encoding="ISO-8859-1" ?>\n<project_config>\n'
-        f"    <name>{name}</name>\n    <master_url>{url}</master_url>\n"
-        f"    <web_rpc_url_base>{url}</web_rpc_url_base>\n"
-        "    <web_stopped>0</web_stopped>\n    <sched_stopped>0</sched_stopped>\n"
-        "    <min_passwd_length>6</min_passwd_length>\n"
-        f"    <platforms>\n{platforms}</platforms>\n</project_config>\n"
-    )
+    return f'<?xml version="1.0" encoding="ISO-8859-1" ?>\n{configuration}'
 
 
 def look_up_account(registry: Registry, query: Mapping[str, str]) -> str:
@@ -175,8 +173,8 @@ def create_account(project: ServedProject, query: Mapping[str, str]) -> str:
 
 
 def _account_xml(key: str) -> str:
-    return f"<account_out>\n    <authenticator>{key}</authenticator>\n</account_out>\n"
+    return block("account_out", tag("authenticator", key))
 
 
 def _error_xml(number: int, text: str) -> str:
-    return f"<error>\n<error_num>{number}</error_num>\n<error_msg>{text}</error_msg>\n</error>\n"
+    return block("error", tag("error_num", number), tag("error_msg", text))

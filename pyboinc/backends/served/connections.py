@@ -1,9 +1,14 @@
 """Accepts the web server's connections, and limits their number and duration.
 
 aiohttp would accept connections until no descriptor is left for the project's own files, so this
-module accepts them itself.  At the limit it closes the connection that has been *silent* (waiting
-for its client) longest, even in mid-request; that client will reconnect if it needs to.  If too
-many connections are busy instead, new requests get HTTP status 503.
+module accepts them itself.  Each connection is in one of three states:
+
+    handshaking   TLS is configured, and the client's first byte or handshake is still to come
+    silent        the server waits for the client: for a request, or in the middle of one
+    busy          the client waits for the server
+
+At the limit, the oldest handshaking or else silent connection is closed; its client will reconnect
+if it needs to.  If too many connections are busy, new requests get HTTP status 503.
 """
 
 from __future__ import annotations
@@ -11,10 +16,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import resource
+import time
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from socket import MSG_PEEK, socket
+from ssl import SSLContext
+from typing import NamedTuple
 
 from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
@@ -22,14 +30,19 @@ from aiohttp.web_protocol import RequestHandler
 from pyboinc.backends.served.certificate import Certificate
 from pyboinc.log import log
 
+Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
 MAX_SILENCE_SECONDS = 30.0
-"""How long a connection may be silent in the middle of a request, or before its first one."""
+MAX_REQUEST_SECONDS = 600.0  # for a whole request, including its response
 
-MAX_REQUEST_SECONDS = 600.0
-"""The time limit for a whole request, including its response."""
+_SILENCE_CHECK_SECONDS = 5.0
+_ACCEPT_RETRY_SECONDS = 1.0
+_RETRY_AFTER_SECONDS = 10
 
-_RETRY_SECONDS = 10
-"""The Retry-After value of a 503 response."""
+# The stages of a shutdown.
+_LAST_REQUESTS_SECONDS = 0.1  # for clients that have just connected to send their request
+_FINISH_REQUESTS_SECONDS = 1.0  # for open requests to finish before they are cancelled
+_SHUTDOWN_SECONDS = 5.0  # for everything to be closed
 
 _MAX_DESCRIPTORS = 1024
 """The project's loop uses ``select``, which can't handle more file descriptors than this."""
@@ -37,25 +50,16 @@ _MAX_DESCRIPTORS = 1024
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a client sends if it uses TLS; no HTTP request begins with it."""
 
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-
-_SILENCE_CHECK_SECONDS = 5.0
-"""The interval between sweeps for silent connections."""
-
-_ACCEPT_RETRY_SECONDS = 1.0
-"""The pause after a failed ``accept``."""
-
-_LAST_REQUESTS_SECONDS = 0.1
-"""At shutdown, the grace period for just-connected clients to send their request."""
-
-_SHUTDOWN_SECONDS = 5.0
-"""How long open requests may take when the server stops."""
-
-_SILENT_LOG = logging.Logger("aiohttp", logging.CRITICAL)
+_NULL_LOG = logging.Logger("aiohttp", logging.CRITICAL)
 """A logger that discards aiohttp's messages; every malformed request would produce one."""
 
 
-def max_connections() -> int:
+class _Silence(NamedTuple):
+    since: float
+    is_mid_request: bool  # in which case the request's handler enforces the time limit
+
+
+def reserve_descriptors() -> int:
     """Raise this process's descriptor limit if possible, and return the connection limit.
 
     Connections get a third of the descriptors: each may need a second one for a file, and the
@@ -77,17 +81,11 @@ class Connections:
     """
 
     def __init__(self, certificate: Certificate | None = None) -> None:
-        self._max_connections = max_connections()
+        self._max_connections = reserve_descriptors()
         self._certificate = certificate
-        self._active: set[RequestHandler] = set()
-        """Connections with a request in progress."""
-        self._handshakes: dict[asyncio.Task[None], None] = {}
-        """An ordered set, oldest first, of tasks awaiting a first byte or a TLS handshake."""
-        self._silent: dict[RequestHandler, float] = {}
-        """Maps connections that wait for their client to the start of the wait, oldest first.
-
-        This includes active connections while the client has more to send or to read.
-        """
+        self._handshaking: dict[asyncio.Task[None], None] = {}  # an ordered set, oldest first
+        self._silent: dict[RequestHandler, _Silence] = {}  # oldest first
+        self._busy: set[RequestHandler] = set()
         self._logged_error_lines: set[tuple[str, int | None]] = set()
 
     @asynccontextmanager
@@ -95,7 +93,13 @@ class Connections:
         """Serve *app* on *listener* for the duration of the context, then close *listener*."""
         app.middlewares.append(self._handle_request)
         # No BOINC client compresses requests, and decompressing would invite zip bombs.
-        runner = web.AppRunner(app, access_log=None, logger=_SILENT_LOG, auto_decompress=False)
+        runner = web.AppRunner(
+            app,
+            access_log=None,
+            logger=_NULL_LOG,
+            auto_decompress=False,
+            shutdown_timeout=_FINISH_REQUESTS_SECONDS,
+        )
         await runner.setup()
         assert runner.server is not None
         listener.setblocking(False)
@@ -111,10 +115,11 @@ class Connections:
             await asyncio.gather(*tasks, return_exceptions=True)
             listener.close()  # leave new clients to the next server, if any
             await asyncio.sleep(_LAST_REQUESTS_SECONDS)
-            runner._shutdown_timeout = 1.0
             with suppress(TimeoutError):
                 async with asyncio.timeout(_SHUTDOWN_SECONDS):
                     await runner.cleanup()
+
+    # Opening connections.
 
     async def _accept(self, listener: socket, server: web.Server) -> None:
         """Accept connections on *listener* and hand them to *server*, until cancelled."""
@@ -128,90 +133,94 @@ class Connections:
             sock, _ = listener.accept()
             sock.setblocking(False)
             open_count = sum(other.transport is not None for other in server.connections)
-            if open_count + len(self._handshakes) >= self._max_connections:
-                self._close_longest_silent()
+            if open_count + len(self._handshaking) >= self._max_connections:
+                self._make_room()
             if self._certificate is None:
-                loop = asyncio.get_running_loop()
-                _, connection = await loop.connect_accepted_socket(server, sock)
-                self._mark_silent(connection)
+                await self._hand_over(sock, server, tls=None)
             else:  # in a task, so that other clients need not wait for this handshake
                 task = asyncio.create_task(self._handshake(sock, server, self._certificate))
-                self._handshakes[task] = None
-                task.add_done_callback(self._handshakes.pop)
+                self._handshaking[task] = None
+                task.add_done_callback(self._handshaking.pop)
         except BlockingIOError:
             return  # the client disconnected before it was accepted
         except OSError as error:
             # The connection stays in the listener's queue until there is a descriptor for it.
             log.warning("a connection could not be accepted: %s", error)
-            self._close_longest_silent()
+            self._make_room()
             await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
 
-    def _mark_silent(self, connection: RequestHandler) -> None:
-        if connection not in self._active:
-            self._silent.setdefault(connection, asyncio.get_running_loop().time())
-
     async def _handshake(self, sock: socket, server: web.Server, certificate: Certificate) -> None:
-        """Detect whether *sock* speaks TLS, and hand it to *server*; only local peers may not."""
-        try:
+        """Hand *sock* to *server* if it speaks TLS, or plain HTTP from this computer."""
+        with ExitStack() as on_failure, suppress(OSError, TimeoutError):
+            on_failure.enter_context(sock)
             async with asyncio.timeout(MAX_SILENCE_SECONDS):
                 await _wait_until_readable(sock)
-                begins_tls = sock.recv(1, MSG_PEEK) == _TLS_HANDSHAKE
+                uses_tls = sock.recv(1, MSG_PEEK) == _TLS_HANDSHAKE
                 is_local = sock.getpeername()[0] == sock.getsockname()[0]
-                if not begins_tls and not is_local:
-                    raise ConnectionRefusedError
-                _, connection = await asyncio.get_running_loop().connect_accepted_socket(
-                    server, sock, ssl=certificate.context() if begins_tls else None
-                )
-        except (OSError, TimeoutError):
-            sock.close()
-        except asyncio.CancelledError:
-            sock.close()
-            raise
-        else:
-            self._mark_silent(connection)
+                if uses_tls or is_local:
+                    await self._hand_over(sock, server, certificate.context() if uses_tls else None)
+                    on_failure.pop_all()
 
-    def _close_longest_silent(self) -> None:
-        if self._handshakes:
-            next(iter(self._handshakes)).cancel()
-            return
-        while self._silent:
-            connection = next(iter(self._silent))
-            del self._silent[connection]
-            if _close(connection):
-                return
-
-    async def _close_timed_out(self) -> None:
-        """Close connections that have sent no request for a while, until cancelled."""
+    async def _hand_over(self, sock: socket, server: web.Server, tls: SSLContext | None) -> None:
         loop = asyncio.get_running_loop()
-        while True:
-            await asyncio.sleep(_SILENCE_CHECK_SECONDS)
-            for connection, since in list(self._silent.items()):
-                is_idle = connection not in self._active
-                is_timed_out = is_idle and since < loop.time() - MAX_SILENCE_SECONDS
-                if is_timed_out:
-                    _close(connection)
-                if is_timed_out or connection.transport is None:
-                    del self._silent[connection]
+        _, connection = await loop.connect_accepted_socket(server, sock, ssl=tls)
+        has_request = connection in self._busy or connection in self._silent
+        if not has_request:
+            self._set_silent(connection, is_mid_request=False)
+
+    # Tracking and closing them.
+
+    def _set_silent(self, connection: RequestHandler, is_mid_request: bool) -> None:
+        self._busy.discard(connection)
+        self._silent[connection] = _Silence(time.monotonic(), is_mid_request)
+
+    def _set_busy(self, connection: RequestHandler) -> None:
+        self._silent.pop(connection, None)
+        self._busy.add(connection)
 
     @contextmanager
     def waiting_for_client(self, request: web.Request) -> Iterator[None]:
         """Mark the connection of *request* as silent for the duration of the context."""
-        self._silent[request.protocol] = asyncio.get_running_loop().time()
+        self._set_silent(request.protocol, is_mid_request=True)
         try:
             yield
         finally:
-            self._silent.pop(request.protocol, None)
+            self._set_busy(request.protocol)
+
+    def _make_room(self) -> None:
+        """Close the oldest handshaking connection or, if there is none, the oldest silent one."""
+        if self._handshaking:
+            next(iter(self._handshaking)).cancel()
+            return
+        was_open = False
+        while self._silent and not was_open:  # its client may have closed it already
+            oldest = next(iter(self._silent))
+            was_open = oldest.transport is not None
+            self._close_silent(oldest)
+
+    async def _close_timed_out(self) -> None:
+        """Close connections that have sent no request for a while, until cancelled."""
+        while True:
+            await asyncio.sleep(_SILENCE_CHECK_SECONDS)
+            cutoff = time.monotonic() - MAX_SILENCE_SECONDS
+            for connection, silence in list(self._silent.items()):
+                is_timed_out = silence.since < cutoff and not silence.is_mid_request
+                if is_timed_out or connection.transport is None:
+                    self._close_silent(connection)
+
+    def _close_silent(self, connection: RequestHandler) -> None:
+        del self._silent[connection]
+        if connection.transport is not None:
+            connection.transport.abort()
+
+    # Requests.
 
     @web.middleware
     async def _handle_request(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Run *handler* within the limits on concurrent requests and on time."""
-        protocol = request.protocol
-        # Reserve a quarter of the connections for answering with 503.
-        busy = self._active - self._silent.keys()
-        if len(busy) >= self._max_connections * 3 // 4:
+        if len(self._busy) >= self._max_connections * 3 // 4:  # the rest are for saying so
             raise service_unavailable()
-        self._silent.pop(protocol, None)
-        self._active.add(protocol)
+        self._set_busy(request.protocol)
         try:
             async with asyncio.timeout(MAX_REQUEST_SECONDS):
                 response = await handler(request)
@@ -219,24 +228,27 @@ class Connections:
                     await response.prepare(request)
                     await response.write_eof()
                 return response
-        except ConnectionError:
-            return web.Response()  # the client has disconnected, so this is never read
         except web.HTTPException:
             raise
-        except TimeoutError:
-            if request.content.is_eof():  # part of an answer may have been sent already
-                protocol.force_close()
-            timeout_response = web.Response(status=408)
-            timeout_response.force_close()
-            return timeout_response
         except Exception as error:  # noqa: BLE001  # one failing request must not affect others
-            self._log_once(error)
-            if request.writer.output_size:  # part of an answer was sent already
-                protocol.force_close()
-            return web.Response(status=500)
+            return self._error_response(request, error)
         finally:
-            self._active.discard(protocol)
-            self._silent[protocol] = asyncio.get_running_loop().time()
+            self._set_silent(request.protocol, is_mid_request=False)
+
+    def _error_response(self, request: web.Request, error: Exception) -> web.Response:
+        """Return the response to a failed request, and hang up if another may have been begun."""
+        if isinstance(error, ConnectionError):
+            return web.Response()  # the client has disconnected, so this is never read
+        if isinstance(error, TimeoutError):
+            if request.content.is_eof():  # the whole request has arrived, so we were answering
+                request.protocol.force_close()
+            response = web.Response(status=408)
+            response.force_close()
+            return response
+        self._log_once(error)
+        if request.writer.output_size:
+            request.protocol.force_close()
+        return web.Response(status=500)
 
     def _log_once(self, error: Exception) -> None:
         """Log an internal error once per source line, so that clients can't flood the log."""
@@ -256,14 +268,6 @@ async def _wait_until_readable(sock: socket) -> None:
         loop.remove_reader(sock)
 
 
-def _close(connection: RequestHandler) -> bool:
-    """Abort *connection*; return False if it was already closed."""
-    if connection.transport is None:
-        return False
-    connection.transport.abort()
-    return True
-
-
 def service_unavailable() -> web.HTTPServiceUnavailable:
     """Return the 503 exception that tells a client to retry later."""
-    return web.HTTPServiceUnavailable(headers={"Retry-After": str(_RETRY_SECONDS)})
+    return web.HTTPServiceUnavailable(headers={"Retry-After": str(_RETRY_AFTER_SECONDS)})

@@ -19,7 +19,8 @@ from __future__ import annotations
 import hmac
 import re
 import secrets
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import astuple, dataclass
 from hashlib import md5
 from pathlib import Path
 
@@ -130,39 +131,28 @@ def generate_key() -> Key:
 
 
 def load_or_make_key(path: Path) -> Key:
-    """Load the key from *path*, or generate one and save it readable only by the owner.
+    """Load the key from *path*, generating it first if necessary.
 
     The key must never change, because a client trusts only the first key a project shows it.
     """
-    try:
-        return _read_key(path)
-    except FileNotFoundError:
-        key = generate_key()
-        _write_private_file(path, _key_text(key.modulus, key.secret_exponent).encode())
-        return key
-
-
-def load_or_make_transfer_secret(path: Path) -> TransferSecret:
-    """Load the secret from *path*, generating and saving one if it is missing."""
-    try:
-        return TransferSecret(path.read_bytes())
-    except FileNotFoundError:
-        secret = secrets.token_bytes(32)
-        _write_private_file(path, secret)
-        return TransferSecret(secret)
-
-
-def _write_private_file(path: Path, data: bytes) -> None:
-    disk.make_private_directory(path.parent)
-    disk.publish(path, data)
-    path.chmod(0o600)  # until now, the private directory has protected it
-
-
-def _read_key(path: Path) -> Key:
-    numbers = _parse_key(path.read_text("ascii", "replace"))
+    text = _read_or_create(path, lambda: _key_text(*astuple(generate_key())).encode())
+    numbers = _parse_key(text.decode("ascii", "replace"))
     if numbers is None:
         raise DirectoryDamaged(
             f"{path} is not a valid key; restore it from a backup, or delete it along with the "
             "clients' directories beside it, since clients reject programs signed by a new key"
         )
     return Key(*numbers)
+
+
+def load_or_make_transfer_secret(path: Path) -> TransferSecret:
+    return TransferSecret(_read_or_create(path, lambda: secrets.token_bytes(32)))
+
+
+def _read_or_create(path: Path, generate: Callable[[], bytes]) -> bytes:
+    """Return the content of the secret file *path*, which only its owner can read."""
+    if not path.exists():
+        disk.make_private_directory(path.parent)  # protects the file until its own mode is set
+        disk.publish(path, generate())
+        path.chmod(0o600)
+    return path.read_bytes()

@@ -22,9 +22,8 @@ from pyboinc.project import AbortRequest, Outcome, ServerState, abort_request
 
 _MAX_RESULTS_PER_REPLY = 50
 
-# How long a client has to wait after an error.
-_HOUR = 3600.0
-_DAY = 86400.0
+_DELAY_AFTER_REFUSAL = 3600.0
+_DELAY_FOR_UNSUPPORTED_PLATFORM = 86400.0
 
 
 class Scheduler:
@@ -50,7 +49,7 @@ class Scheduler:
             reply.refuse(
                 "Invalid or missing account key. Detach this project, and attach it with the "
                 "command that pyboinc serve prints",
-                _HOUR,
+                _DELAY_AFTER_REFUSAL,
             )
         elif host := self._registry.find_or_add_host(account, request, self._held_results.at):
             reply.account_name, reply.account_created = account.name, account.created
@@ -60,7 +59,7 @@ class Scheduler:
             self._record_reports(host, request, reply)
             self._update_tasks(host, request, reply)
         else:
-            reply.refuse("There are too many hosts now; try again later", _HOUR)
+            reply.refuse("There are too many hosts now; try again later", _DELAY_AFTER_REFUSAL)
         return reply
 
     def _detach_lost_tasks(self, account: Account, host: Host, request: Request) -> None:
@@ -96,7 +95,7 @@ class Scheduler:
             reply.refuse(
                 f"This project doesn't support computers of type {host.platform or 'unknown'}: it "
                 "has no app version for them; pyboinc build makes one",
-                _DAY,
+                _DELAY_FOR_UNSUPPORTED_PLATFORM,
             )
         if not request.has_code_sign_key:
             reply.code_sign_key = self._project.catalogue.code_sign_key.public

@@ -2,8 +2,6 @@
 
 A reply looks like XML, but clients parse it line by line, so the line breaks matter.  A *result*
 is one attempt at a job.  Source: BOINC ``sched/sched_types.cpp``, ``client/scheduler_op.cpp``.
-
-Values that come from users or clients are escaped; the rest are generated or validated names.
 """
 
 from __future__ import annotations
@@ -20,6 +18,11 @@ FLOPS = 1e9
 
 _SCHEDULER_VERSION = 721
 """The BOINC release (7.21) whose scheduler this one imitates."""
+
+_ABORT_ELEMENTS = {
+    AbortRequest.NOW: "result_abort",
+    AbortRequest.IF_NOT_STARTED: "result_abort_if_not_started",
+}
 
 _APP_TITLE = "Python on BOINC"
 """The application name that clients display."""
@@ -119,139 +122,141 @@ class Reply:
 
 
 def write_reply(reply: Reply) -> bytes:
-    """Serialise *reply*; clients require each file's description before any reference to it."""
-    lines = ["<scheduler_reply>", f"<scheduler_version>{_SCHEDULER_VERSION}</scheduler_version>"]
-    lines += [
-        f"<master_url>{escape(reply.project_url)}</master_url>",
-        f"<project_name>{escape(reply.project_name)}</project_name>",
-    ]
+    """Serialise *reply*."""
+    return f"{block('scheduler_reply', *_reply_lines(reply))}\n".encode()
+
+
+def tag(name: str, value: object) -> str:
+    """Return an element on a single line, with its *value* escaped."""
+    return f"<{name}>{escape(str(value))}</{name}>"
+
+
+def block(name: str, *lines: str | None) -> str:
+    """Return an element that encloses *lines*, leaving out those that are None."""
+    return "\n".join([f"<{name}>", *filter(None, lines), f"</{name}>"])
+
+
+def _reply_lines(reply: Reply) -> Iterator[str]:
+    yield tag("scheduler_version", _SCHEDULER_VERSION)
+    yield tag("master_url", reply.project_url)
+    yield tag("project_name", reply.project_name)
     for priority, text in reply.messages:
-        lines.append(f'<message priority="{priority}">{escape(text)}</message>')
+        yield f'<message priority="{priority}">{escape(text)}</message>'
     if reply.min_delay:
-        lines.append(f"<request_delay>{reply.min_delay:.0f}</request_delay>")
-    lines += [*_host_and_account(reply), *_assigned_work(reply), *_result_lists(reply)]
-    if reply.has_received_trickles:
-        lines.append("<message_ack/>")
-    if reply.code_sign_key:
-        lines.append(f"<code_sign_key>\n{reply.code_sign_key}</code_sign_key>")
-    if reply.max_delay:
-        lines.append(f"<next_rpc_delay>{reply.max_delay:.0f}</next_rpc_delay>")
-    return "\n".join([*lines, "</scheduler_reply>", ""]).encode()
-
-
-# Each of these functions yields some lines of a reply.
-
-
-def _host_and_account(reply: Reply) -> Iterator[str]:
+        yield tag("request_delay", round(reply.min_delay))
     if reply.host_id:
-        yield f"<hostid>{reply.host_id}</hostid>"
+        yield tag("hostid", reply.host_id)
     if reply.account_name:
-        yield "<userid>1</userid>"  # clients expect an ID, but don't use it
-        yield f"<user_name>{escape(reply.account_name)}</user_name>"
-        yield f"<user_create_time>{reply.account_created:.0f}</user_create_time>"
-        for owner in ("user", "host"):
-            yield f"<{owner}_total_credit>0</{owner}_total_credit>"
-            yield f"<{owner}_expavg_credit>0</{owner}_expavg_credit>"
-        yield "<dont_use_dcf/>"  # don't rescale our estimates of durations
-
-
-def _result_lists(reply: Reply) -> Iterator[str]:
+        yield from _account_lines(reply)
+    if reply.assignments and reply.app_version:
+        yield from _work_lines(reply.assignments, reply.app_version, reply.project_url)
     for name in reply.received_results:
-        yield _result_reference("result_ack", name)
+        yield block("result_ack", tag("name", name))
     for name, abort in reply.aborts.items():
-        if abort is AbortRequest.NOW:
-            yield _result_reference("result_abort", name)
-        elif abort is AbortRequest.IF_NOT_STARTED:
-            yield _result_reference("result_abort_if_not_started", name)
+        if abort is not AbortRequest.NONE:
+            yield block(_ABORT_ELEMENTS[abort], tag("name", name))
+    if reply.has_received_trickles:
+        yield "<message_ack/>"
+    if reply.code_sign_key:
+        yield block("code_sign_key", reply.code_sign_key.rstrip())
+    if reply.max_delay:
+        yield tag("next_rpc_delay", round(reply.max_delay))
 
 
-def _result_reference(element: str, name: str) -> str:
-    return f"<{element}>\n    <name>{escape(name)}</name>\n</{element}>"
+def _account_lines(reply: Reply) -> Iterator[str]:
+    yield tag("userid", 1)  # accounts have no public IDs here
+    yield tag("user_name", reply.account_name)
+    yield tag("user_create_time", round(reply.account_created))
+    for owner in ("user", "host"):
+        yield tag(f"{owner}_total_credit", 0)
+        yield tag(f"{owner}_expavg_credit", 0)
+    yield "<dont_use_dcf/>"  # the client is not to rescale our estimates of durations
 
 
-def _assigned_work(reply: Reply) -> Iterator[str]:
-    version = reply.app_version
-    if not reply.assignments or version is None:
-        return
-    yield f"<app>\n<name>{version.app}</name>"
-    yield f"<user_friendly_name>{_APP_TITLE}</user_friendly_name>"
-    yield "<non_cpu_intensive>0</non_cpu_intensive>\n</app>"
-    for file in version.files:
-        yield from _download_file(file, reply.project_url)
-    yield from _app_version(version)
-    written_inputs: set[str] = set()
-    for assignment in reply.assignments:
-        for file in assignment.inputs:
-            if file.name not in written_inputs:
-                written_inputs.add(file.name)
-                yield from _download_file(file, reply.project_url)
-        yield from _output_file(assignment.output, reply.project_url)
-        yield from _workunit(assignment, version.app)
-        yield from _result(assignment, version)
+def _work_lines(assignments: list[Assignment], version: AppVersion, url: str) -> Iterator[str]:
+    """Describe the app and the work; each file must be described before it is referred to."""
+    yield block(
+        "app",
+        tag("name", version.app),
+        tag("user_friendly_name", _APP_TITLE),
+        tag("non_cpu_intensive", 0),
+    )
+    inputs = {file.name: file for assignment in assignments for file in assignment.inputs}
+    for file in (*version.files, *inputs.values()):
+        yield _download_file(file, url)
+    yield _app_version(version)
+    for assignment in assignments:
+        yield _output_file(assignment.output, url)
+        yield _workunit(assignment, version.app)
+        yield _result(assignment, version)
 
 
-def _download_file(file: DownloadFile, project_url: str) -> Iterator[str]:
-    yield f"<file_info>\n    <name>{file.name}</name>"
-    yield f"    <url>{escape(project_url + file.url)}</url>"
-    if file.executable:
-        yield "    <executable/>"
-    if file.signature:
-        yield f"    <file_signature>\n{file.signature}    </file_signature>"
-    if file.sticky:
-        yield "    <sticky/>"
-    if file.md5:
-        yield f"    <md5_cksum>{file.md5}</md5_cksum>"
-    yield f"    <nbytes>{file.size}</nbytes>"
-    yield "</file_info>"
+def _download_file(file: DownloadFile, project_url: str) -> str:
+    return block(
+        "file_info",
+        tag("name", file.name),
+        tag("url", project_url + file.url),
+        "<executable/>" if file.executable else None,
+        block("file_signature", file.signature.rstrip()) if file.signature else None,
+        "<sticky/>" if file.sticky else None,
+        tag("md5_cksum", file.md5) if file.md5 else None,
+        tag("nbytes", file.size),
+    )
 
 
-def _output_file(file: OutputFile, project_url: str) -> Iterator[str]:
-    yield f"<file_info>\n    <name>{file.name}</name>"
-    yield f"    <url>{escape(project_url + file.url)}</url>"
-    yield "    <generated_locally/>\n    <upload_when_present/>"
-    yield f"    <max_nbytes>{file.max_size}</max_nbytes>"
-    yield f"    <xml_signature>\n{file.certificate}    </xml_signature>"
-    yield "</file_info>"
+def _output_file(file: OutputFile, project_url: str) -> str:
+    return block(
+        "file_info",
+        tag("name", file.name),
+        tag("url", project_url + file.url),
+        "<generated_locally/>",
+        "<upload_when_present/>",
+        tag("max_nbytes", file.max_size),
+        block("xml_signature", file.certificate.rstrip()),
+    )
 
 
-def _app_version(version: AppVersion) -> Iterator[str]:
-    yield f"<app_version>\n    <app_name>{version.app}</app_name>"
-    yield f"    <version_num>{version.number}</version_num>"
-    yield f"    <platform>{version.platform}</platform>"
-    yield f"    <api_version>{escape(version.api_version)}</api_version>"
-    yield "    <avg_ncpus>1</avg_ncpus>"
-    yield f"    <flops>{FLOPS:.1f}</flops>"
-    main_program, *others = version.files
-    yield f"    <file_ref>\n        <file_name>{main_program.name}</file_name>"
-    yield "        <main_program/>\n    </file_ref>"
-    for file in others:
-        yield from _file_reference(file)
-    yield "</app_version>"
+def _app_version(version: AppVersion) -> str:
+    main_program, *other_files = version.files
+    return block(
+        "app_version",
+        tag("app_name", version.app),
+        tag("version_num", version.number),
+        tag("platform", version.platform),
+        tag("api_version", version.api_version),
+        tag("avg_ncpus", 1),
+        tag("flops", FLOPS),
+        block("file_ref", tag("file_name", main_program.name), "<main_program/>"),
+        *map(_file_reference, other_files),
+    )
 
 
-def _workunit(assignment: Assignment, app: str) -> Iterator[str]:
-    yield f"<workunit>\n    <name>{assignment.result_name}</name>\n    <app_name>{app}</app_name>"
-    for name, limit in assignment.limits.workunit().items():
-        if name.startswith("rsc_"):  # the limits on resources; the others are for the server
-            yield f"    <{name}>{limit:.1f}</{name}>"
-    for file in assignment.inputs:
-        yield from _file_reference(file)
-    yield "</workunit>"
+def _workunit(assignment: Assignment, app: str) -> str:
+    columns = assignment.limits.workunit()
+    resource_limits = [name for name in columns if name.startswith("rsc_")]  # memory, disk, fpops
+    return block(
+        "workunit",
+        tag("name", assignment.result_name),
+        tag("app_name", app),
+        *(tag(name, f"{columns[name]:.1f}") for name in resource_limits),
+        *map(_file_reference, assignment.inputs),
+    )
 
 
-def _result(assignment: Assignment, version: AppVersion) -> Iterator[str]:
-    yield f"<result>\n    <name>{assignment.result_name}</name>"
-    yield f"    <wu_name>{assignment.result_name}</wu_name>"
-    yield f"    <platform>{version.platform}</platform>"
-    yield f"    <version_num>{version.number}</version_num>\n    <plan_class></plan_class>"
-    yield f"    <report_deadline>{assignment.deadline:.0f}</report_deadline>"
-    # Optional, since a failed task has no output: see Task.report_exit in pyboinc.slave.boinc_api.
-    yield from _file_reference(assignment.output, "        <optional/>\n")
-    yield "    <report_immediately/>\n</result>"
+def _result(assignment: Assignment, version: AppVersion) -> str:
+    return block(
+        "result",
+        tag("name", assignment.result_name),
+        tag("wu_name", assignment.result_name),
+        tag("platform", version.platform),
+        tag("version_num", version.number),
+        tag("plan_class", ""),
+        tag("report_deadline", round(assignment.deadline)),
+        _file_reference(assignment.output, "<optional/>"),  # a failed task has no output
+        "<report_immediately/>",
+    )
 
 
-def _file_reference(file: DownloadFile | OutputFile, extra_lines: str = "") -> Iterator[str]:
-    yield f"    <file_ref>\n        <file_name>{file.name}</file_name>"
-    if file.open_name:
-        yield f"        <open_name>{escape(file.open_name)}</open_name>"
-    yield f"{extra_lines}    </file_ref>"
+def _file_reference(file: DownloadFile | OutputFile, *flags: str) -> str:
+    open_name = tag("open_name", file.open_name) if file.open_name else None
+    return block("file_ref", tag("file_name", file.name), open_name, *flags)

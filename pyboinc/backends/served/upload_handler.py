@@ -22,6 +22,7 @@ from enum import Enum, auto
 from pyboinc.backends.local.uploads import has_md5
 from pyboinc.backends.served.incoming_uploads import IncomingUploads
 from pyboinc.backends.served.project_thread import RunInProject
+from pyboinc.backends.served.scheduler_reply import block, tag
 from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
 from pyboinc.backends.served.tag_scanner import clean_line, first_contents, to_integer
 from pyboinc.project import ServerState
@@ -190,9 +191,7 @@ class UploadHandler:
 
 
 def _reply(status: int, message: str = "", size: int | None = None) -> bytes:
-    lines = [f"    <status>{status}</status>"]
-    if message:
-        lines.append(f"    <message>{message}</message>")
-    if size is not None:
-        lines.append(f"    <file_size>{size}</file_size>")
-    return "\n".join(["<data_server_reply>", *lines, "</data_server_reply>", ""]).encode()
+    message_line = tag("message", message) if message else None
+    size_line = None if size is None else tag("file_size", size)
+    reply = block("data_server_reply", tag("status", status), message_line, size_line)
+    return f"{reply}\n".encode()
