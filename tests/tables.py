@@ -27,7 +27,7 @@ def table() -> str:
 
 def _row(setting: Setting) -> str:
     flag = f"{setting.flag} {setting.metavar}".rstrip()
-    variables = " or ".join(f"`{name}`" for name in setting.environment)
+    variables = " or ".join(f"`{name}`" for name in setting.variable_names)
     says = f"{setting.help} ({variables})" if variables else setting.help
     return f"| `{flag}` | {setting.default_in_words} | {says} |\n"
 

@@ -120,7 +120,7 @@ def test_a_flag_that_is_nearly_one(
     """First line: before it stands what may be a mistake in the command line."""
     monkeypatch.setattr(sys, "argv", ["app_master.py", "--seeds=5"])
     run(directory, two_calls, ignore)
-    assert "--seeds is not a flag of PyBOINC" in capsys.readouterr().err.splitlines()[0]
+    assert "PyBOINC leaves --seeds to the program" in capsys.readouterr().err.splitlines()[0]
 
 
 # ---------------------------------------------------------------- seeds

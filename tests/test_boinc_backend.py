@@ -928,7 +928,7 @@ def test_a_deadline_that_was_missed_is_named(make: Make) -> None:
         side.world.settle()
     side.until(1)
     assert re.fullmatch(
-        r"no answer within 3600 s from any of \d+ hosts that had it; if it takes that long, give "
+        r"no answer within 3600 s from any of its \d+ hosts; if it takes that long, give "
         "--delay-bound 7200s",
         side.failure("0").cause,
     )

@@ -19,8 +19,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyboinc import config
-from pyboinc.config import Settings, as_argv, load, split_argv, table
+from pyboinc.config import Settings, as_argv, load, shared_command_line, split_argv, table
 from pyboinc.config.limits import LIMIT_READERS, Limits
+from pyboinc.config.program_flags import ProgramFlags
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME, SETTINGS
 from pyboinc.errors import ConfigurationError
@@ -85,7 +86,7 @@ def write(directory: Path, text: str) -> Path:
 
 def test_every_setting_is_an_attribute_of_its_type() -> None:
     """A setting of the table is an attribute of Settings, and the type checker knows it."""
-    extra = {"limits", "notes", "color", "progress", "live"}
+    extra = {"notes", "color", "_runs_in_ci", "_origins"}
 
     assert list(VALUES) == [setting.name for setting in SETTINGS]
     assert set(typing.get_type_hints(Settings)) == set(BY_NAME) | extra
@@ -228,7 +229,7 @@ def test_a_flag_that_is_nearly_ours_is_noted() -> None:
 
     assert found.failure_rate == 0
     assert found.notes == (
-        "--failure-rat is not a flag of PyBOINC and was left to the program (not --failure-rate?)",
+        "PyBOINC leaves --failure-rat to the program; did you mean --failure-rate?",
     )
 
 
@@ -252,9 +253,7 @@ def test_other_spellings_of_a_flag_are_noted(typed: str, meant: str) -> None:
     found = load_with((typed, "0.5"))
 
     assert {found.origin(name) for name in BY_NAME} == {"default"}
-    assert found.notes == (
-        f"{typed} is not a flag of PyBOINC and was left to the program (not {meant}?)",
-    )
+    assert found.notes == (f"PyBOINC leaves {typed} to the program; did you mean {meant}?",)
 
 
 @pytest.mark.parametrize(
@@ -279,9 +278,7 @@ def test_a_flag_with_dashes_of_a_word_processor_is_taken(typed: str) -> None:
     found = load_with((typed, "0.5", "mine"))
 
     assert found.failure_rate == 0.5
-    assert found.notes == (
-        f"{typed} is not a flag, but was taken for --failure-rate: its dashes differ",
-    )
+    assert found.notes == (f"{typed} has typographic dashes, and was read as --failure-rate",)
 
 
 @pytest.fixture
@@ -302,7 +299,7 @@ def test_a_programs_own_flags_are_its_own(own_program: Callable[[str], None]) ->
 
     assert load_with(("--seeds", "3", "-n5", "data.csv", "--see")).notes == ()
     assert load_with(("--sead", "3")).notes == (
-        "--sead is not a flag of PyBOINC and was left to the program (not --seed?)",
+        "PyBOINC leaves --sead to the program; did you mean --seed?",
     )
     assert load_with(("--timeout", "3")).notes == ()
 
@@ -320,8 +317,8 @@ def test_a_flag_may_be_the_programs_and_ours(own_program: Callable[[str], None])
             " its own value, type pyboinc run --seed ... app_master.py --seed ..."
         ),
         (
-            "--hosts is a flag of PyBOINC and of app_master.py: 'a.org,b.org' was left to the"
-            " program, as it is not a whole number; give one from 1 to 1000000"
+            "--hosts is a flag of PyBOINC and of app_master.py: PyBOINC ignores 'a.org,b.org',"
+            " which is not a whole number; give one from 1 to 1000000"
         ),
     )
 
@@ -351,7 +348,7 @@ def test_the_help_names_every_flag() -> None:
     assert [line.split()[0] for line in text.splitlines() if line.startswith("  --")] == [
         setting.flag for setting in SETTINGS
     ]
-    assert "  --hosts N               How many emulated volunteers' computers. Default: 20." in text
+    assert "  --hosts N               How many volunteers' computers are emulated. Default: 20." in text
     assert max(map(len, text.splitlines())) <= 100
 
 
@@ -360,6 +357,27 @@ def test_include_takes_paths_as_programs_have_them(tmp_path: Path) -> None:
     for include in ([Path("a.csv"), "b"], Path("a.csv"), "a.csv,b"):
         found = load(tmp_path, arguments={"include": include}, environ={}).include
         assert found == (("a.csv",) if isinstance(include, Path) else ("a.csv", "b"))
+
+
+def test_files_to_include_may_come_from_a_generator() -> None:
+    """``include=Path().glob("*.csv")`` can be read only once."""
+    found = load(NOWHERE, arguments={"include": iter([Path("a.csv")])}, environ={})
+
+    assert found.include == ("a.csv",)
+
+
+def test_a_flag_with_typographic_dashes_is_hidden_from_the_program(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its own parser would reject it, also if it is the only flag of ours."""
+    monkeypatch.setattr(shared_command_line, "scan_program_flags", lambda **_: ProgramFlags("m.py"))
+    monkeypatch.setattr(shared_command_line, "_argv_before_stripping", [])
+    monkeypatch.setattr(shared_command_line, "_argv_after_stripping", [])
+    monkeypatch.setattr("sys.argv", ["m.py", "\N{EN DASH}seed", "1", "data.csv"])
+
+    config.strip_flags_from_argv()
+
+    assert sys.argv == ["m.py", "data.csv"]
 
 
 def test_as_argv_leaves_out_what_was_not_given() -> None:
@@ -416,7 +434,7 @@ def test_both_names_of_the_faults_are_heard() -> None:
 
 def test_a_misspelt_variable_is_refused_and_foreign_ones_are_not() -> None:
     """PYBOINC_FAILURE_RATES=0.2 must not silently do nothing; other names are not ours."""
-    with pytest.raises(ConfigurationError, match="PYBOINC_FAILURE_RATES means nothing; did you"):
+    with pytest.raises(ConfigurationError, match="PYBOINC_FAILURE_RATES is not a setting; did you"):
         load_with(environ={"PYBOINC_FAILURE_RATES": "0.2"})
     assert load_with(environ={"PYBOINC_TEST_SEED": "1", "SEED": "2"}).seed is None
 
@@ -434,7 +452,9 @@ def test_a_misspelt_variable_is_refused_and_foreign_ones_are_not() -> None:
 )
 def test_other_spellings_of_a_variable_are_refused(variable: str, meant: str) -> None:
     """The message names the variable that is read, whatever the setting is called elsewhere."""
-    with pytest.raises(ConfigurationError, match=f"{variable} means nothing; .* mean {meant}\\?"):
+    with pytest.raises(
+        ConfigurationError, match=f"{variable} is not a setting; .* mean {meant}\\?"
+    ):
         load_with(environ={variable: "1"})
 
 
@@ -442,8 +462,8 @@ def test_other_spellings_of_a_variable_are_refused(variable: str, meant: str) ->
     ("variable", "hint"),
     [
         ("PYBOINC_TIMEOUT", ""),
-        ("PYBONIC_SEED", " (not PYBOINC_SEED?)"),
-        ("PYBOINCSEED", " (not PYBOINC_SEED?)"),
+        ("PYBONIC_SEED", " (did you mean PYBOINC_SEED?)"),
+        ("PYBOINCSEED", " (did you mean PYBOINC_SEED?)"),
         ("MY_PYBOINC_SEED", ""),
         ("PYBOINC_PROJECT_URL", ""),
     ],
@@ -452,7 +472,7 @@ def test_a_variable_that_nobody_reads_is_named(variable: str, hint: str) -> None
     """It was meant for PyBOINC, so it is not passed over in silence."""
     assert load_with(environ={variable: "1", "PYTHONPATH": "x", "BOINC_USER": "ada"}).notes == (
         (
-            f"the environment variable {variable} means nothing{hint}; python app_master.py --help"
+            f"the environment variable {variable} is not a setting{hint}; pyboinc config"
             " shows the settings"
         ),
     )
@@ -564,7 +584,7 @@ def test_a_file_gives_every_kind_of_value(tmp_path: Path) -> None:
         ),
         ("quorum = 1\nquorum = 2", "overwrite.*: 'quorum = 2'; that name is given twice; keep one"),
         ("fault = 'crash=1'\n[faults]\nlate = 1", r"\[faults\] in .* is given twice, also as"),
-        ("fresh = true", "fresh in .*for one run only; give --fresh to that run"),
+        ("fresh = true", "fresh in .*for one run only; use --fresh instead"),
         ("seed = true", "seed in .*pyboinc.toml: True is not a whole number"),
         ("include = 3", "include in .*: 3 is not a list of file names"),
         ("project_dir = 3", "project_dir in .*: 3 is not a path"),
@@ -621,7 +641,7 @@ def test_a_file_of_settings_that_is_not_read_is_named(tmp_path: Path) -> None:
 
     named = [note.partition(" ")[0] for note in notes]
     assert named == ["PyBOINC.toml", "pyboinc.ini", "pybonic.toml"]
-    assert notes[0] == f"PyBOINC.toml is not read: settings stand in {tmp_path / 'pyboinc.toml'}"
+    assert notes[0] == f"PyBOINC.toml is not read: the settings are in {tmp_path / 'pyboinc.toml'}"
 
     (tmp_path / "pyboinc.toml").rename(tmp_path / ".pyboinc.toml")
     with pytest.raises(ConfigurationError, match=r"has \.pyboinc\.toml and PyBOINC\.toml; keep"):
@@ -646,8 +666,8 @@ def test_settings_in_other_places_are_named(
     place = tmp_path / "job" / "pyboinc.toml"
     assert found.seed is None
     assert found.notes == (
-        f"[tool.pyboinc] in pyproject.toml is not read: settings stand in {place}",
-        f"{tmp_path / 'start/pyboinc.toml'} is not read: settings stand in {place}",
+        f"[tool.pyboinc] in pyproject.toml is not read: the settings are in {place}",
+        f"{tmp_path / 'start/pyboinc.toml'} is not read: the settings are in {place}",
     )
     assert load(tmp_path / "start", environ={}).notes == ()
     assert len(load(tmp_path / "other", environ={}).notes) == 1
@@ -681,14 +701,14 @@ def test_a_file_that_is_not_text_is_named(tmp_path: Path) -> None:
         ({"fault": {"crsh": 0.1}}, "argument fault: .*no fault 'crsh'; did you mean crash"),
         ({"fault": {"crash": "x"}}, "fault crash: 'x' is not a probability"),
         ({"failure_rate": 0.9, "fault": {"wrong": 0.2}}, "failure_rate, wrong sum to 1.1"),
-        ({"latency": "soon"}, "argument latency: 'soon' is not possible: 'soon' is not a number"),
+        ({"latency": "soon"}, "argument latency: 'soon' is invalid: 'soon' is not a number"),
         ({"latency": [1]}, r"argument latency: \[1\] is not a latency"),
         (
             {"latency": -1},
-            "argument latency: -1 is not possible: a delay of -1 seconds is impossible",
+            "argument latency: -1 is invalid: a delay of -1 seconds is impossible",
         ),
-        ({"isolation": "thread"}, "'thread' is not possible; give one of auto, fork, spawn"),
-        ({"isolation": 1}, "argument isolation: 1 is not possible"),
+        ({"isolation": "thread"}, "'thread' is invalid; give one of auto, fork, spawn"),
+        ({"isolation": 1}, "argument isolation: 1 is invalid"),
         ({"backend": "my backend"}, "'my backend' is not a name; give one word"),
         ({"backend": 1}, "1 is not a name"),
         ({"quiet": [1]}, r"quiet: \[1\] is neither true nor false; give 1/0, true/false"),
@@ -703,10 +723,13 @@ def test_a_file_that_is_not_text_is_named(tmp_path: Path) -> None:
         ({"hosts": "1.000"}, "hosts: '1.000' can be 1 or 1000; write the one that is meant"),
         ({"quorum": "1,500"}, "quorum: '1,500' can be 1.5 or 1500; write the one that is meant"),
         ({"delay_bound": "3.600"}, "'3.600' can be 3.6 or 3600"),
-        ({"public_url": "boinc.example.org"}, "is no URL .*; give one like https://boinc.example"),
-        ({"public_url": "https://localhost/"}, "'https://localhost/' is no URL .* needs a dot"),
-        ({"public_url": "https://a.b/?x=1"}, "is no URL that BOINC's clients take"),
-        ({"public_url": "https://a.b:70000/"}, "is no URL that BOINC's clients take"),
+        (
+            {"public_url": "boinc.example.org"},
+            "is not a URL .*; give one like https://boinc.example",
+        ),
+        ({"public_url": "https://localhost/"}, "'https://localhost/' is not a URL .* needs a dot"),
+        ({"public_url": "https://a.b/?x=1"}, "is not a URL that BOINC clients accept"),
+        ({"public_url": "https://a.b:70000/"}, "is not a URL that BOINC clients accept"),
         ({"public_url": f"https://a.b/{'c' * 150}"}, "it may have 150 characters"),
     ],
 )
@@ -769,7 +792,7 @@ def test_settings_describe_themselves() -> None:
     assert list(rows) == [setting.name for setting in SETTINGS]
     assert rows["fault"][1:3] == ("late=0.5", "--fault")
     assert rows["fresh"][1:3] == ("true", "--fresh")
-    assert rows["seed"][1:3] == ("drawn once for a job directory", "default")
+    assert rows["seed"][1:3] == ("random, then kept for later runs", "default")
     assert rows["memory"].value == "500000000"
     assert rows["include"].value == "none"
 

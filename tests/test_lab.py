@@ -266,7 +266,7 @@ def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        (["join", "lab", "KEY"], "URL: 'lab' is no URL"),
+        (["join", "lab", "KEY"], "URL: 'lab' is not a URL"),
         (["lab", ".", "--public-url=http://lab:8080/"], "its name needs a dot"),
         (["lab", ".", "--hours=night"], "--hours: 'night' is not a range of hours"),
         (["lab", ".", "--with=numpy", "--hours=19-7"], "do not start the lab"),

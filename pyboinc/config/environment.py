@@ -1,4 +1,8 @@
-"""Reads settings from environment variables such as ``PYBOINC_SEED=7``, and detects typos."""
+"""Reads settings from environment variables such as ``PYBOINC_SEED=7``, and detects typos.
+
+``PYBOINC_SEDE`` is an error, because it is clear what the user wanted and would not get.  Other
+unknown names that resemble ours may belong to another tool, and only get a warning.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,8 @@ from pyboinc.typed.spelling import find_misspelt
 
 _PREFIX = "PYBOINC_"
 
-# Maps what a user may write after PYBOINC_ to the variable that is meant.  Setting names are
-# included even where the variable is named differently, so project_dir leads to PYBOINC_DIR.
+# Maps what a user may write after PYBOINC_ to the variable that is meant; case is ignored later.
+# It has both the settings' names and the variables' own endings: project_dir and DIR.
 _VARIABLES_BY_ENDING = {
     **{setting.name: setting.variables[0] for setting in SETTINGS},
     **{name.removeprefix(_PREFIX): name for name in BY_VARIABLE if name.startswith(_PREFIX)},
@@ -23,7 +27,7 @@ _VARIABLES_BY_ENDING = {
 _INTERNAL_PREFIXES = (
     "PYBOINC_SLOT",
     "PYBOINC_REPLAY",
-    "PYBOINC_SIMULAT",
+    "PYBOINC_SIMULATION",
     "PYBOINC_TEST_",
     "PYBOINC_SOAK_",
 )
@@ -43,7 +47,7 @@ def settings_from_environment(environ: Mapping[str, str]) -> dict[str, GivenValu
             suggestion = find_misspelt(variable[len(_PREFIX) :], _VARIABLES_BY_ENDING)
             if suggestion:
                 raise ConfigurationError(
-                    f"the environment variable {variable} means nothing; did you mean"
+                    f"the environment variable {variable} is not a setting; did you mean"
                     f" {_VARIABLES_BY_ENDING[suggestion]}?"
                 )
     settings: dict[str, GivenValue] = {}
@@ -59,8 +63,8 @@ def notes_on_variables(environ: Mapping[str, str]) -> Iterator[str]:
     for variable in _unknown_variables(environ):
         if "PYBOINC" in variable.upper() or find_misspelt(variable.partition("_")[0], ["PYBOINC"]):
             suggestion = find_misspelt(variable, BY_VARIABLE)
-            hint = f" (not {suggestion}?)" if suggestion else ""
+            hint = f" (did you mean {suggestion}?)" if suggestion else ""
             yield (
-                f"the environment variable {variable} means nothing{hint}; python app_master.py"
-                " --help shows the settings"
+                f"the environment variable {variable} is not a setting{hint}; pyboinc config"
+                " shows the settings"
             )

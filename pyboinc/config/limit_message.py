@@ -16,7 +16,7 @@ def format_size(number: float) -> str:
     return f"{rounded / 1000**power:.10g} {_UNITS_OF_SIZE[power]}"
 
 
-def _time_text(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     """Format a duration with a unit: "7 days" for 604800."""
     unit_seconds, unit = _time_unit(seconds)
     rounded = float(f"{seconds / unit_seconds:.4g}")
@@ -42,7 +42,7 @@ def _larger_size(needed: float) -> str:
 def _longer_time(needed: float) -> str:
     """Suggest about twice the time *needed*, as a flag value such as "14d"."""
     unit_seconds, unit = _time_unit(needed)
-    return f"{max(1, round(2 * needed / unit_seconds))}{unit[0]}"
+    return f"{max(1, round(2 * needed / unit_seconds))}{unit[0]}"  # d, h or s
 
 
 def _how_to_set(name: str, value: str, in_program: bool) -> str:
@@ -59,17 +59,19 @@ def limit_message(name: str, limit: float, used: float = 0.0, in_program: bool =
     was set by a keyword argument in the user's program, so a flag would have no effect.
     """
     is_time = name == "delay_bound"
-    as_text, enlarge = (_time_text, _longer_time) if is_time else (format_size, _larger_size)
-    limit_text, used_text = as_text(limit), as_text(used)
+    format_amount, enlarge = (
+        (_format_duration, _longer_time) if is_time else (format_size, _larger_size)
+    )
+    limit_text, used_text = format_amount(limit), format_amount(used)
     usage = f" (it used {used_text})" if used > limit and used_text != limit_text else ""
     remedy = _how_to_set(name, enlarge(max(limit, used)), in_program)
     return f"{_TITLES[name]} limit {limit_text} reached{usage}; give {remedy}"
 
 
-def deadline_message(delay_bound: float, hosts: int, in_program: bool = False) -> str:
-    """Return a line about a job whose *hosts* all missed the deadline: "no answer within ..."."""
-    hosts_text = "from the host" if hosts == 1 else f"from any of {hosts} hosts"
+def deadline_message(delay_bound: float, host_count: int, in_program: bool = False) -> str:
+    """Return a line about a job whose hosts all missed the deadline: "no answer within ..."."""
+    hosts_text = "its host" if host_count == 1 else f"any of its {host_count} hosts"
     return (
-        f"no answer within {_time_text(delay_bound)} {hosts_text} that had it; if it takes that "
+        f"no answer within {_format_duration(delay_bound)} from {hosts_text}; if it takes that "
         f"long, give {_how_to_set('delay_bound', _longer_time(delay_bound), in_program)}"
     )

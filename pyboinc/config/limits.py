@@ -15,10 +15,12 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import BYTES, OPERATIONS, SECONDS
 from pyboinc.typed.spelling import suggest_name
 
+TEN_YEARS = 10 * 365 * 24 * 60 * 60
+
 #: The parser for each limit.  The maxima are far beyond any real job; they only catch typos, and
 #: numbers that would overflow a column of BOINC's database.
 LIMIT_READERS: dict[str, Reader] = {
-    "delay_bound": positive_number(315_360_000, SECONDS),  # ten years; deadlines must fit an int
+    "delay_bound": positive_number(TEN_YEARS, SECONDS),  # deadlines must fit an int
     "max_errors": whole_number(1, 1_000_000),  # BOINC's create_work refuses 0
     "quorum": whole_number(1, 1_000),
     "priority": whole_number(-(2**31), 2**31 - 1),
@@ -28,7 +30,7 @@ LIMIT_READERS: dict[str, Reader] = {
 }
 
 _MAX_HOST_FLOPS = 1e15
-"""A speed that no host is expected to be credited with, so that no client aborts a job too early.
+"""An upper bound for the speed that BOINC may assume for a host; it sets ``rsc_fpops_bound``.
 
 A client aborts a job after ``rsc_fpops_bound`` operations.  Rather than counting operations, it
 multiplies the elapsed time by the host's speed, which the scheduler estimates from the host's
@@ -50,7 +52,7 @@ class Limits:
     * ``memory``, ``disk`` (bytes): the most that an instance may use;
     * ``fpops``: the estimated number of floating-point operations of an instance.
 
-    The defaults are those of BOINC's ``create_work``, except that it retries nothing.
+    The defaults are those of BOINC's ``create_work``, but with more retries.
     """
 
     delay_bound: float = 604_800.0

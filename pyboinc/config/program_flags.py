@@ -1,4 +1,8 @@
-"""Scans the source of the running program for its own flags, so that PyBOINC leaves them alone."""
+"""Scans the source of the running program for its own flags, so that PyBOINC leaves them alone.
+
+We can't ask the program's parser, which usually does not exist yet.  So any string literal that
+looks like a flag counts, in the program and in those of the user's modules that it mentions.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +18,8 @@ from pyboinc.users_files import is_users_file, users_file
 
 _QUOTED_FLAG_PATTERN = re.compile(r"""["'](--?[^\W\d_][\w-]*)""")
 
-_MAX_MODULES_IN_FOLDER = 200
-"""The maximum number of modules, and of packages, that are considered in one folder."""
+_MAX_MODULES_PER_DIRECTORY = 200
+"""Keeps the scan of unimported modules short in a huge directory; any others are ignored."""
 
 
 class ProgramFlags(NamedTuple):
@@ -28,17 +32,18 @@ class ProgramFlags(NamedTuple):
 
     def may_accept(self, flag: str) -> bool:
         """Return whether *flag* is one of these flags, possibly abbreviated or as in ``-n5``."""
-        without_value = flag if flag.startswith("--") else flag[:2]
-        return without_value in self.flags or any(known.startswith(flag) for known in self.flags)
+        is_abbreviation = any(known.startswith(flag) for known in self.flags)
+        is_short_flag_with_value = not flag.startswith("--") and flag[:2] in self.flags
+        return is_abbreviation or is_short_flag_with_value
 
 
 def scan_program_flags(include_unimported: bool = False) -> ProgramFlags:
     """Return the flags in the source of the running program and of the user's modules.
 
-    By default only imported modules are scanned.  *include_unimported* adds the user's modules that
-    the program may import later.
+    While the program is still importing its modules, pass *include_unimported* to scan the user's
+    other modules as well.
     """
-    main = users_file(sys.modules["__main__"])
+    main = users_file(sys.modules["__main__"])  # empty if it is not a file of the user
     if not os.path.isfile(main):
         return ProgramFlags("")
     text = "\n".join(_read_sources(main, include_unimported))
@@ -47,35 +52,39 @@ def scan_program_flags(include_unimported: bool = False) -> ProgramFlags:
 
 def _read_sources(main: str, include_unimported: bool) -> list[str]:
     """Return the source of the program *main* and of the user's modules that belong to it."""
-    folder = os.path.join(os.path.dirname(main), "")
+    directory = os.path.dirname(main)
     imported = {users_file(module) for module in list(sys.modules.values())}
-    files = {main} | {file for file in imported if file.startswith(folder)}
     candidates = {file for file in imported if file.endswith(".py")}
     if include_unimported:
-        search_folders = filter(is_users_file, map(os.path.abspath, sys.path))
-        candidates |= _modules_in({os.path.dirname(main), *search_folders})
-    sources = [_read_source(file) for file in files]
-    # Add a candidate only if the source read so far mentions it.  Unrelated files, such as slaves
-    # and tests, may define flags that are not the program's.
-    while mentioned := {file for file in candidates - files if _mentions_module(sources, file)}:
-        sources += map(_read_source, mentioned)
-        files |= mentioned
+        search_path = filter(is_users_file, map(os.path.abspath, sys.path))
+        candidates |= _modules_in({directory, *search_path})
+
+    # Imported modules next to the program always count.  Other candidates count only if a source
+    # mentions them: unrelated files, such as tests, may define flags that are not the program's.
+    sources: dict[str, str] = {}
+    new_files = {main} | {file for file in imported if file.startswith(os.path.join(directory, ""))}
+    while new_files:
+        sources |= {file: _read_source(file) for file in new_files}
+        unread = candidates - sources.keys()
+        new_files = {file for file in unread if _mentions_module(sources.values(), file)}
         if include_unimported:
-            packages = {file for file in mentioned if os.path.basename(file) == "__init__.py"}
+            packages = [file for file in new_files if os.path.basename(file) == "__init__.py"]
             candidates |= _modules_in(map(os.path.dirname, packages))
-    return sources
+    return list(sources.values())
 
 
-def _modules_in(folders: Iterable[str]) -> set[str]:
-    """Return the user's modules and packages in *folders*, up to a limit per folder."""
+def _modules_in(directories: Iterable[str]) -> set[str]:
+    """Return the user's modules and packages in *directories*, up to a limit per directory."""
     files: set[str] = set()
-    for folder in folders:
+    for directory in directories:
         for pattern in "*.py", "*/__init__.py":
-            files.update(islice(iglob(f"{escape(folder)}/{pattern}"), _MAX_MODULES_IN_FOLDER))
+            files.update(
+                islice(iglob(f"{escape(directory)}/{pattern}"), _MAX_MODULES_PER_DIRECTORY)
+            )
     return {file for file in files if is_users_file(file)}
 
 
-def _mentions_module(sources: list[str], file: str) -> bool:
+def _mentions_module(sources: Iterable[str], file: str) -> bool:
     """Return whether *sources* mention *file* as a module (``table``, not ``table.py``)."""
     path = file.removesuffix(".py").removesuffix("/__init__")
     name = os.fsencode(os.path.basename(path)).decode("latin-1")  # as _read_source() does

@@ -108,7 +108,7 @@ def choice(*names: str) -> Callable[[object], str]:
     def read(value: object) -> str:
         text = value.strip().lower() if isinstance(value, str) else ""
         if text not in names:
-            raise ValueError(f"is not possible; give one of {', '.join(names)}")
+            raise ValueError(f"is invalid; give one of {', '.join(names)}")
         return text
 
     return read
@@ -143,14 +143,14 @@ def address(value: object) -> str:
     host, colon, port = text.rpartition(":")
     is_port = port.isascii() and port.isdigit() and int(port) <= _MAX_PORT
     if not is_port or (colon and not host):
-        raise ValueError("is no address; give for example 127.0.0.1:8080, or port 0 for any")
+        raise ValueError("is not an address; give for example 127.0.0.1:8080, or port 0 for any")
     if not host or host.lower() == "localhost":
         host = "127.0.0.1"
     try:
         ip_address(host.strip("[]"))
     except ValueError:
         raise ValueError(
-            "is no numeric address; give for example 127.0.0.1:8080, or 0.0.0.0:8080 for all"
+            "is not a numeric address; give for example 127.0.0.1:8080, or 0.0.0.0:8080 for all"
         ) from None
     return f"{host}:{int(port)}"
 
@@ -168,17 +168,17 @@ def url(value: object) -> str:
     text = _normalised_url(value)
     if text is None or len(text) > _MAX_URL_CHARACTERS or "." not in urlsplit(text).netloc:
         raise ValueError(
-            "is no URL that BOINC's clients take; give one like https://boinc.example.org/ "
+            "is not a URL that BOINC clients accept; give one like https://boinc.example.org/ "
             f"(its name needs a dot, and it may have {_MAX_URL_CHARACTERS} characters)"
         )
     return text
 
 
 def lab_url(value: object) -> str:
-    """Read the URL by which a master reaches a lab.  Its name needs no dot: http://lab:8080/."""
+    """Read the URL of a lab's shared server, whose host name needs no dot: http://lab:8080/."""
     text = _normalised_url(value)
     if text is None:
-        raise ValueError("is no URL; give one like http://lab:8080/")
+        raise ValueError("is not a URL; give one like http://lab:8080/")
     return text
 
 
@@ -196,14 +196,10 @@ def _normalised_url(value: object) -> str | None:
 
 def file_names(value: object) -> tuple[str, ...]:
     """Read file names or glob patterns, given as a list or as a comma-separated string."""
-    names = value
     if isinstance(value, str):
-        names = value.split(",")
-    elif isinstance(value, PurePath):
-        names = [value]
-    if not isinstance(names, Iterable) or not all(
-        isinstance(name, str | PurePath) for name in names
-    ):
+        value = value.split(",")
+    names = list(value) if isinstance(value, Iterable) else [value]  # a generator works only once
+    if not all(isinstance(name, str | PurePath) for name in names):
         raise ValueError(
             'is not a list of file names; give for example ["table.csv", "data/*.txt"]'
         )
@@ -221,7 +217,7 @@ def faults(value: object) -> dict[FaultKind, float]:
         probabilities = {kind: _fault_probability(kind, number) for kind, number in given.items()}
         check_probabilities(probabilities)
     except ConfigurationError as error:
-        raise ValueError(f"is not possible: {error}") from None
+        raise ValueError(f"is invalid: {error}") from None
     return probabilities
 
 
@@ -229,7 +225,7 @@ def _fault_probability(kind: FaultKind, value: object) -> float:
     try:
         return probability(value)
     except ValueError as error:
-        raise ConfigurationError(f"fault {kind}: {value!r} {error}") from None
+        raise ValueError(f"is invalid: fault {kind}: {value!r} {error}") from None
 
 
 def latency(value: object) -> Latency:
@@ -244,7 +240,7 @@ def latency(value: object) -> Latency:
             raise ValueError("is not a latency; give seconds, or for example uniform:0.1,2")
         return Latency.parse(value)
     except ConfigurationError as error:
-        raise ValueError(f"is not possible: {error}") from None
+        raise ValueError(f"is invalid: {error}") from None
 
 
 def format_value(value: object) -> str:

@@ -1,4 +1,4 @@
-"""Finds and reads the settings file, ``pyboinc.toml``, in the job directory."""
+"""Finds and reads the settings file, ``pyboinc.toml``, in the directory of the user's program."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
-from pyboinc.config import limits
+from pyboinc.config import limits, readers
 from pyboinc.config.table import BY_NAME, SETTINGS, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind
@@ -18,7 +18,8 @@ FILE_NAME = "pyboinc.toml"
 
 # Names that FILE_NAME can end up with in editors, or in file managers that hide extensions.
 _NAME_VARIANT_PATTERN = re.compile(r"\.?pyboinc\.toml(\.txt|\.toml)?", re.IGNORECASE)
-_SETTINGS_FILE_PATTERN = re.compile(
+# Any configuration file; the group is its stem, which may be a misspelt "pyboinc".
+_CONFIG_FILE_PATTERN = re.compile(
     r"\.?([\w ()-]+)\.(?:toml|tml|ini|cfg|conf|json|ya?ml|txt)(?:\.txt)?", re.IGNORECASE
 )
 
@@ -26,9 +27,6 @@ _TOOL_TABLE_PATTERN = re.compile(rb"^\s*\[tool\.\W?pyboinc\b", re.MULTILINE)
 
 _NAMES_IN_LIMITS = (*limits.LIMIT_READERS, "max_output")
 """The settings allowed in the [limits] table."""
-
-_PATH_SETTINGS = ("project_dir", "signing_key", "tls_certificate", "tls_key")
-"""The settings whose values are paths, which are resolved relative to the settings file."""
 
 
 def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
@@ -52,7 +50,7 @@ def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
         ignored.append("[tool.pyboinc] in pyproject.toml")
     ignored += _files_in_current_directory(directory)
     path = directory / chosen
-    notes = [f"{name} is not read: settings stand in {path}" for name in ignored]
+    notes = [f"{name} is not read: the settings are in {path}" for name in ignored]
     return path, notes
 
 
@@ -64,7 +62,7 @@ def _names_in(directory: Path) -> list[str]:
 
 
 def _has_similar_name(name: str) -> bool:
-    match = _SETTINGS_FILE_PATTERN.fullmatch(name)
+    match = _CONFIG_FILE_PATTERN.fullmatch(name)
     return match is not None and find_misspelt(match[1], ["pyboinc"]) is not None
 
 
@@ -97,14 +95,15 @@ def settings_from_file(path: Path) -> dict[str, GivenValue]:
         return {}
     except OSError as error:
         raise ConfigurationError(
-            f"{path} can not be read: {error.strerror}; mend that, and run the same command"
+            f"{path} can not be read: {error.strerror}; fix that and run the command again"
         ) from None
     settings: dict[str, GivenValue] = {}
-    for name, value, place in _entries(parse_toml(data, path), path):
-        _check_name(name, place, settings)
-        if name in _PATH_SETTINGS and isinstance(value, str):
+    for name, value, location in _entries(parse_toml(data, path), path):
+        _check_name(name, location, settings)
+        is_path = BY_NAME[name].read in (readers.file, readers.directory)
+        if is_path and isinstance(value, str):
             value = path.parent / Path(value).expanduser()  # relative to the file
-        settings[name] = GivenValue(value, path.name, place)
+        settings[name] = GivenValue(value, path.name, location)
     return settings
 
 
@@ -114,7 +113,7 @@ def _entries(document: Mapping[str, object], path: Path) -> Iterator[tuple[str, 
         if key == "limits":
             for name, limit in _check_table(path, key, value, _NAMES_IN_LIMITS).items():
                 yield name, limit, f"{name} in [limits] in {path}"
-        elif key == "faults":
+        elif key == "faults":  # the table form of the setting "fault"
             yield "fault", _check_table(path, key, value, FaultKind), f"[faults] in {path}"
         else:
             yield key, value, f"{key} in {path}"
@@ -134,18 +133,18 @@ def _check_table(path: Path, key: str, value: object, names: Iterable[str]) -> d
     return value
 
 
-def _check_name(name: str, place: str, settings: Mapping[str, GivenValue]) -> None:
+def _check_name(name: str, location: str, settings: Mapping[str, GivenValue]) -> None:
     """Raise if the setting *name* is not allowed in the file, or is already in *settings*."""
     possible = [setting.name for setting in SETTINGS if setting.in_file]
     if name in BY_NAME and name not in possible:
         flag = BY_NAME[name].flag
-        raise ConfigurationError(f"{place}: this is for one run only; give {flag} to that run")
+        raise ConfigurationError(f"{location}: this is for one run only; use {flag} instead")
     if name not in possible:
         raise ConfigurationError(
-            f"{place}: there is no such setting; "
+            f"{location}: there is no such setting; "
             f"{suggest_name(name, [*possible, 'faults', 'limits'])}"
         )
     if name in settings:
         raise ConfigurationError(
-            f"{place} is given twice, also as {settings[name].place}; keep one"
+            f"{location} is given twice, also as {settings[name].exact_location}; keep one"
         )

@@ -2,6 +2,9 @@
 
 The flag (``--seed 7``), the environment variable (PYBOINC_SEED), the key in ``pyboinc.toml`` and
 the tables in the documentation are all derived from :data:`SETTINGS`.
+
+A *master* is the user's program that submits jobs, a *slave* is a program that computes one, and an
+*instance* is one attempt at a job.  By default, jobs run on this computer in an *emulated* project.
 """
 
 from __future__ import annotations
@@ -25,12 +28,12 @@ class Setting:
     read: readers.Reader
     default: Any
     help: str
-    #: The placeholder for the value in help texts; empty for a flag that takes no value.
+    #: The placeholder for the value in help texts; empty for a switch, which takes no value.
     metavar: str = ""
     #: Whether the flag may be repeated, in which case the values are joined with commas.
     multiple: bool = False
     #: The environment variables to use instead of PYBOINC_<NAME>, in order of precedence.
-    environment: tuple[str, ...] = ()
+    variable_names: tuple[str, ...] = ()
     #: Whether the setting is allowed in pyboinc.toml; settings meant for a single run are not.
     in_file: bool = True
     #: Whether PyBOINC ignores the flag if the user's program defines one with the same name.
@@ -46,11 +49,11 @@ class Setting:
     @property
     def variables(self) -> tuple[str, ...]:
         """The environment variables; the first one that is not empty wins."""
-        return self.environment or ("PYBOINC_" + self.name.upper(),)
+        return self.variable_names or ("PYBOINC_" + self.name.upper(),)
 
     @property
     def is_flag(self) -> bool:
-        """Whether the setting is a switch that takes no value."""
+        """Whether the setting is a switch, such as ``--quiet``; the name is that of ``click``."""
         return not self.metavar
 
     def default_value(self) -> Any:
@@ -69,8 +72,8 @@ class GivenValue(NamedTuple):
     value: object
     origin: str
     """The source in short form, as ``pyboinc config`` shows it."""
-    place: str
-    """The exact location, for error messages."""
+    exact_location: str
+    """The source in full, for error messages: "seed in /home/ann/pyboinc.toml"."""
 
 
 def count_cores() -> int:
@@ -86,215 +89,207 @@ def _limit(name: str, metavar: str, help: str) -> Setting:  # noqa: A002  # name
     return Setting(name, limits.LIMIT_READERS[name], default, help, metavar)
 
 
+def _switch(name: str, help: str, **options: Any) -> Setting:  # noqa: A002
+    return Setting(name, readers.boolean, default=False, help=help, **options)
+
+
 SETTINGS: tuple[Setting, ...] = (
+    # Where the jobs run.
     Setting(
         "backend",
         readers.word,
-        None,
-        "where the jobs run: local, lab, boinc, or one from an installed package",
-        "NAME",
+        default=None,
+        help="where the jobs run: local, lab, boinc, or one from an installed package",
+        metavar="NAME",
         default_text="boinc if project_dir is given, else local",
     ),
-    Setting(
+    _switch(
         "lab",
-        readers.boolean,
-        False,
-        "send the jobs to the lab that you have joined (pyboinc join)",
+        "send the jobs to your lab's shared server (see pyboinc join)",
         yields_to_program=True,
     ),
     Setting(
         "project_dir",
         readers.directory,
-        None,
-        "the directory of the BOINC project",
-        "DIR",
-        environment=("PYBOINC_DIR", "BOINC_PROJECT_DIR"),
+        default=None,
+        help="the directory of the BOINC project",
+        metavar="DIR",
+        variable_names=("PYBOINC_DIR", "BOINC_PROJECT_DIR"),
         default_text="none",
     ),
     Setting(
         "app",
         readers.word,
-        "pyboinc",
-        "the name of the application at the BOINC project",
-        "NAME",
+        default="pyboinc",
+        help="the name of the application on the BOINC project",
+        metavar="NAME",
     ),
     Setting(
         "batch_user",
         readers.word,
-        None,
-        "whose batch it is at the BOINC project: a user's e-mail address or number",
-        "USER",
+        default=None,
+        help="the owner of the batch on the BOINC project: a user's e-mail address or ID",
+        metavar="USER",
         default_text="the account with your login name, if it may submit jobs",
     ),
     Setting(
         "project_timeout",
-        readers.positive_number(315_360_000, quantities.SECONDS),
-        None,
-        "how long a master waits for a BOINC project whose database does not answer",
-        "SECONDS",
-        default_text="until it does",
+        readers.positive_number(limits.TEN_YEARS, quantities.SECONDS),
+        default=None,
+        help="how long a master waits for a BOINC project whose database does not answer",
+        metavar="SECONDS",
+        default_text="forever",
     ),
     Setting(
         "signing_key",
         readers.file,
-        None,
-        "the private key that slaves for volunteers are signed with",
-        "FILE",
-        default_text="none: pyboinc sign does it",
+        default=None,
+        help="the private key that slaves for volunteers are signed with",
+        metavar="FILE",
+        default_text="none: sign them with pyboinc sign",
     ),
+    # How unreliable the emulated project is, and how it runs jobs.
     Setting(
         "seed",
         readers.whole_number(0, 2**63 - 1),
-        None,
-        "the seed of every fault and delay",
-        "N",
-        default_text="drawn once for a job directory",
+        default=None,
+        help="the seed of every fault and delay",
+        metavar="N",
+        default_text="random, then kept for later runs",
     ),
     Setting(
         "failure_rate",
         readers.probability,
-        0.0,
-        "the probability that an instance fails, by the documented mix",
-        "P",
+        default=0.0,
+        help="the probability that an instance fails, with a typical mix of faults",
+        metavar="P",
     ),
     Setting(
         "fault",
         readers.faults,
-        MappingProxyType({}),
-        "the probability of each kind of fault, on top of the failure rate",
-        "KIND=P,...",
+        default=MappingProxyType({}),
+        help="the probability of each kind of fault, on top of the failure rate",
+        metavar="KIND=P,...",
         multiple=True,
-        environment=("PYBOINC_FAULT", "PYBOINC_FAULTS"),
+        variable_names=("PYBOINC_FAULT", "PYBOINC_FAULTS"),
         default_text="none",
     ),
     Setting(
         "latency",
         readers.latency,
-        Latency(),
-        "the delay of a result in seconds: 0.5, uniform:0.1,2, exponential:0.5,"
+        default=Latency(),
+        help="the delay of a result in seconds: 0.5, uniform:0.1,2, exponential:0.5,"
         " lognormal:MU,SIGMA or weibull:SHAPE,SCALE",
-        "SECONDS",
+        metavar="SECONDS",
     ),
     Setting(
         "workers",
         readers.whole_number(1, 1_000),
-        count_cores,
-        "how many slaves run at once on this computer",
-        "N",
-        default_text="the number of cores; none where real clients work",
+        default=count_cores,
+        help="how many slaves run at once on this computer",
+        metavar="N",
+        default_text="the number of cores; 0 if real clients do the work",
     ),
     Setting(
         "hosts",
         readers.whole_number(1, 1_000_000),
-        20,
-        "how many emulated volunteers' computers",
-        "N",
+        default=20,
+        help="how many volunteers' computers are emulated",
+        metavar="N",
     ),
+    # Serving the emulated project to real BOINC clients.
     Setting(
         "boinc_clients",
         readers.whole_number(0, 64),
-        0,
-        "how many real BOINC clients are started to do the work",
-        "N",
+        default=0,
+        help="how many real BOINC clients are started to do the work",
+        metavar="N",
     ),
     Setting(
         "serve",
         readers.address,
-        None,
-        "the address where real BOINC clients find the emulated project",
-        "HOST:PORT",
+        default=None,
+        help="the address at which the emulated project is served to real BOINC clients",
+        metavar="HOST:PORT",
         default_text="none; 127.0.0.1:0 with boinc_clients",
     ),
     Setting(
         "public_url",
         readers.url,
-        None,
-        "where clients elsewhere find the served project, if a proxy leads them to it",
-        "URL",
-        default_text="the address that it is served at",
+        default=None,
+        help="the URL under which clients reach the served project through a proxy",
+        metavar="URL",
+        default_text="the address given by serve",
     ),
     Setting(
         "tls_certificate",
         readers.file,
-        None,
-        "the certificate of the served project, which then speaks HTTPS",
-        "FILE",
+        default=None,
+        help="the certificate of the served project, which then uses HTTPS",
+        metavar="FILE",
         default_text="none: HTTP",
     ),
     Setting(
         "tls_key",
         readers.file,
-        None,
-        "the private key of that certificate",
-        "FILE",
+        default=None,
+        help="the private key of that certificate",
+        metavar="FILE",
         default_text="in the certificate's file",
     ),
+    # The slave, and the limits of its jobs.
     Setting(
         "isolation",
         readers.choice("auto", "fork", "spawn"),
-        "auto",
-        "how a slave's process is made: auto, fork (quick) or spawn (a fresh interpreter)",
-        "HOW",
+        default="auto",
+        help="how a slave's process is started: auto, fork (quick) or spawn (a fresh interpreter)",
+        metavar="HOW",
     ),
     _limit("quorum", "N", "how many instances of a job must agree on its output"),
-    _limit("max_errors", "N", "a job fails when more than so many of its instances failed"),
-    _limit("delay_bound", "SECONDS", "how long an instance may take until it is reported"),
-    _limit("priority", "N", "jobs of a larger priority go first"),
+    _limit("max_errors", "N", "how many instances of a job may fail before the job itself fails"),
+    _limit("delay_bound", "SECONDS", "how long a host has to finish and report an instance"),
+    _limit("priority", "N", "jobs with a higher priority are sent first"),
     _limit("memory", "BYTES", "how much memory an instance may use"),
-    _limit("disk", "BYTES", "how much disk an instance may use"),
+    _limit("disk", "BYTES", "how much disk space an instance may use"),
     _limit("fpops", "N", "the estimated number of floating-point operations of an instance"),
     Setting(
         "max_output",
         readers.whole_number(1, 2**40, quantities.BYTES),
-        64_000_000,
-        "the largest output that is accepted, in bytes",
-        "BYTES",
+        default=64_000_000,
+        help="the largest output that is accepted, in bytes",
+        metavar="BYTES",
     ),
     Setting(
         "include",
         readers.file_names,
-        (),
-        "more files that the slave needs: names or patterns in the job directory",
-        "PATTERN",
+        default=(),
+        help="more files that the slave needs: names or patterns in the job directory",
+        metavar="PATTERN",
         multiple=True,
         default_text="none",
     ),
-    Setting(
-        "fresh",
-        readers.boolean,
-        False,
-        "set the jobs of earlier runs aside and start anew",
-        in_file=False,
-    ),
-    Setting(
+    # What to do with the jobs of earlier runs.
+    _switch("fresh", "set the jobs of earlier runs aside and start over", in_file=False),
+    _switch(
         "keep_results",
-        readers.boolean,
-        False,
-        "do other jobs than earlier runs, and keep the results of these for later",
+        "if the program's jobs have changed, run the new ones and keep the old results",
         in_file=False,
     ),
-    Setting(
+    _switch(
         "accept_changes",
-        readers.boolean,
-        False,
         "keep the results of earlier runs although the slave was changed",
         in_file=False,
     ),
-    Setting(
+    _switch(
         "accept_copy",
-        readers.boolean,
-        False,
-        "go on in a copy of a job directory: the original is gone, or not used any more",
+        "continue in a copy of a job directory whose original is gone or no longer used",
         in_file=False,
     ),
-    Setting("quiet", readers.boolean, False, "say nothing but errors"),
-    Setting("no_progress", readers.boolean, False, "show no progress"),
-    Setting(
-        "verbose",
-        readers.boolean,
-        False,
-        "show on stderr what each process does, and log each job",
-        yields_to_program=True,
+    # Messages.
+    _switch("quiet", "print only errors"),
+    _switch("no_progress", "show no progress"),
+    _switch(
+        "verbose", "show on stderr what each process does, and log each job", yields_to_program=True
     ),
 )
 

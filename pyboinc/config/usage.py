@@ -23,6 +23,7 @@ def asks_for_help(argv: Sequence[str]) -> bool:
     it is the sole argument and the program does not define it.
     """
     words = [plain_characters(word) for word in before_double_dash(argv)]
+    # Two or more dashes will do, because pasting often changes them.
     if any(word.lstrip("-") == "help" and word.startswith("--") for word in words):
         return True
     if len(words) != 1 or words[0] not in _HELP_WORDS:
@@ -38,8 +39,8 @@ def usage(program: str) -> str:
     lines = [
         f"Usage: python {name} [FLAGS] [ARGUMENTS]",
         "",
-        f"{name} has jobs done by PyBOINC, which reads these flags.  All other arguments are the",
-        "program's own.",
+        f"{name} runs its jobs with PyBOINC, which reads these flags.  All other arguments are",
+        "the program's own.",
         "",
     ]
     for setting in SETTINGS:
@@ -52,6 +53,6 @@ def usage(program: str) -> str:
         lines += [" " * _TEXT_COLUMN + line for line in more_lines]
     lines += [
         "",
-        "pyboinc config shows what each setting is here; pyboinc --help, what else there is.",
+        "pyboinc config shows the current settings, and pyboinc --help lists all commands.",
     ]
     return "\n".join(lines)
