@@ -84,7 +84,15 @@ def measure(directory: Path, runs: int, isolation: str, count: int, preload: lis
             slot = str(directory / "slots" / str(workers.index(worker)))
             worker.start(
                 RunRequest(
-                    str(number), slot, str(archive), "app_slave.py", data, 60, 1e9, 1e9, 10**6
+                    str(number),
+                    slot,
+                    archive=str(archive),
+                    slave="app_slave.py",
+                    input=data,
+                    time_limit=60,
+                    memory=1e9,
+                    disk=1e9,
+                    max_output=10**6,
                 )
             )
 

@@ -337,7 +337,7 @@ def test_a_server_that_can_not_be_started(make: Make, monkeypatch: pytest.Monkey
 
     monkeypatch.undo()  # nothing is forked
     monkeypatch.setattr(subprocess, "Popen", full)
-    with pytest.raises(BackendError, match="server can not be started: Resource temporarily"):
+    with pytest.raises(BackendError, match="server cannot be started: Resource temporarily"):
         make([2]).submit()
 
 

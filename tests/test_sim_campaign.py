@@ -205,7 +205,7 @@ def test_a_starter_that_can_not_be_started(monkeypatch: pytest.MonkeyPatch) -> N
     """Masters: too many processes, say, are an error that is told, and there is nothing to end."""
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
     starter = Starter(0, ())
-    with pytest.raises(BackendError, match="a master can not be started: No such file"):
+    with pytest.raises(BackendError, match="a master cannot be started: No such file"):
         starter.boot()
     starter.close()
 

@@ -27,6 +27,7 @@ class Colour(enum.Enum):
     RED = 1
     GREEN = 2
     BLUE = 3
+    CRIMSON = RED  # noqa: PIE796  # an alias
 
 
 Pair = namedtuple("Pair", "first second")
@@ -68,11 +69,13 @@ VALUES: list[Any] = [
     "",
     "text",
     "4711",
+    "\N{SUPERSCRIPT TWO}",
     b"",
     b"bytes",
     bytearray(b"more"),
     decimal.Decimal("1.5"),
     decimal.Decimal("NaN"),
+    decimal.Decimal("Infinity"),
     fractions.Fraction(1, 3),
     datetime.datetime(2024, 2, 29, 12),
     datetime.date.max,

@@ -27,7 +27,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.project import Outcome, ValidateState
 from pyboinc.worker import isolated_validator as judge_module
-from pyboinc.worker.isolated_validator import Validator
+from pyboinc.worker.isolated_validator import Validator, call_in_fork
 from pyboinc.worker.wrong_values import make_wrong
 
 MAX_OUTPUT = 10_000
@@ -493,3 +493,19 @@ def test_a_class_that_was_moved_since(tmp_path: Path, monkeypatch: pytest.Monkey
     classes = UserClasses(tmp_path)
     classes.add(["first_home", "next_home"])
     assert type(classes.decode(data)).__module__ == "next_home"
+
+
+def test_what_is_printed_around_a_validation_appears_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Validation: the fork neither repeats the program's buffered text nor loses its own."""
+
+    def answer() -> list[str]:
+        sys.stdout.write("during ")
+        return ["valid"]
+
+    with open(tmp_path / "stdout", "w") as file, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", file)
+        file.write("before ")
+        assert call_in_fork(answer, PATIENCE) == "valid"
+    assert (tmp_path / "stdout").read_text() == "before during "

@@ -183,7 +183,8 @@ sys.path[:] = {path!r}
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import Worker
 worker = Worker({isolation!r})
-run = RunRequest("run", {slot!r}, {archive!r}, "app_slave.py", {data!r}, 60, 1e9, 1e9, 10**6)
+rest = dict(input={data!r}, time_limit=60, memory=1e9, disk=1e9, max_output=10**6)
+run = RunRequest("run", {slot!r}, archive={archive!r}, slave="app_slave.py", **rest)
 worker.start(run)
 if {child}:
     if os.fork() == 0:  # holds the master's end of the socket
@@ -319,7 +320,9 @@ def test_a_program_that_can_not_be_listed_ends_the_worker(tmp_path: Path) -> Non
     said = f"No such file or directory ({tmp_path / 'a'})"
     with pytest.raises(BackendError, match=re.escape(f"slaves fail: {said}; nothing is lost")):
         computer.worker.check_system(computer.stderr())
-    with pytest.raises(BackendError, match="slaves fail, as they said above; nothing is lost"):
+    with pytest.raises(
+        BackendError, match="slaves fail with the error shown above; nothing is lost"
+    ):
         computer.worker.check_system("words of a slave\n")
 
 
@@ -330,5 +333,5 @@ def test_a_computer_with_no_room_for_processes(monkeypatch: pytest.MonkeyPatch) 
         raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
     monkeypatch.setattr(subprocess, "Popen", full)
-    with pytest.raises(BackendError, match="that runs slaves can not be started: Resource temp"):
+    with pytest.raises(BackendError, match="that runs slaves cannot be started: Resource temp"):
         workers.Worker()

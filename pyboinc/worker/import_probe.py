@@ -1,7 +1,9 @@
-"""Finds the values of module variables as a *slave* (a job's program) would see them.
+"""Finds out which values the variables of the user's modules have in a job.
 
-Slaves on this computer record these values themselves.  When none runs here, a new process imports
-the modules from the slave's archive without running the slave.
+A job imports the user's modules afresh, so it does not see variables that the master program has
+assigned.  To warn of that mistake, the master compares its values with a job's.  Jobs on this
+computer record theirs.  When none runs here, this module is run as a *probe*: a process that
+imports the modules from the job's archive as the job's script would, without running that script.
 """
 
 from __future__ import annotations
@@ -29,52 +31,51 @@ _MAX_SECONDS = 10.0
 """The timeout for the imports, which delay the first job."""
 
 
-@cache
-def variables_in_slave(directory: Path, archive: Path, slave: str, *modules: str) -> bytes:
-    """Return the variables that *slave* would record of *modules*; empty if the probe fails.
-
-    *directory* is the job directory.
-    """
-    with (
-        suppress(BackendError, OSError, subprocess.TimeoutExpired),
-        TemporaryDirectory(ignore_cleanup_errors=True) as slot,
-    ):
-        folders = dict.fromkeys([IN_SLOT, "HOME", "TMPDIR"], slot)
-        with processes.start_python(
-            "the process that imports a slave's modules",
-            *["-m", "pyboinc.worker.import_probe", str(archive), slave, *modules],
-            cwd=slot,
-            env={**processes.slave_environment(str(directory)), **folders},
-            **dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.DEVNULL),
-        ) as process:
-            try:
-                process.wait(_MAX_SECONDS)
-            finally:
-                if process.poll() is None:
-                    os.killpg(process.pid, signal.SIGKILL)
-        return Path(slot, VARIABLE_RECORDS).read_bytes()
-    return b""
+@cache  # also a failure: it would recur, and cost as much again
+def variables_in_slave(job_directory: Path, archive: Path, script: str, *modules: str) -> bytes:
+    """Return a JSON line with the variables of *modules* that *script* uses; empty on failure."""
+    try:
+        with TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+            _run_probe(job_directory, directory, [str(archive), script, *modules])
+            return Path(directory, VARIABLE_RECORDS).read_bytes()
+    except (BackendError, OSError, subprocess.TimeoutExpired):
+        return b""
 
 
-def _write_variables(archive: str, slave: str, *modules: str) -> None:
-    """Import *modules* as *slave* would, write their variables to a file, and exit."""
+def _run_probe(job_directory: Path, directory: str, arguments: list[str]) -> None:
+    """Run :func:`main` in a new process, in *directory* and with a job's environment."""
+    environment = processes.slave_environment(str(job_directory))
+    environment |= {IN_SLOT: directory, "HOME": directory, "TMPDIR": directory}
+    null = subprocess.DEVNULL
+    options = {"cwd": directory, "env": environment, "stdin": null, "stdout": null, "stderr": null}
+    with processes.start_python("the import probe", "-m", __name__, *arguments, **options) as probe:
+        try:
+            probe.wait(_MAX_SECONDS)
+        finally:
+            if probe.poll() is None:
+                os.killpg(probe.pid, signal.SIGKILL)
+
+
+def main(archive: str, script: str, *modules: str) -> None:
+    """Import *modules* as *script* would, and write their variables to the current directory."""
     processes.die_with(os.getppid(), signal.SIGKILL)
-    slot = os.getcwd()
-    unpack(archive, f"{slot}/program")
-    program = Program(f"{slot}/program", slave)
+    directory = os.getcwd()
+    unpack(archive, f"{directory}/program")
+    program = Program(f"{directory}/program", script)
     program.install()
     os.mkdir(FILES_DIRECTORY)
     os.chdir(FILES_DIRECTORY)
-    place_data(program, os.getcwd())
-    names = names_in(program.code) if program.code else set()
-    for name in modules:
+    place_data(program, os.getcwd())  # modules may read data files when they are imported
+    names_used = names_in(program.code) if program.code else set()
+    for module in modules:
         with suppress(BaseException):  # it may need a package that only volunteers have
-            variables = vars(import_module(name))
-            for key in names & variables.keys():
-                vars(program.main).setdefault(key, variables[key])
-    Path(slot, VARIABLE_RECORDS).write_bytes(variables_record())
-    os.killpg(0, signal.SIGKILL)  # also kills any process that the modules started
+            variables = vars(import_module(module))
+            # Imitate `from module import name`: only what the script can reach is recorded.
+            for name in names_used & variables.keys():
+                vars(program.main).setdefault(name, variables[name])
+    Path(directory, VARIABLE_RECORDS).write_bytes(variables_record())
+    os.killpg(0, signal.SIGKILL)  # exits, and kills any process that the modules started
 
 
 if __name__ == "__main__":
-    _write_variables(*sys.argv[1:])
+    main(*sys.argv[1:])

@@ -13,7 +13,7 @@ import sys
 import time
 import warnings
 from collections.abc import Callable, Collection, Iterable
-from itertools import chain
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -23,6 +23,7 @@ from pyboinc.app.user_rules import UserRules, load_user_rules
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say
+from pyboinc.worker.processes import empty_stdin
 
 MAX_VERDICT_SECONDS = 60.0
 """How long ``validate`` or ``compare`` may take."""
@@ -52,9 +53,11 @@ def call_in_fork(
 ) -> str:
     """Call *function* in a fork of this process; return the strings that it yields, joined.
 
+    Each string is sent at once, so the caller can tell how far a failed *function* got.
     Raises :class:`NoAnswer` if the fork exits early or takes longer than *seconds*, and
     :class:`BackendError` if *is_needed* returns False in the meantime.
     """
+    _flush_stdout()  # or the child would print the buffered text again
     reader, writer = os.pipe()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # our web server thread is harmless
@@ -69,7 +72,7 @@ def call_in_fork(
     try:
         while (remaining := deadline - time.monotonic()) > 0:
             if not is_needed():
-                raise BackendError("the master has ended while an output was looked at")
+                raise BackendError("the run ended while an output was being validated")
             if select.select([reader], [], [], min(remaining, _NEED_CHECK_SECONDS))[0]:
                 data = os.read(reader, 1 << 16)
                 answer += data
@@ -87,15 +90,19 @@ def call_in_fork(
 def _write_answer(function: Callable[[], Iterable[str]], writer: int) -> NoReturn:
     """In the forked child: write the answer to the pipe *writer*, then exit."""
     try:
-        empty_input = os.open(os.devnull, os.O_RDONLY)
-        os.dup2(empty_input, 0)
-        for text in chain(function(), [_END_MARKER]):
-            answer = text.encode("utf-8", "replace")
-            while answer:
-                answer = answer[os.write(writer, answer) :]
-        sys.stdout.flush()
+        empty_stdin()
+        with open(writer, "w", encoding="utf-8", errors="replace", newline="") as pipe:
+            for text in function():
+                print(text, end="", file=pipe, flush=True)
+            _flush_stdout()  # the parent kills this process as soon as it sees the marker
+            pipe.write(_END_MARKER)
     finally:
-        os._exit(1)
+        os._exit(0)  # the status is ignored: only the marker shows success
+
+
+def _flush_stdout() -> None:
+    with suppress(AttributeError, OSError, ValueError):  # it may be None, broken or closed
+        sys.stdout.flush()
 
 
 class Validator:
@@ -116,43 +123,48 @@ class Validator:
         self._classes = classes
         self._max_output = max_output
         self._is_needed = is_needed
-        self._app_rules: UserRules | None = None
+        self._user_rules: UserRules | None = None
 
     def add(self, modules: Collection[str]) -> None:
         """Also accept outputs that contain classes from *modules*."""
         self._classes.add(modules)
 
     def _load(self) -> tuple[UserRules, OutputValidator]:
-        if self._app_rules is None:
-            self._app_rules = load_user_rules(self._directory)
-        return self._app_rules, OutputValidator(self._classes, self._max_output, self._app_rules)
+        if self._user_rules is None:
+            self._user_rules = load_user_rules(self._directory)
+        return self._user_rules, OutputValidator(self._classes, self._max_output, self._user_rules)
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""
-        app_rules, rules = self._load()
-        if app_rules.validate is None:
+        user_rules, rules = self._load()
+        if user_rules.validate is None:
             return rules.refusal(data)
-        return self._ask("validate", lambda: [rules.refusal(data) or ""]) or None
+        try:
+            return self._call_isolated(lambda: rules.refusal(data) or "") or None
+        except NoAnswer as reason:
+            return _log_failure("validate", reason)
 
     def same(self, output: bytes, other: bytes) -> bool:
         """Return whether two outputs agree."""
-        app_rules, rules = self._load()
-        compare = app_rules.compare
+        user_rules, rules = self._load()
+        compare = user_rules.compare
         if output == other or compare in (None, bitwise) or isinstance(compare, CloseTo):
             return rules.same(output, other)
-        answer = self._ask("compare", lambda: [str(rules.same(output, other))])
-        if answer not in ("True", "False"):
-            say(f"pyboinc: {answer}; the outputs do not agree")
-        return answer == "True"
-
-    def _ask(self, name: str, function: Callable[[], Iterable[str]]) -> str:
-        """Run the user's function *name* in a fork; return its answer, or why there is none."""
         try:
-            return call_in_fork(function, MAX_VERDICT_SECONDS, self._is_needed)
+            return self._call_isolated(lambda: str(rules.same(output, other))) == "True"
         except NoAnswer as reason:
-            log.warning("%s in %s %s", name, TYPES_FILE, reason)
-            return f"{name} in {TYPES_FILE} {reason}"
+            say(f"pyboinc: {_log_failure('compare', reason)}; the outputs do not agree")
+            return False
+
+    def _call_isolated(self, function: Callable[[], str]) -> str:
+        return call_in_fork(lambda: [function()], MAX_VERDICT_SECONDS, self._is_needed)
 
     def tolerates_rounding(self) -> bool:
         """Return whether outputs can agree without being bit-for-bit identical."""
         return self._load()[0].compare not in (None, bitwise)
+
+
+def _log_failure(function_name: str, reason: NoAnswer) -> str:
+    message = f"{function_name} in {TYPES_FILE} {reason}"
+    log.warning("%s", message)
+    return message

@@ -1,15 +1,14 @@
-"""Records which files a local job reads outside its working directory, with content hashes.
+"""Records which files outside its working directory a local job reads or writes.
 
-The job's process is called the *slave*, and its working directory the *slot*.  The record is a
-folder with one entry per file, so a slave can quickly tell whether a file is already hashed.
-:mod:`pyboinc.reuse.read_by_slaves` checks the files for changes in the next run.
+If a file that a job read has changed by the next run, the user is told that results may be stale.
+The record is a directory with one entry per file, named by a hash of the file's path:
 
-    HASH            a slave read the file
-    HASH.written    a slave wrote it, so a change is the program's own doing
-    HASH.open-PID   a slave has it open as a database and may write it; remains after a kill
+    HASH            a job read the file
+    HASH.written    a job wrote it, so a change is the program's own doing
+    HASH.open-PID   a job has it open as a database and may write it; remains after a kill
 
-HASH is a hash of the file's name.  An entry contains the name and the content hash, each followed
-by a zero byte.  Every job runs this code, so it imports only modules that slaves load anyway.
+An entry contains the path and a digest of the content, each followed by a zero byte.  Every job
+runs this code, so it imports only modules that jobs load anyway.
 """
 
 from __future__ import annotations
@@ -41,16 +40,19 @@ _SYSTEM_PATHS = ("/proc/", "/sys/", "/etc/", "/dev/null", f"{sys.prefix}/lib/", 
 
 
 class ReadRecorder:
-    """Uses an audit hook to record the file accesses of the slave running in *slot*."""
+    """Uses an audit hook to record the file accesses of the job that runs in *slot*.
+
+    The slot, ``JOB_DIRECTORY/.pyboinc/local/slots/N``, must be the current directory.
+    """
 
     def __init__(self, slot: str) -> None:
-        state_folder = slot.rsplit("/", 3)[0]  # a slot is STATE/local/slots/N
-        real_slots_folder = os.path.dirname(os.getcwd())  # with symbolic links resolved
-        self._job_directory = os.path.dirname(state_folder) + "/"
-        self._record_folder = f"{state_folder}/{READ_BY_SLAVES}"
-        self._ignored_prefixes = (f"{state_folder}/", f"{real_slots_folder}/", *_SYSTEM_PATHS)
+        state_directory = slot.rsplit("/", 3)[0]
+        real_slots_directory = os.path.dirname(os.getcwd())  # with symbolic links resolved
+        self._job_directory = os.path.dirname(state_directory) + "/"
+        self._record_directory = f"{state_directory}/{READ_BY_SLAVES}"
+        self._ignored_prefixes = (f"{state_directory}/", f"{real_slots_directory}/", *_SYSTEM_PATHS)
         self._start_time_ns = time.clock_gettime_ns(_FILE_CLOCK)
-        self._read_paths: set[str] = set()
+        self._seen_paths: set[str] = set()
         self._databases: set[str] = set()
         self._open_suffix = f".open-{os.getpid()}"
         sys.addaudithook(self._audit_hook)
@@ -61,7 +63,8 @@ class ReadRecorder:
         Python can't observe these accesses, so timestamps decide whether a file was written.
         """
         input_paths = set(filter(None, map(self._data_path, _find_paths(job_input))))
-        for path in (input_paths - self._read_paths) | self._databases:
+        unobserved = input_paths - self._seen_paths
+        for path in unobserved | self._databases:
             try:
                 self._record_use(path)
                 if path in self._databases:
@@ -71,9 +74,11 @@ class ReadRecorder:
 
     def _audit_hook(self, event: str, arguments: tuple[Any, ...]) -> None:
         try:
-            if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
-                self._on_read(arguments[0])
-            elif event in {"open", "os.remove", "os.truncate", "shutil.rmtree"}:
+            if event == "open":
+                file, _mode, flags = arguments
+                handle = self._on_write if flags & (os.O_WRONLY | os.O_RDWR) else self._on_read
+                handle(file)
+            elif event in {"os.remove", "os.truncate", "shutil.rmtree"}:
                 self._on_write(arguments[0])
             elif event == "os.rename":
                 self._on_write(arguments[0])
@@ -81,30 +86,31 @@ class ReadRecorder:
             elif event == "sqlite3.connect":
                 self._on_connect(os.fsdecode(arguments[0]))
         except (OSError, TypeError, ValueError):
-            pass  # the slave's own operation will report any error
+            pass  # the job's own operation will report any error
 
-    def _on_read(self, name: Any) -> None:
-        path = self._data_path(name)
-        if path is not None and path not in self._read_paths:
-            self._read_paths.add(path)
+    def _on_read(self, file: Any) -> None:
+        path = self._data_path(file)
+        if path is not None and path not in self._seen_paths:
+            self._seen_paths.add(path)
             if not self._has_entry(path):
                 self._record_use(path)
 
-    def _on_write(self, name: Any) -> None:
-        if path := self._data_path(name):
+    def _on_write(self, file: Any) -> None:
+        if path := self._data_path(file):
             self._write_entry(path, WRITTEN_SUFFIX)
 
     def _on_connect(self, database: str) -> None:
-        name = database.removeprefix("file:").partition("?")[0].replace("///", "/")
-        if path := self._data_path(name):
+        # It may be a URI, such as file:///data/prices.db?mode=ro
+        file = database.removeprefix("file:").partition("?")[0].replace("///", "/")
+        if path := self._data_path(file):
             self._databases.add(path)
             self._write_entry(path, self._open_suffix)
 
-    def _data_path(self, name: Any) -> str | None:
-        """Return the absolute path of *name*; None for descriptors, code and ignored folders."""
-        if isinstance(name, int):
+    def _data_path(self, file: Any) -> str | None:
+        """Return the absolute path of *file*; None for descriptors, code and ignored paths."""
+        if isinstance(file, int):
             return None
-        path = os.path.abspath(os.fsdecode(name))
+        path = os.path.abspath(os.fsdecode(file))
         is_code = path.endswith((".py", ".pyc")) or "/__pycache__/" in path
         return None if is_code or path.startswith(self._ignored_prefixes) else path
 
@@ -115,24 +121,24 @@ class ReadRecorder:
         if self._start_time_ns <= os.stat(path).st_ctime_ns <= time.time_ns():
             self._write_entry(path, WRITTEN_SUFFIX)  # by a subprocess, for example
         elif not self._has_entry(path):
-            self._read_paths.add(path)  # so that the hook ignores our own read
-            self._write_entry(path, key=content_key(path))
+            self._seen_paths.add(path)  # so that the hook ignores our own read
+            self._write_entry(path, content_digest=content_key(path))
 
     def _has_entry(self, path: str, suffix: str = "") -> bool:
         entry = self._entry_path(path, suffix)
         return os.path.exists(entry) and os.path.getsize(entry) > 0  # a kill may leave it empty
 
-    def _write_entry(self, path: str, suffix: str = "", key: str = "") -> None:
+    def _write_entry(self, path: str, suffix: str = "", content_digest: str = "") -> None:
         if not self._has_entry(path, suffix):
-            os.makedirs(self._record_folder, 0o700, exist_ok=True)
-            content = os.fsencode(f"{self._stored_name(path)}\0{key}\0")
+            os.makedirs(self._record_directory, 0o700, exist_ok=True)
+            content = os.fsencode(f"{self._stored_path(path)}\0{content_digest}\0")
             write_bytes(self._entry_path(path, suffix), content)
 
     def _entry_path(self, path: str, suffix: str) -> str:
-        digest = blake2b(os.fsencode(self._stored_name(path)), digest_size=16).hexdigest()
-        return f"{self._record_folder}/{digest}{suffix}"
+        digest = blake2b(os.fsencode(self._stored_path(path)), digest_size=16).hexdigest()
+        return f"{self._record_directory}/{digest}{suffix}"
 
-    def _stored_name(self, path: str) -> str:
+    def _stored_path(self, path: str) -> str:
         """Return *path*, relative if it is in the job directory, which may be moved."""
         return path.removeprefix(self._job_directory)
 
@@ -140,10 +146,11 @@ class ReadRecorder:
 def _find_paths(job_input: object) -> Iterator[str]:
     """Yield the absolute paths among the first values of an input, in a breadth-first search."""
     values = [job_input]
-    for value in values:  # the list grows meanwhile
+    for value in values:  # the list is the search queue
         if isinstance(value, str | os.PathLike):
             if str(value).startswith("/"):
                 yield str(value)
         elif len(values) < _MAX_VALUES_SEARCHED and not callable(value):
+            # get_referents() finds the contents of any object without running its code.
             parts = [*value, *value.values()] if type(value) is dict else gc.get_referents(value)
             values += parts[:_MAX_VALUES_SEARCHED]

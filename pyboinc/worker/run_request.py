@@ -1,4 +1,4 @@
-"""The request to run an *instance* (one execution of a job), passed from process to process."""
+"""The request to run an *instance* (one attempt at a job), passed from process to process."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ class RunRequest:
         self,
         name: str,
         slot: str,
+        *,
         archive: str,
         slave: str,
         input: bytes,

@@ -1,6 +1,6 @@
 """The interface to one emulated computer: starts jobs on it, and reports how they ended.
 
-An *instance* is one execution of a job, and the *slave* is the process that runs it.  A worker runs
+An *instance* is one attempt at a job, and the *slave* is the process that runs it.  A worker runs
 instances one at a time, with two helper processes: the keeper (:mod:`pyboinc.worker.keeper`)
 supervises and cleans up, and the fork server (:mod:`pyboinc.worker.forkserver`) starts the slaves.
 This module only sends :class:`RunRequest` and receives :class:`EndedInstance`, over one socket.
@@ -71,7 +71,7 @@ class Worker:
         self.isolation: Isolation = isolation
         self.is_ready = False
         self._unpacked: set[str] = set()
-        self._started: dict[str, RunRequest] = {}
+        self._unfinished: dict[str, RunRequest] = {}
         self._channel, keeper_end = open_channel()
         arguments = [str(_BOOT_SCRIPT), str(_PACKAGE_PARENT), "keeper"]
         arguments += [str(keeper_end.fileno()), isolation, ",".join(preload)]
@@ -98,7 +98,7 @@ class Worker:
         if request.archive not in self._unpacked:
             slave_files.unpack(request.archive, request.program_folder)
             self._unpacked.add(request.archive)
-        self._started[request.name] = request
+        self._unfinished[request.name] = request
         self._channel.send(("run", vars(request)))
 
     def kill(self, name: str) -> None:
@@ -123,11 +123,11 @@ class Worker:
         for kind, content in messages:
             if kind == "ended":
                 instance = EndedInstance(*content)
-                if self._started.pop(instance.name, None) is not None:
+                if self._unfinished.pop(instance.name, None) is not None:
                     ended.append(instance)
             elif kind == "ready":
                 if content != self.isolation:
-                    log.warning("slaves are started anew: what they import has begun threads")
+                    log.warning("slaves are spawned, not forked: their imports start threads")
                 self.isolation, self.is_ready = content, True
             else:
                 log.warning("keeper[%d]: %s", self._keeper.pid, content)
@@ -136,10 +136,10 @@ class Worker:
     def _report_death(self) -> list[EndedInstance]:
         self.close()
         ended = []
-        for index, name in enumerate(self._started):
+        for index, name in enumerate(self._unfinished):
             reason = "worker died" if index == 0 else "taken back"
             ended.append(EndedInstance(name, int(signal.SIGKILL), True, reason, 0.0))
-        self._started.clear()
+        self._unfinished.clear()
         return ended
 
     def wait(self, seconds: float) -> None:
@@ -158,12 +158,12 @@ class Worker:
         """
         if self._keeper.returncode == EXIT_SYSTEM_FAILED:
             last_line = stderr.rstrip("\n").rpartition("\n")[2]
-            cause = ", as they said above"
+            cause = " with the error shown above"
             if last_line.startswith(END_MESSAGE_START) and last_line.isprintable():
                 # isprintable() guards against control characters: a slave can write anything.
                 cause = f": {last_line.removeprefix(END_MESSAGE_START)}"
             raise BackendError(
-                f"the processes that run slaves fail{cause}; nothing is lost: mend that and run "
+                f"the processes that run slaves fail{cause}; nothing is lost: fix that and run "
                 "the same command"
             )
 

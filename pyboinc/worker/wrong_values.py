@@ -126,9 +126,7 @@ def _has_other_values(value: Any) -> bool:
     """Whether *value* can be changed; an empty array or a one-member enum, for example, can't."""
     if _is_numpy(value):
         return bool(value.size) and value.dtype.kind in "biufcSUmM"  # numbers, text and times
-    if hasattr(type(value), "__members__"):
-        return len(type(value).__members__) > 1
-    return True
+    return not hasattr(type(value), "__members__") or bool(_other_members(value))
 
 
 def _cycle(position: int, count: int, step: int) -> int:
@@ -142,8 +140,12 @@ def _other_letter(code: int, step: int) -> int:
 
 
 def _other_member(value: Any, step: int) -> Any:
-    members: list[Any] = list(type(value).__members__.values())
-    return members[_cycle(members.index(value), len(members), step)]
+    others = _other_members(value)
+    return others[step % len(others)]
+
+
+def _other_members(value: Any) -> list[Any]:
+    return [member for member in type(value).__members__.values() if member is not value]
 
 
 def _is_finite(value: float) -> bool:
@@ -160,7 +162,7 @@ def _other_float(value: float, step: int) -> float:
 
 
 def _other_decimal(value: Any, step: int) -> Any:
-    return type(value)(step) if value.is_qnan() else value + step
+    return value + step if value.is_finite() else type(value)(step)
 
 
 def _other_text(value: str, step: int) -> str:
@@ -168,7 +170,7 @@ def _other_text(value: str, step: int) -> str:
     if not value:
         return "x" * (1 + step % 9)
     step, index = divmod(step, len(value))
-    if value[index].isdigit():
+    if value[index].isdecimal():
         character = str(_cycle(int(value[index]), 10, step))
     else:
         character = chr(_other_letter(ord(value[index]), step))
@@ -199,7 +201,7 @@ def _other_array(value: Any, step: int) -> Any:
     kind = flat.dtype.kind  # b: bool, f: float, c: complex, S: bytes, U: str
     if kind == "b":
         flat[index] = not flat[index]
-    elif kind in "fc":
+    elif kind in "fc":  # the bound keeps a float32 from overflowing, and excludes NaN
         flat[index] = flat[index] * 1.25 + step if abs(flat[index]) < 1e30 else step
     elif kind in "SU":
         raw = flat[index : index + 1].view("u1" if kind == "S" else "u4")
