@@ -27,7 +27,7 @@ class Colour(enum.Enum):
     RED = 1
     GREEN = 2
     BLUE = 3
-    CRIMSON = RED  # noqa: PIE796  # an alias
+    CRIMSON = RED  # an alias
 
 
 Pair = namedtuple("Pair", "first second")

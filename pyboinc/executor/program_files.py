@@ -97,7 +97,7 @@ class ProgramFiles:
         """Return the path of the file *name* inside the archive.
 
         The archive mirrors the parents of the job directory, so that ``../data.csv`` has a place
-        too.  Each folder on that path is renamed ``_`` to keep the user's folder names private.
+        too.  Each directory on that path is renamed ``_``, to keep its name private.
         """
-        folders_above = "/".join("_" for _ in Path(self.job_directory).parts[1:])
-        return posixpath.normpath(posixpath.join(folders_above, name))
+        parents = "/".join("_" for _ in Path(self.job_directory).parts[1:])
+        return posixpath.normpath(posixpath.join(parents, name))

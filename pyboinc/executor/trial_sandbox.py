@@ -38,8 +38,8 @@ def _is_missing_for_volunteers(path: str) -> bool:
         return False
     if os.path.exists(path):
         return os.stat(path).st_mtime < _START_TIME
-    folder = os.path.dirname(path)
-    return os.path.isdir(folder) and not is_shared_folder(folder)
+    parent = os.path.dirname(path)
+    return os.path.isdir(parent) and not is_shared_folder(parent)
 
 
 sys.addaudithook(_audit_hook)

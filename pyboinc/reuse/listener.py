@@ -25,7 +25,7 @@ from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
 from pyboinc.users_files import is_users_file
-from pyboinc.worker.folder_watcher import FolderWatcher
+from pyboinc.worker.directory_watcher import DirectoryWatcher
 
 STREAMS = (os_hooks.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
 """Path prefixes of the streams that the shell opened for the program."""
@@ -38,7 +38,7 @@ class Listener:
 
     def __init__(self, recorder: Recorder | None = None) -> None:
         self.recorder = recorder
-        self._folder_watcher: FolderWatcher | None = None
+        self._folder_watcher: DirectoryWatcher | None = None
         self._directories_seen: set[str] = set()
         self._paused_threads: set[int] = set()  # threads that are running PyBOINC's own code
         # Each callback receives the recorder, followed by the event's arguments.
@@ -121,7 +121,7 @@ class Listener:
     def watch_folder(self, directory: str) -> None:
         """Start inotify on the tree under *directory*; :meth:`extend_watch` adds others."""
         with self.paused_in_this_thread():
-            self._folder_watcher = FolderWatcher([directory])
+            self._folder_watcher = DirectoryWatcher([directory])
             self._folder_watcher.start(watch_writes=True)
             self._directories_seen = {directory}
 

@@ -1,8 +1,8 @@
 """The fork server: starts one *slave* (the process that runs a job) per order, and waits for it.
 
 The server imports what slaves need once, and caches each program's compiled modules, so a forked
-slave starts almost at once.  Where forking is unsafe, it spawns a new interpreter for
-each slave instead.  Orders come from its parent, the *keeper* (see ``server_pipes.py``).
+slave starts almost at once.  Where forking is unsafe, it spawns a new interpreter for each slave
+instead.  Orders come from its parent, the *keeper* (see ``server_pipes.py``).
 
 After a fork, each memory page that either side writes must be copied.  So this process does as
 little as possible, and leaves limits and *slots* (the jobs' working directories) to the keeper.
@@ -37,10 +37,7 @@ if TYPE_CHECKING:
     from typing import Any, NoReturn
 
 MAX_SLOT_PATH_LENGTH = 70
-"""The longest slot path in which ``multiprocessing`` can create its sockets.
-
-The full path of a socket is limited to 107 characters.
-"""
+"""Leaves ``multiprocessing`` room for its sockets, whose paths are limited to 107 characters."""
 
 KEEPER_DIED_SIGNAL: int = signal.SIGRTMIN + 7 if processes.LINUX else 0
 """The signal that the fork server receives when the keeper dies; chosen to be otherwise unused."""
@@ -112,7 +109,7 @@ class _ProgramCache:
 
     def activate(self, request: RunRequest) -> Program:
         """Make the modules of the requested program importable, in place of the last program's."""
-        key = request.program_folder, request.slave
+        key = request.program_directory, request.slave
         program = self._programs.get(key)
         if program and program is self._active:
             return program
@@ -220,7 +217,7 @@ class _SpawningStarter:
 
     def start(self, request: RunRequest) -> int:
         """Start a slave; return its process ID."""
-        arguments = [request.slot, request.program_folder, request.slave]
+        arguments = [request.slot, request.program_directory, request.slave]
         arguments += [str(request.max_output), request.fault or "", str(request.salt)]
         return os.posix_spawn(sys.executable, [*self._command, *arguments], os.environ, setpgroup=0)
 

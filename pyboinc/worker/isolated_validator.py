@@ -14,6 +14,7 @@ import time
 import warnings
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from typing import NoReturn
 
@@ -123,35 +124,35 @@ class Validator:
         self._classes = classes
         self._max_output = max_output
         self._is_needed = is_needed
-        self._user_rules: UserRules | None = None
 
     def add(self, modules: Collection[str]) -> None:
         """Also accept outputs that contain classes from *modules*."""
         self._classes.add(modules)
 
-    def _load(self) -> tuple[UserRules, OutputValidator]:
-        if self._user_rules is None:
-            self._user_rules = load_user_rules(self._directory)
-        return self._user_rules, OutputValidator(self._classes, self._max_output, self._user_rules)
+    @cached_property
+    def _user_rules(self) -> UserRules:
+        return load_user_rules(self._directory)
+
+    def _in_process(self) -> OutputValidator:
+        return OutputValidator(self._classes, self._max_output, self._user_rules)
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""
-        user_rules, rules = self._load()
-        if user_rules.validate is None:
-            return rules.refusal(data)
+        validator = self._in_process()
+        if self._user_rules.validate is None:
+            return validator.refusal(data)
         try:
-            return self._call_isolated(lambda: rules.refusal(data) or "") or None
+            return self._call_isolated(lambda: validator.refusal(data) or "") or None
         except NoAnswer as reason:
             return _log_failure("validate", reason)
 
     def same(self, output: bytes, other: bytes) -> bool:
         """Return whether two outputs agree."""
-        user_rules, rules = self._load()
-        compare = user_rules.compare
+        validator, compare = self._in_process(), self._user_rules.compare
         if output == other or compare in (None, bitwise) or isinstance(compare, CloseTo):
-            return rules.same(output, other)
+            return validator.same(output, other)  # none of the user's code runs
         try:
-            return self._call_isolated(lambda: str(rules.same(output, other))) == "True"
+            return self._call_isolated(lambda: str(validator.same(output, other))) == "True"
         except NoAnswer as reason:
             say(f"pyboinc: {_log_failure('compare', reason)}; the outputs do not agree")
             return False
@@ -161,7 +162,7 @@ class Validator:
 
     def tolerates_rounding(self) -> bool:
         """Return whether outputs can agree without being bit-for-bit identical."""
-        return self._load()[0].compare not in (None, bitwise)
+        return self._user_rules.compare not in (None, bitwise)
 
 
 def _log_failure(function_name: str, reason: NoAnswer) -> str:

@@ -19,8 +19,8 @@ from contextlib import suppress
 
 from pyboinc.removal import remove
 from pyboinc.worker import overlays
+from pyboinc.worker.directory_watcher import DirectoryWatcher
 from pyboinc.worker.file_sharing import SharingHook
-from pyboinc.worker.folder_watcher import FolderWatcher
 from pyboinc.worker.inherited_files import LogCapture, LogWrites
 from pyboinc.worker.own_files import Change, ChangeCollector
 from pyboinc.worker.processes import LINUX
@@ -38,7 +38,7 @@ def create_private_view(
     """
     if not LINUX:
         return None
-    watcher = FolderWatcher(directories)  # before mounting: overlays must stay untouched
+    watcher = DirectoryWatcher(directories)  # before mounting: overlays must stay untouched
     child = os.fork()
     if child == 0:  # try it in a child first: a failed setup can't be undone
         is_usable = False
@@ -58,7 +58,7 @@ class PrivateView:
         directories: Sequence[str],
         shared: Sequence[str],
         scratch: str,
-        watcher: FolderWatcher,
+        watcher: DirectoryWatcher,
     ) -> None:
         self._watcher = watcher
         self._working_directory = os.getcwd()

@@ -53,6 +53,6 @@ class RunRequest:
         self.sent = sent
 
     @property
-    def program_folder(self) -> str:
+    def program_directory(self) -> str:
         """The directory into which the archive is unpacked, shared by all of its runs."""
         return self.archive.removesuffix(".zip")

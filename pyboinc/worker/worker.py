@@ -96,7 +96,7 @@ class Worker:
     def start(self, request: RunRequest) -> None:
         """Queue an instance, to run after those submitted before it."""
         if request.archive not in self._unpacked:
-            slave_files.unpack(request.archive, request.program_folder)
+            slave_files.unpack(request.archive, request.program_directory)
             self._unpacked.add(request.archive)
         self._unfinished[request.name] = request
         self._channel.send(("run", vars(request)))

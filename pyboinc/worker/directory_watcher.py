@@ -36,7 +36,7 @@ def _walk_directories(roots: Iterable[str]) -> Iterator[str]:
             names[:] = [name for name in visible if is_users_file(os.path.join(directory, name))]
 
 
-class FolderWatcher:
+class DirectoryWatcher:
     """Reports the files that are opened in *roots* and their subdirectories.
 
     This is a best effort: if inotify is unavailable or its queue overflows, events are missed.
