@@ -37,8 +37,16 @@ _IDLE_MINUTES = 3
 _BUSY_CPU_PERCENT = 25
 """Jobs pause while other programs use more of the processor than this."""
 
-_COMPUTER_TAGS = "name|password_hash|host_cpid|domain_name|p_ncpus|os_name|mod_time"
-_PROJECT_TAGS = "url|attached_via_acct_mgr|in_progress_dur|not_started_dur"
+_COMPUTER_TAGS = (
+    "name",
+    "password_hash",
+    "host_cpid",
+    "domain_name",
+    "p_ncpus",
+    "os_name",
+    "mod_time",
+)
+_PROJECT_TAGS = ("url", "attached_via_acct_mgr", "in_progress_dur", "not_started_dur")
 
 REFUSAL = (
     f"<acct_mgr_reply>\n<error_num>{_BAD_PASSWORD}</error_num>\n"
@@ -97,7 +105,7 @@ def parse_request(body: bytes) -> ComputerRequest:
     text = body.decode("utf-8", "replace")
     computer = first_contents(text, _COMPUTER_TAGS)
     projects = {}
-    for _, content in elements(text, "project"):
+    for _, content in elements(text, ["project"]):
         project = first_contents(content, _PROJECT_TAGS)
         if to_integer(project.get("attached_via_acct_mgr")):
             projects[clean_line(project.get("url"))] = project
