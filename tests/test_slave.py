@@ -19,6 +19,7 @@ from pyboinc.errors import EncodeError, RejectedResult, SlaveError
 from pyboinc.slave.calls import MANIFEST_FILE
 from pyboinc.slave.calls.call_runner import CallInstance
 from pyboinc.slave.calls.script import ImportedProgram
+from pyboinc.slave.module_variables import _comparable_variables
 
 NOTHING = codec.Registry({})
 
@@ -187,6 +188,14 @@ def test_only_paths_in_the_jobs_directory_are_made_portable(tmp_path: Path) -> N
     encoded = map(program.encode_path, [root + "/_/a", root, root + "2/a"])
 
     assert list(encoded) == ["path a", "path ..", None]
+
+
+def test_a_path_into_the_program_is_not_compared_on_windows() -> None:
+    """Variables: it differs in each slave, although its repr doubles the backslashes."""
+    settings = ModuleType("settings")
+    vars(settings).update(data=r"C:\program\data.csv", steps=7)
+
+    assert _comparable_variables(settings, {"data", "steps"}, r"C:\program") == {"steps": "7"}
 
 
 # -- whose classes
