@@ -66,7 +66,7 @@ def test_a_project_that_is_gone(place: Elsewhere) -> None:
     for run, text in zip(shown, ("3 done, 1 failed", "unlucky", "Output(value=1)"), strict=True):
         assert text in run.stdout
         assert run.stderr.count(f"{root} is not a BOINC project") == 1
-        assert "shown is what has come into the job directory" in run.stderr
+        assert "showing only what is in the job directory" in run.stderr
     assert [run.code for run in shown] == [1, 1, 0]
 
 

@@ -891,7 +891,7 @@ def test_errors_are_told_at_the_first_failure(make: Make) -> None:
     (side.path / "pyboinc.toml").write_text("\n".join(lines))
     told = verb("errors", side.path)
     assert told.exit_code == 0
-    assert told.stdout.startswith("No job has failed.\n\n1 error so far of jobs that are tried")
+    assert told.stdout.startswith("No job has failed.\n\n1 error so far in jobs that are being")
     assert "OSError: no luck" in told.stdout
     assert "errors so far: pyboinc errors" in verb("status", side.path).stdout
 

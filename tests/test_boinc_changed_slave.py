@@ -61,7 +61,7 @@ def test_a_mended_slave_is_signed_and_run(author: Author) -> None:
     assert "Signed:" in author.sign()
     assert author.run("--max-errors=1").code == 1
     (author / "app_slave.py").write_text(SLAVE.replace("number == 2", "False"))
-    assert "Not signed is what was changed since (app_slave.py changed)" in author.sign()
+    assert "Later changes are not signed (app_slave.py changed)" in author.sign()
 
     assert author.run("--accept-changes").code == 1  # the failed job has not been asked for again
     assert "Signed:" in author.sign()

@@ -1008,7 +1008,7 @@ def test_a_job_has_one_number(tmp_path: Path) -> None:
     assert verb("replay", "3").stdout == verb("replay", "1_2").stdout != ""
     missing = verb("replay", "4").stderr
     assert "there is no job 4" in missing
-    assert missing.endswith("one that is no longer called for goes by its name: 1_4\n")
+    assert missing.endswith("a job that the program dropped goes by its name: 1_4\n")
     assert "1 job will be done again" in verb("rerun", "--job", "2").stdout
     assert verb("rerun", "--failed", "--job", "1_6").stdout.startswith("Job 2 has no outcome yet")
 

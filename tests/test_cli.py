@@ -103,7 +103,7 @@ def test_a_programs_words_stay_as_they_were_typed(tmp_path: Path) -> None:
     ("words", "hint"),
     [
         (["stauts"], "did you mean status?"),
-        (["qqq"], "there is init, run, serve, lab"),
+        (["qqq"], "choose from init, run, serve, lab"),
         (["My App.py"], "to run a program: pyboinc run 'My App.py'"),
         (["--nonsense"], "--nonsense"),
         (["status", "--jsn"], "--json"),
@@ -111,7 +111,7 @@ def test_a_programs_words_stay_as_they_were_typed(tmp_path: Path) -> None:
         (["replay"], "JOB"),
         (["status", "no/such/directory"], "no/such/directory"),
         (["rerun"], "as in 17, or --failed"),
-        (["simulate", "app_master.py", "--mine"], "program's own stand behind --"),
+        (["simulate", "app_master.py", "--mine"], "program's own flags go after --"),
         (["simulate", "app_master.py", "--latency=2"], "--latency has no meaning in a simulation"),
     ],
 )

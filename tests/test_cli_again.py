@@ -514,7 +514,7 @@ def test_clean_of_a_batch_whose_project_is_gone(app: Path) -> None:
     path.write_text(json.dumps(record))
     result = verb("clean", "--yes", app)
     assert (result.exit_code, (app / ".pyboinc").exists()) == (0, False), result.output
-    assert "are not cancelled: /x is not a BOINC project" in result.stderr
+    assert "not be cancelled: /x is not a BOINC project" in result.stderr
 
 
 def test_clean_of_a_directory_in_which_a_batch_was_just_begun(app: Path) -> None:

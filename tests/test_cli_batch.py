@@ -166,7 +166,7 @@ def test_status_measures_the_rate_of_the_last_minute(half: Path) -> None:
         too_early = module.status_of(StoredBatch(half), now)
     finally:
         os.close(lock)
-    assert with_rate.process == os.getpid()
+    assert with_rate.pid == os.getpid()
     assert with_rate.rate == pytest.approx(6 / 30)
     assert with_rate.time_left == pytest.approx(1 / (6 / 30))
     assert (too_early.rate, too_early.time_left) == (None, None)
@@ -224,13 +224,12 @@ def a_status(handled: int, **more: object) -> Status:
         "batch": "1",
         "seed": 1,
         "starts": 1,
-        "process": 7,
+        "pid": 7,
+        "running": True,
+        "has_submitted": True,
         "jobs": Counts(total=10, done=handled, queued=10 - handled),
         "handled": handled,
-        "rate": None,
-        "time_left": None,
         "quarantined": 0,
-        "trickle": None,
     }
     return Status(**{**facts, **more})  # type: ignore[arg-type]
 
@@ -329,7 +328,7 @@ def test_errors_all_also_shows_what_was_made_good(done: Path) -> None:
     """errors --all: job 5 failed once; its message can not play tricks with the terminal."""
     result = verb("errors", done, "--all")
     assert result.exit_code == 1
-    assert "1 error was made good by a retry." in result.stdout
+    assert "1 error was fixed by a retry." in result.stdout
     assert "1 x OSError: only once \\x1b[2J" in result.stdout
     assert "\x1b" not in result.stdout
 
@@ -364,7 +363,7 @@ def test_errors_of_a_batch_that_never_failed(tmp_path: Path) -> None:
     result = verb("errors", app, "--all")
     assert result.exit_code == 0
     assert result.stdout == (
-        "No job has failed.\n\nNo job that is done had to be retried after an error.\n"
+        "No job has failed.\n\nNo finished job needed a retry after an error.\n"
     )
     assert verb("status", app).exit_code == 0
 
@@ -388,7 +387,7 @@ def test_a_job_is_named_by_index_name_or_file(given: str, done: Path) -> None:
 @pytest.mark.parametrize("given", ["", "x", "-1", "2_3", "1_", "_3x", "3.5", "\u0663", "8", "1_8"])
 def test_what_names_no_job_is_refused(given: str, done: Path) -> None:
     """JOB: another batch, a number too large, or no number at all, each named in a sentence."""
-    with pytest.raises(ConfigurationError, match=r"names no job of batch 1|there is no job 8"):
+    with pytest.raises(ConfigurationError, match=r"is not a job of batch 1|there is no job 8"):
         StoredBatch(done).find_job(given)
 
 

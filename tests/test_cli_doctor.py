@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import resource
+import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from cli_apps import make_app, python, verb
 
 from pyboinc import disk
 from pyboinc.cli import doctor_checks
-from pyboinc.cli.doctor_checks import Finding, Status
+from pyboinc.cli.doctor_findings import Finding, Status
 from pyboinc.cli.init import read_template
 from pyboinc.config.table import count_cores
 from pyboinc.jobdir import locks
@@ -51,7 +52,7 @@ def test_doctor_says_what_to_mend(tmp_path: Path) -> None:
     (tmp_path / "pyboinc.toml").write_text("quorum = 0\n")
     result = verb("doctor", "--no-trial", tmp_path)
     assert result.exit_code == 2
-    assert "MEND  the settings can not be used\n        quorum in" in result.stdout
+    assert "MEND  the settings cannot be used\n        quorum in" in result.stdout
     assert "1 to mend." in result.stdout
     assert "trial" not in result.stdout
 
@@ -109,8 +110,8 @@ def test_the_disk_of_the_directory_is_tried(tmp_path: Path) -> None:
 
 def test_a_full_disk_and_a_slow_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """doctor: too little room is a fault; a slow disk and a shared one are worth a note."""
-    usage = type(doctor_checks.shutil.disk_usage(tmp_path))(100, 99, 1)
-    monkeypatch.setattr(doctor_checks.shutil, "disk_usage", lambda path: usage)
+    usage = type(shutil.disk_usage(tmp_path))(100, 99, 1)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
     monkeypatch.setattr(doctor_checks, "SLOW_FSYNC_SECONDS", 0.0)
     monkeypatch.setattr(doctor_checks, "file_system_of", lambda path: "nfs4")
     found = list(doctor_checks.check_storage(tmp_path))
@@ -153,7 +154,7 @@ def test_locks_that_do_not_hold_are_a_fault(
     """doctor: a file system without flock would let two masters in."""
     monkeypatch.setattr(locks, "lock_holder", lambda path: None)
     (finding,) = bad(doctor_checks.check_storage(tmp_path))
-    assert finding.text == "locks hold (flock)"
+    assert finding.text == "locks do not hold (flock)"
     assert "local disk" in finding.remedy
 
 
@@ -183,7 +184,7 @@ def test_the_kind_of_a_file_system(path: str, kind: str, tmp_path: Path) -> None
 def test_the_state_of_a_batch(tmp_path: Path) -> None:
     """doctor: how far it is, or that it is damaged."""
     (one,) = doctor_checks.check_stored_batch(tmp_path)
-    assert (one.status, one.text) == (Status.OK, "no batch has been begun here")
+    assert (one.status, one.text) == (Status.OK, "no batch has been started here")
     app = tmp_path / "app"
     app.mkdir()
     for name in ("app_types.py", "app_master.py", "app_slave.py"):
@@ -194,4 +195,10 @@ def test_the_state_of_a_batch(tmp_path: Path) -> None:
 
     (app / ".pyboinc" / "run.json").write_text(json.dumps({"format": 1}))
     (damaged,) = bad(doctor_checks.check_stored_batch(app))
-    assert damaged.text == "the batch here can not be read"
+    assert damaged.text == "the batch here cannot be read"
+
+
+def test_the_last_mount_on_a_directory_counts(tmp_path: Path) -> None:
+    """doctor: a network file system that is mounted over a local one is found."""
+    (tmp_path / "mounts").write_text("none /data tmpfs rw 0 0\nserver:/ /data nfs4 rw 0 0\n")
+    assert doctor_checks.file_system_of(Path("/data/job"), tmp_path / "mounts") == "nfs4"

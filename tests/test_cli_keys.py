@@ -51,7 +51,7 @@ def test_a_key_pair_is_made_once(pair: Path) -> None:
     before = private.read_bytes()
     again = run("keygen", pair, "--no-passphrase")
     assert again.exit_code == 2
-    assert "stays as it is" in again.output
+    assert "already exists and was kept" in again.output
     assert private.read_bytes() == before
 
 
@@ -102,7 +102,7 @@ def test_a_passphrase_in_an_old_encoding_is_refused(tmp_path: Path) -> None:
     (tmp_path / "words").write_bytes(b"p\xe4ss\n")
     refused = run("keygen", tmp_path, "--passphrase-file", tmp_path / "words")
     assert refused.exit_code == 2
-    assert "words, line 1: it is not in UTF-8; save the file again" in refused.output
+    assert "words, line 1: it is not in UTF-8; save the file as UTF-8" in refused.output
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_a_private_key_is_the_same_however_it_was_saved(pair: Path, tmp_path: Pa
 @pytest.mark.parametrize(
     ("flags", "why"),
     [
-        ([], "nobody can be asked here for the passphrase"),
+        ([], "no terminal to ask for the passphrase"),
         (["--no-passphrase", "--passphrase-file", __file__], "contradict"),
         (["--passphrase-file", "/dev/null"], "the passphrase is empty"),
     ],
@@ -229,14 +229,14 @@ def test_what_can_not_be_signed(pair: Path, tmp_path: Path) -> None:
     damaged.write_bytes(ZIPPED.replace(b"seven", b"eight"))
     key = pair / keygen.PRIVATE_KEY_FILE
     for words, why in (
-        ([archive], "which key is to sign?"),
+        ([archive], "no key was given"),
         ([archive, "--key", key, "--yes", "--slave", "other.py"], "no program 'other.py'"),
         ([key, "--key", key, "--yes"], "not a slave's archive"),
         (
             [damaged, "--key", key, "--yes"],
             "Bad CRC-32 for file 'data/x.txt'",
         ),
-        ([tmp_path, "--key", key], "no calls are made"),
+        ([tmp_path, "--key", key], "has no jobs yet"),
         ([archive, "--key", tmp_path / "missing"], "can not be read"),
     ):
         refused = run("sign", *words)

@@ -74,7 +74,7 @@ def test_init_writes_nothing_over(name: str, tmp_path: Path) -> None:
     (tmp_path / name).symlink_to("nowhere")
     result = verb("init", tmp_path)
     assert result.exit_code == 2
-    assert f"{tmp_path / name} is there already" in result.stderr
+    assert f"{tmp_path / name} already exists" in result.stderr
     assert [path.name for path in tmp_path.iterdir()] == [name]
 
 

@@ -31,8 +31,8 @@ from pyboinc.backends.boinc.permissions import Barrier, User
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.registration import AppRegistration
 from pyboinc.cli import doctor_permissions, doctor_project, doctor_web, doctor_work
-from pyboinc.cli.doctor_checks import Finding, Status
-from pyboinc.cli.doctor_project import ProjectFacts
+from pyboinc.cli.doctor_findings import Finding, Status
+from pyboinc.cli.doctor_project import InspectedProject
 
 WELL = AppRegistration(True, frozenset({"linux"}), {VersionId(100, "linux"): VersionRow(False, "")})
 
@@ -75,8 +75,8 @@ def project(example: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_w
     for name in (*DAEMONS, *OURS):
         pid_file(root, name).write_text(f"{at_work}\n")
     monkeypatch.setattr(registration, "read_registration", lambda login, app: WELL)
-    monkeypatch.setattr(doctor_project, "check_batches", lambda one: iter(()))
-    checks = tuple(x for x in doctor_project.CHECKS if x.__name__ != "check_batches")
+    monkeypatch.setattr(doctor_project, "check_account", lambda one: iter(()))
+    checks = tuple(x for x in doctor_project.CHECKS if x.__name__ != "check_account")
     monkeypatch.setattr(doctor_project, "CHECKS", checks)
     monkeypatch.setattr(doctor_work, "CHECKS", ())
     monkeypatch.setattr(doctor_web, "CHECKS", ())
@@ -97,7 +97,7 @@ def pid_file(root: Path, name: str) -> Path:
 
 
 def everything(root: Path) -> list[Finding]:
-    one = ProjectFacts(root, "pyboinc")
+    one = InspectedProject(root, "pyboinc")
     checks = doctor_project.CHECKS + doctor_work.CHECKS + doctor_permissions.CHECKS
     return [finding for check in checks for finding in check(one)]
 
@@ -117,12 +117,12 @@ def test_a_project_in_which_all_is_well(project: Path, tmp_path: Path) -> None:
         f"OK    the project {project}, for the app pyboinc",
         "OK    sh is on PATH: for bin/start",
         "OK    daemons running: 5 of 5",
-        "OK    all is there that pyboinc setup gives to a project",
+        "OK    pyboinc setup has nothing left to do",
         "OK    the database none lets nobody in",
         "OK    app versions: 1.00 linux",
         "OK    bin/start --cron is in your crontab",
         "note  no app version is for Windows, which most volunteers have",
-        "note  BOINC's private key code_sign_private lies on this server",
+        "note  BOINC's private key code_sign_private is stored on this server",
     ):
         assert line in shown
     assert "open sesame" not in result.stdout
@@ -219,12 +219,12 @@ HARMS = [
     ),
     (config(" --purge_stale 1 --random_order", ""), f"{NEEDS}config.xml", SETUP),
     (config("script_assimilator -d", "x -d"), f"{NEEDS}config.xml", SETUP),
-    (config("--script pyboinc_a", "--script a"), "can not prepare", "remove it"),
+    (config("--script pyboinc_a", "--script a"), "cannot prepare", "remove it"),
     (gone("pid_{host}/feeder.pid"), "not running: feeder", "no log yet"),
     (dead, "not running: script_assimilator --app pyboinc", "ends with: handler error 256;"),
     (
         config("<cmd>antique_file_deleter -d 2</cmd>", "<cmd>db_purge -d 2</cmd>"),
-        "db_purge -d 2 removes what is known of jobs",
+        "db_purge -d 2 may purge jobs",
         "add --batch to its <cmd>",
     ),
     (
@@ -232,7 +232,7 @@ HARMS = [
             "<cmd>file_deleter -d 3 </cmd>",
             "<cmd>file_deleter</cmd></daemon><daemon><cmd>db_purge --min_age_days 1</cmd>",
         ),
-        "db_purge --min_age_days 1 removes",
+        "db_purge --min_age_days 1 may purge",
         "--min_age_days 60",
     ),
     (touched("stop_daemons"), "stop_daemons is there: its daemons end", "bin/start"),
@@ -241,7 +241,7 @@ HARMS = [
     (change("bin/pyboinc_assimilate", "kept", "lost"), f"{NEEDS}bin/pyboinc_assimilate", SETUP),
     (moved_python, f"{NEEDS}bin/pyboinc_validate", SETUP),
     (gone("templates/pyboinc_out"), f"{NEEDS}templates/pyboinc_out", SETUP),
-    (template("<OUTFILE_0/>", "<OUTFILE_0 />"), "can not prepare", "--force"),
+    (template("<OUTFILE_0/>", "<OUTFILE_0 />"), "cannot prepare", "--force"),
     (
         lambda root: (root / "keys/code_sign_private").chmod(0o640),
         f"{NEEDS}keys/code_sign_private",
@@ -249,7 +249,7 @@ HARMS = [
     ),
     (gone("keys/code_sign_public"), "keys/code_sign_public", "make_project"),
     (gone("pyboinc/public_key"), "no public key of PyBOINC", "pyboinc keygen"),
-    (change("pyboinc/public_key", "pyboinc", "other"), "can not be used", "PyBOINC public key"),
+    (change("pyboinc/public_key", "pyboinc", "other"), "cannot be used", "PyBOINC public key"),
     (gone("pyboinc/kept"), f"{NEEDS}pyboinc/kept", SETUP),
     (mode("pyboinc/batches", 0o755), f"{NEEDS}pyboinc/batches", SETUP),
     (mode("upload", 0o705), f"{NEEDS}upload", SETUP),
@@ -339,7 +339,7 @@ def test_pid_files_that_may_not_be_read(project: Path, monkeypatch: pytest.Monke
     monkeypatch.setattr(os, "access", lambda path, mode: path != closed and access(path, mode))
     found = everything(project)
     assert bad(found) == []
-    assert [one for one in found if one.text == "whether the daemons run can not be told"]
+    assert [one for one in found if one.text == "cannot tell whether the daemons are running"]
 
 
 @pytest.mark.parametrize(
@@ -364,8 +364,8 @@ def test_a_database_that_does_not_answer(
 ) -> None:
     """doctor --project: the database's own words, and no password."""
     monkeypatch.undo()
-    (finding,) = doctor_project.check_database(ProjectFacts(project, "pyboinc"))
-    assert (finding.status, finding.text) == (Status.FAULT, "the database none can not be asked")
+    (finding,) = doctor_project.check_database(InspectedProject(project, "pyboinc"))
+    assert (finding.status, finding.text) == (Status.FAULT, "the database none cannot be queried")
     assert "open sesame" not in finding.remedy
 
 
@@ -397,7 +397,7 @@ def test_a_user_who_does_not_belong(project: Path, monkeypatch: pytest.MonkeyPat
     result = verb("doctor", "--project", project)
     assert result.exit_code == 2
     _, user, cure, end = result.stdout.splitlines()
-    assert user.startswith("MEND  4001 can not use this project of ")
+    assert user.startswith("MEND  4001 cannot use this project of ")
     assert "usermod -a -G" in cure
     assert end == "1 to mend."
 
@@ -407,11 +407,11 @@ def test_a_web_server_that_does_not_belong(project: Path, monkeypatch: pytest.Mo
     other = next(entry for entry in pwd.getpwall() if entry.pw_uid != os.geteuid())
     monkeypatch.setattr(doctor_permissions, "find_user", lambda number: User(number, frozenset()))
     monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", (other.pw_name,))
-    (found,) = doctor_permissions.check_web_server(ProjectFacts(project, "pyboinc"))
+    (found,) = doctor_permissions.check_web_server(InspectedProject(project, "pyboinc"))
     assert found.status is Status.FAULT
     assert "usermod -a -G" in found.remedy
     monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", ())
-    (found,) = doctor_permissions.check_web_server(ProjectFacts(project, "pyboinc"))
+    (found,) = doctor_permissions.check_web_server(InspectedProject(project, "pyboinc"))
     assert found.status is Status.NOTE
 
 
@@ -424,7 +424,7 @@ def test_the_job_directory(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
     daemon = User(4001, frozenset({group}))
     monkeypatch.setattr(doctor_permissions, "find_user", lambda number: daemon)
     monkeypatch.setattr(User, "find_barrier", lambda self, path: None)
-    one = ProjectFacts(project, "pyboinc")
+    one = InspectedProject(project, "pyboinc")
     (job / "new").chmod(0o755)
     (job / "app_types.py").chmod(0o600)
     first, second = doctor_permissions.check_job_directory(one, job)
@@ -441,14 +441,14 @@ def test_the_job_directory(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
     (barred,) = doctor_permissions.check_job_directory(one, job)
     assert barred.remedy == "chmod it"
     result = verb("doctor", job, "--project", project)
-    assert f"can not pass {tmp_path}" in result.stdout
+    assert f"cannot pass {tmp_path}" in result.stdout
 
 
 def test_types_that_the_validator_can_not_import(project: Path, tmp_path: Path) -> None:
     """doctor --project DIR: its interpreter is another one than the master's."""
     assert verb("setup", project, "--yes", "--validator", "script").exit_code == 0
     (tmp_path / "new").mkdir()
-    facts = ProjectFacts(project, "pyboinc")
+    facts = InspectedProject(project, "pyboinc")
     for text, good in (("class A: x = 1\n", True), ("import no_such\nclass A: x = 1\n", False)):
         (tmp_path / "app_types.py").write_text(text)
         *_, last = doctor_permissions.check_job_directory(facts, tmp_path)

@@ -11,8 +11,8 @@ import pytest
 from project_directory import make_project
 
 from pyboinc.cli import doctor_web
-from pyboinc.cli.doctor_checks import Finding, Status
-from pyboinc.cli.doctor_project import ProjectFacts
+from pyboinc.cli.doctor_findings import Finding, Status
+from pyboinc.cli.doctor_project import InspectedProject
 
 DOWN = '<scheduler_reply>\n<message priority="low">{}</message>\n<project_is_down/>\n'
 
@@ -50,7 +50,7 @@ class WebServer:
         self.thread.start()
 
     def findings(self) -> list[Finding]:
-        facts = ProjectFacts(self.root, "pyboinc")
+        facts = InspectedProject(self.root, "pyboinc")
         return [finding for check in doctor_web.CHECKS for finding in check(facts)]
 
     def close(self) -> None:
@@ -79,7 +79,12 @@ def test_a_project_that_answers(server: WebServer) -> None:
         ("/test/", None, "does not answer: Not Found", "start the web server"),
         ("/test/", "Apache's own page", "names no scheduler", "schedulers.txt"),
         ("/test_cgi/cgi", None, "gives no work: Not Found", "scheduler.log"),
-        ("/test_cgi/cgi", "#!/bin/sh", "gives no work: it is none of BOINC's", "scheduler.log"),
+        (
+            "/test_cgi/cgi",
+            "#!/bin/sh",
+            "gives no work: the reply is not from BOINC",
+            "scheduler.log",
+        ),
         (
             "/test_cgi/cgi",
             DOWN.format("Server can't open log file (/a b/scheduler.log)"),
@@ -87,7 +92,7 @@ def test_a_project_that_answers(server: WebServer) -> None:
             "rm -f '/a b/scheduler.log'",
         ),
         ("/test_cgi/cgi", DOWN.format("Server error: feeder not running"), "feeder", "bin/start"),
-        ("/test_cgi/file_upload_handler", "", "can not be uploaded", "file_upload_handler.log"),
+        ("/test_cgi/file_upload_handler", "", "cannot be uploaded", "file_upload_handler.log"),
     ],
 )
 def test_what_does_not_answer(

@@ -14,8 +14,8 @@ from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.cli import doctor_project
-from pyboinc.cli.doctor_checks import Status
-from pyboinc.cli.doctor_project import ProjectFacts
+from pyboinc.cli.doctor_findings import Status
+from pyboinc.cli.doctor_project import InspectedProject
 from pyboinc.jobdir.run_record import RunRecord
 
 
@@ -58,6 +58,8 @@ def test_batches_without_a_master(stand_in: StandIn, tmp_path: Path) -> None:
             record = RunRecord("token", "boinc", 1, "m.py", batch="3")
             text = "" if name == "damaged" else record.to_json()
             (job / ".pyboinc/run.json").write_text(text)
-    account, lost = doctor_project.check_batches(ProjectFacts(stand_in.root, "pyboinc"))
+    project = InspectedProject(stand_in.root, "pyboinc")
+    (account,) = doctor_project.check_account(project)
+    (lost,) = doctor_project.check_orphaned_batches(project)
     assert account.status is Status.NOTE and "has no account at the project" in account.text
     assert (lost.status, lost.text) == (Status.NOTE, "no master waits for the batches 7, 9")

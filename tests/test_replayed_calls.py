@@ -69,7 +69,7 @@ def test_a_call_is_done_again_in_its_program(tmp_path: Path) -> None:
 
     code, printed, said = replay(place, "6")
     assert code == 0 and printed.endswith("third(0) = 0\n"), said
-    assert "pyboinc: of the 4 calls of this job, the first" in said
+    assert "pyboinc: this job has 4 calls; replaying the first" in said
     assert (place / ".pyboinc/journal").read_bytes() == before
 
     stops = SCRIPT.replace("    found = random", "    breakpoint()\n    found = random")
@@ -79,4 +79,4 @@ def test_a_call_is_done_again_in_its_program(tmp_path: Path) -> None:
 
     (place / "fit.py").write_text(SCRIPT.replace("second", "another"))
     code, printed, said = replay(place, "3")
-    assert code == 2 and "did not come to this call" in said
+    assert code == 2 and "ended without reaching this call" in said

@@ -151,4 +151,4 @@ def test_doctor_looks_at_app_versions(site: Site) -> None:
     )
     main = site.root / f"apps/pyboinc/1.0/{LINUX}/pyboinc_1.0_{LINUX}"
     main.write_text("as after a second `pyboinc build`, of another key")
-    assert f"MEND  1.0/{LINUX}: volunteers have files of another key" in doctor(site)
+    assert f"MEND  1.0/{LINUX}: built with another key" in doctor(site)

@@ -165,7 +165,7 @@ def test_after_a_power_cut_the_server_comes_first(tmp_path: Path) -> None:
 
     *_, first, why, then = place.run("status", command=VERB).stdout.splitlines()
     assert first == "  first:        pyboinc serve"
-    assert why == f"  (BOINC clients have {len(client.tasks)} jobs, done again without this)"
+    assert why == f"  (BOINC clients have {len(client.tasks)} jobs, which would be redone)"
     assert then == "  to go on:     python app_master.py"
 
 

@@ -312,7 +312,7 @@ def test_a_page_that_can_not_be_written_is_told() -> None:
         (["--policy", "request_cost=inf"], "request_cost: infinity is not allowed; give a number"),
         (["--policy", "servers=1e300"], "servers: too many; give at most 1000000"),
         (["--fail-if", "days"], "can not be read"),
-        (["--report", "/nowhere/x.html"], "no file in a directory that is there"),
+        (["--report", "/nowhere/x.html"], "a file name in an existing directory"),
     ],
 )
 def test_bad_input_is_refused_before_anything_is_simulated(words: list[str], says: str) -> None:

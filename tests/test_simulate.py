@@ -212,7 +212,7 @@ def test_a_simulation_in_which_nothing_fails(tmp_path: Path) -> None:
     """Simulate: which flags would tell more is said; study-1.2 is no package within study-1."""
     result = simulate(Place(tmp_path / "study-1.2", calls=2), "--seed=7")
     assert result.stdout.endswith("1 run with faults: the same answer as without\n")
-    assert "nothing failed in this simulation; with --failure-rate 0.3 --master" in result.stderr
+    assert "nothing failed in this simulation; to test your program against" in result.stderr
 
 
 def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:

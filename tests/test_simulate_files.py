@@ -108,7 +108,7 @@ def test_the_last_line_of_a_difference(tmp_path: Path) -> None:
     (place / "app_master.py").write_text(text)
     flags = ("--hosts=20", "--crash-at=60", "--seed=1")
     result = verb("simulate", str(place / "app_master.py"), *flags)
-    last = "compared: what it printed, table.csv; 1 of 1 run did not do as without faults"
+    last = "compared: what it printed, table.csv; 1 of 1 run differed from the run without faults"
     assert (result.exit_code, result.stdout.splitlines()[-1]) == (1, last)
 
 
@@ -184,7 +184,7 @@ def test_what_is_said_at_the_end(tmp_path: Path) -> None:
     (place / "app_master.py").write_text(text.replace("print(", "str(0) or ("))
     result = verb(*command)
     assert result.exit_code == 0
-    assert "there was nothing to compare, for the program printed nothing" in result.stdout
+    assert "there was nothing to compare, because the program printed" in result.stdout
 
 
 # ---------------------------------------------------------------- what differs, and what may

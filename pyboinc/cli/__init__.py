@@ -16,7 +16,6 @@ import click
 
 from pyboinc import __version__, disk
 from pyboinc.cli.options import INTERRUPTED_EXIT_CODE, echo, repair_dashes
-from pyboinc.config.table import BY_FLAG
 from pyboinc.errors import PyboincError
 from pyboinc.master import refuse_windows
 from pyboinc.printed import shell_quote
@@ -51,7 +50,7 @@ Exit codes:
   1    a job or a handler failed
   2    wrong usage or configuration
   3    not finished yet, or another process holds the directory
-  4    the checkpoint does not match the program, or the directory is a copy
+  4    the checkpoint does not match the program, or the job directory was copied
   130  interrupted with ^C"""
 
 
@@ -77,7 +76,7 @@ class Verbs(click.Group):
         name = args[0].lower()
         if name not in VERBS and not name.startswith("-"):
             near = nearest(name, VERBS)
-            hint = f"did you mean {near}?" if near else f"there is {', '.join(VERBS)}."
+            hint = f"did you mean {near}?" if near else f"choose from {', '.join(VERBS)}."
             if name.endswith(".py"):
                 hint = f"to run a program: {shell_quote('pyboinc', 'run', args[0])}"
             ctx.fail(f"there is no verb {name!r}; {hint}")
@@ -97,27 +96,12 @@ class Verbs(click.Group):
             return super().invoke(ctx)
         except KeyboardInterrupt:
             ctx.exit(INTERRUPTED_EXIT_CODE)
-        except click.NoSuchOption as error:
-            if error.ctx is None or error.ctx.info_name != "simulate":
-                raise
-            raise _unknown_simulate_option_error(error) from None
         except PyboincError as error:
             _exit_with(ctx, error)
         except BrokenPipeError:
             raise  # click exits quietly on a closed pipe
         except OSError as error:
             _exit_with(ctx, disk.job_directory_error("use", error.filename or "a file", error))
-
-
-def _unknown_simulate_option_error(error: click.NoSuchOption) -> click.UsageError:
-    """Add a hint to click's error for an unknown option of ``pyboinc simulate``."""
-    message = f"{error.format_message()} Flags of the program's own stand behind --."
-    if error.option_name in BY_FLAG:
-        message = (
-            f"{error.option_name} has no meaning in a simulation, only where the program "
-            "itself is run. How quick volunteers are is said by --hosts."
-        )
-    return click.UsageError(message, error.ctx)
 
 
 def _escape_unencodable_output() -> None:
@@ -145,6 +129,6 @@ def _exit_with(ctx: click.Context, error: PyboincError) -> None:
 def main() -> None:
     """Run Python jobs on volunteers' computers, and first on this one.
 
-    Begin with `pyboinc init my_app`.  DIR is the directory of a master program; it may be
-    left out for the current one.
+    Begin with `pyboinc init my_app`.  A master is your program that submits jobs; a slave is the
+    program that computes one.  DIR is the master's directory, by default the current one.
     """

@@ -17,7 +17,7 @@ from pyboinc.printed import pluralize
 def command(directory: Path) -> None:
     """Cancel every job of the batch in DIR that is not done.
 
-    To the master they are failed jobs.  What is done stays.
+    The master sees them as failed jobs.  Finished jobs keep their results.
     """
     with open_to_change(directory) as batch:
         if batch.record.batch is None:
@@ -29,5 +29,5 @@ def command(directory: Path) -> None:
         cancelled = batch.backend.cancel()
         echo(f"{pluralize(cancelled, 'job was', 'jobs were')} cancelled.")
         if cancelled:
-            echo(f"To see what was done: {batch.command_to_continue()}")
-            echo(f"To have them done after all: pyboinc rerun --failed{batch.directory_suffix}")
+            echo(f"To see what was done: {batch.master.command_to_continue()}")
+            echo(f"To run them after all: pyboinc rerun --failed{batch.directory_suffix}")

@@ -17,7 +17,7 @@ from pyboinc.jobdir import JobDirectory, cleaning, copies
 from pyboinc.master.next_command import directory_suffix
 
 
-@click.command(short_help="Remove a batch, and nothing of your own.")
+@click.command(short_help="Remove a batch, but none of your own files.")
 @directory_argument
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def command(directory: Path, yes: bool) -> None:
@@ -26,15 +26,14 @@ def command(directory: Path, yes: bool) -> None:
     The programs, pyboinc.toml and every other file of your own stay.
     """
     job_directory = JobDirectory(directory.absolute())
-    state = job_directory.state
-    if not state.is_dir() and not job_directory.checkpoint.exists():
+    if not job_directory.state.is_dir() and not job_directory.checkpoint.exists():
         echo(f"There is nothing of PyBOINC's in {job_directory.path}.")
         return
     with closing(job_directory):
         job_directory.lock(make_folders=False)
         suffix = directory_suffix(job_directory.path)
         ServerDiscovery(job_directory.path).refuse_if_served(f"run pyboinc clean{suffix} again")
-        batch = _load_batch(directory, job_directory)
+        batch = _load_batch(job_directory)
         echo(f"In {job_directory.path} this will be removed:")
         if batch is not None:
             _describe_jobs(batch)
@@ -47,19 +46,20 @@ def command(directory: Path, yes: bool) -> None:
             )
         if batch is not None:
             _cancel_jobs(batch)
-        for folder in cleaning.remove_all(job_directory):
-            echo(f"pyboinc: {folder} holds files of your own and stays", err=True)
+        kept_directories = cleaning.remove_all(job_directory)
+    for path in kept_directories:
+        echo(f"pyboinc: {path} holds files of your own and stays", err=True)
     echo("Removed.")
 
 
-def _load_batch(directory: Path, job_directory: JobDirectory) -> StoredBatch | None:
+def _load_batch(job_directory: JobDirectory) -> StoredBatch | None:
     """Return the directory's batch, or None if there is none or it is damaged (with a warning)."""
     try:
         job_directory.load()
         if job_directory.record is None:
             return None
         _ = job_directory.journal  # force a read, to detect a damaged journal now
-        return StoredBatch(directory, job_directory)
+        return StoredBatch(job_directory.path, job_directory)
     except (DirectoryDamaged, CheckpointMismatch) as error:
         echo(f"pyboinc: {error}", err=True)
         return None
@@ -72,34 +72,37 @@ def _describe_jobs(batch: StoredBatch) -> None:
     echo(f"  batch {batch.record.batch or '-'}: {total} jobs, {handled} of them handled")
     if handled < total:
         original = copies.original_of(batch.directory)
-        fate = "they are cancelled" if original is None else f"they stay those of {original}"
+        fate = "they are cancelled" if original is None else f"they go on for {original}"
         echo(f"    {total - handled} jobs are NOT handled yet: {fate}")
 
 
-def _describe_files(directory: JobDirectory) -> None:
+def _describe_files(job_directory: JobDirectory) -> None:
     """Print which files will be removed."""
-    outcomes = len(cleaning.outcome_paths(directory))
+    outcomes = len(cleaning.outcome_paths(job_directory))
     echo(f"  pyboinc_checkpoint, and {outcomes} outcomes in new/ and old/")
-    files = [Path(folder, name) for folder, _, names in os.walk(directory.state) for name in names]
+    tree = os.walk(job_directory.state)
+    files = [Path(parent, name) for parent, _, names in tree for name in names]
     echo(f"  .pyboinc, {sum(file.lstat().st_size for file in files):,} bytes")
-    if disk.listing_if_any(directory.state / "quarantine"):
+    if disk.listing_if_any(job_directory.state / "quarantine"):
         echo("    with the refused files in .pyboinc/quarantine")
-    if disk.listing_if_any(directory.state / "previous"):
+    if disk.listing_if_any(job_directory.state / "previous"):
         echo("    with what --fresh and rerun have set aside in .pyboinc/previous")
 
 
 def _cancel_jobs(batch: StoredBatch) -> None:
     """Cancel unfinished jobs, unless this directory is a copy and the original owns them."""
     journal = batch.directory.journal
-    if copies.original_of(batch.directory) is not None:
+    has_unhandled_jobs = (
+        batch.record.batch is not None and len(journal.handled) < journal.call_count
+    )
+    if not has_unhandled_jobs or copies.original_of(batch.directory) is not None:
         return
-    if batch.record.batch is not None and len(journal.handled) < journal.call_count:
-        batch.directory.abandon()
-        try:
-            batch.backend.begin_batch(batch.record.token)
-            batch.backend.cancel()
-            batch.backend.close()
-        except DirectoryDamaged:
-            pass  # the damage is in the emulator's state, which is about to be removed
-        except ConfigurationError as error:  # for example, the project no longer exists
-            echo(f"pyboinc: jobs that are not done are not cancelled: {error}", err=True)
+    batch.directory.abandon()  # if we are killed, no master must resume a half-cancelled batch
+    try:
+        with closing(batch.backend) as backend:
+            backend.begin_batch(batch.record.token)  # this attaches to the existing batch
+            backend.cancel()
+    except DirectoryDamaged:
+        pass  # the damage is in the emulator's state, which is about to be removed
+    except ConfigurationError as error:  # for example, the project no longer exists
+        echo(f"pyboinc: the unfinished jobs could not be cancelled: {error}", err=True)

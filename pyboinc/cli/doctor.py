@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from pyboinc.cli import doctor_checks
-from pyboinc.cli.doctor_checks import Finding, Status
+from pyboinc.cli.doctor_findings import Finding, Status
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.errors import PyboincError
 
@@ -21,15 +21,14 @@ from pyboinc.errors import PyboincError
 @click.option(
     "--project",
     metavar="PROJECT_DIR",
-    type=click.Path(path_type=Path, readable=False),  # the project says why, and what to type
-    help="Check this BOINC project instead, and whether DIR is fit for it.",
+    type=click.Path(path_type=Path, readable=False),  # our own error has better advice
+    help="Check this BOINC project instead, and whether it can use DIR.",
 )
 @click.option("--app", default="pyboinc", show_default=True, help="The project's app.")
 def command(directory: Path, no_trial: bool, project: Path | None, app: str) -> None:
-    """Check this computer and the job directory DIR, a line a check: OK, or what to do.
+    """Check this computer and the job directory DIR, and say how to fix each problem.
 
-    With --project a BOINC project is checked, on its server.  Exits with 0 if nothing has to
-    be mended, else with 2.
+    With --project, check a BOINC project, on its server.  Exits with 2 if there is a problem.
     """
     path = directory.absolute()
     if project is None:
@@ -55,17 +54,21 @@ def _check_project(root: Path, app: str, job_directory: Path) -> Iterator[Findin
     from pyboinc.cli import doctor_permissions, doctor_project, doctor_web, doctor_work
 
     try:
-        facts = doctor_project.ProjectFacts(root, app)
+        project = doctor_project.InspectedProject(root, app)
     except (PyboincError, OSError) as error:
-        yield Finding.fault(f"{root} can not be read as a BOINC project", str(error))
+        yield Finding.fault(f"{root} cannot be read as a BOINC project", str(error))
         return
-    yield Finding.ok(f"the project {facts.root}, for the app {app}")
-    membership = doctor_permissions.check_this_user(facts)
+    yield Finding.ok(f"the project {project.root}, for the app {app}")
+    membership = doctor_permissions.check_this_user(project)
     yield membership
     if membership.status is Status.FAULT:
         return
-    for module in doctor_project, doctor_web, doctor_work, doctor_permissions:
-        for check in module.CHECKS:
-            yield from check(facts)
-    if (job_directory / "new").is_dir() or (job_directory / "app_master.py").is_file():
-        yield from doctor_permissions.check_job_directory(facts, job_directory)
+    checks = doctor_project.CHECKS, doctor_web.CHECKS, doctor_work.CHECKS, doctor_permissions.CHECKS
+    for check in chain(*checks):
+        yield from check(project)
+    if _is_job_directory(job_directory):
+        yield from doctor_permissions.check_job_directory(project, job_directory)
+
+
+def _is_job_directory(path: Path) -> bool:
+    return (path / "new").is_dir() or (path / "app_master.py").is_file()

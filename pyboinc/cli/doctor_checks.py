@@ -7,19 +7,17 @@ from __future__ import annotations
 
 import os
 import resource
-import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from enum import StrEnum
 from pathlib import Path
 from platform import python_version
-from typing import NamedTuple
 
 from pyboinc import config, disk
+from pyboinc.cli.doctor_findings import Finding, check_free_space
 from pyboinc.cli.init import APP_FILES, EXPECTED_ANSWER, read_template
 from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.config.table import count_cores
@@ -27,22 +25,9 @@ from pyboinc.errors import PyboincError
 from pyboinc.jobdir import locks
 from pyboinc.printed import shell_quote
 
-NETWORK_FILE_SYSTEMS = (
-    "nfs",
-    "cifs",
-    "smb",
-    "afs",
-    "9p",
-    "fuse.sshfs",
-    "lustre",
-    "gluster",
-    "ceph",
-    "gpfs",
-)
+NETWORK_FILE_SYSTEMS = ("nfs", "cifs", "smb", "afs", "9p", "fuse.sshfs")
+CLUSTER_FILE_SYSTEMS = ("lustre", "gluster", "ceph", "gpfs")
 """Name prefixes of file systems that several computers may share."""
-
-MIN_FREE_BYTES = 100_000_000
-"""Less free disk space than this is reported as a fault."""
 
 SLOW_FSYNC_SECONDS = 0.05
 """An fsync that takes this long is reported in a note."""
@@ -51,46 +36,11 @@ MAX_TRIAL_SECONDS = 120.0
 """The timeout of the trial run."""
 
 
-class Status(StrEnum):
-    """The severity of a finding; the value is its label in the output."""
-
-    OK = "OK"
-    NOTE = "note"
-    FAULT = "MEND"
-
-
-class Finding(NamedTuple):
-    """The result of a check.  A note is informational; a fault must be fixed."""
-
-    status: Status
-    text: str
-    remedy: str = ""
-    """What to do about a fault or a note."""
-
-    @classmethod
-    def ok(cls, text: str) -> Finding:
-        """Return a finding for a check that passed."""
-        return cls(Status.OK, text)
-
-    @classmethod
-    def note(cls, text: str, remedy: str = "") -> Finding:
-        return cls(Status.NOTE, text, remedy)
-
-    @classmethod
-    def fault(cls, text: str, remedy: str) -> Finding:
-        return cls(Status.FAULT, text, remedy)
-
-    @classmethod
-    def fault_unless(cls, is_good: bool, text: str, remedy: str) -> Finding:
-        """Return an OK finding if *is_good*, otherwise a fault."""
-        return cls.ok(text) if is_good else cls.fault(text, remedy)
-
-
 def check_limits() -> Iterator[Finding]:
     """Check this user's limits on open files and processes."""
     for limit, description, flag, needed in (
         (resource.RLIMIT_NOFILE, "open files", "n", 256),
-        (resource.RLIMIT_NPROC, "processes", "u", 64 + 8 * count_cores()),
+        (resource.RLIMIT_NPROC, "processes", "u", 64 + 8 * count_cores()),  # a few for each job
     ):
         allowed, _ = resource.getrlimit(limit)
         is_unlimited = allowed == resource.RLIM_INFINITY
@@ -107,7 +57,7 @@ def run_trial() -> Iterator[Finding]:
     with tempfile.TemporaryDirectory(prefix="pyboinc-doctor-") as scratch:
         for name in APP_FILES:
             Path(scratch, name).write_text(read_template(name), "utf-8")
-        environment = {
+        environment = {  # without the user's settings, which could send the jobs elsewhere
             name: value for name, value in os.environ.items() if not name.startswith("PYBOINC_")
         }
         description = "a trial on the emulator: 100 jobs in real processes"
@@ -137,7 +87,7 @@ def check_settings(path: Path) -> Iterator[Finding]:
     try:
         settings = config.load(path)
     except PyboincError as error:
-        yield Finding.fault("the settings can not be used", str(error))
+        yield Finding.fault("the settings cannot be used", str(error))
         return
     settings_given = [
         f"{row.name} ({row.origin})" for row in settings.describe() if row.origin != "default"
@@ -147,12 +97,9 @@ def check_settings(path: Path) -> Iterator[Finding]:
 
 def check_storage(path: Path) -> Iterator[Finding]:
     """Check the disk that holds *path*: free space, type, writability, locks and fsync."""
-    free = shutil.disk_usage(path).free
-    yield Finding.fault_unless(
-        free >= MIN_FREE_BYTES, f"{free / 1e9:.1f} GB free", "a batch needs room; free some"
-    )
+    yield check_free_space(path)
     kind = file_system_of(path)
-    if kind.startswith(NETWORK_FILE_SYSTEMS):
+    if kind.startswith(NETWORK_FILE_SYSTEMS + CLUSTER_FILE_SYSTEMS):
         yield Finding.note(
             f"a network file system ({kind})",
             "run masters of this directory on one computer only: its locks may not hold elsewhere",
@@ -172,9 +119,10 @@ def _check_scratch_file(descriptor: int, path: Path) -> Iterator[Finding]:
     lock = locks.take_lock(path)
     is_locked = locks.lock_holder(path) is not None
     os.close(lock)
-    yield Finding.fault_unless(
-        is_locked, "locks hold (flock)", "move the directory to a local disk"
-    )
+    if is_locked:
+        yield Finding.ok("locks hold (flock)")
+    else:
+        yield Finding.fault("locks do not hold (flock)", "move the directory to a local disk")
     times = []
     for _ in range(5):
         os.write(descriptor, b"x" * 4096)
@@ -195,26 +143,25 @@ def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
         lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
     except OSError:
         return "unknown"
-    kinds_by_depth = [(-1, "unknown")]
+    kind_by_depth = {0: "unknown"}
     for line in lines:
         _device, escaped_mount, kind, *_ = line.split(" ")
         mount = Path(escaped_mount.replace("\\040", " "))  # the kernel's escape for a space
         if path.resolve().is_relative_to(mount):
-            kinds_by_depth.append((len(mount.parts), kind))
-    _, innermost_kind = max(kinds_by_depth)
-    return innermost_kind
+            kind_by_depth[len(mount.parts)] = kind  # a later mount hides an earlier one
+    return kind_by_depth[max(kind_by_depth)]
 
 
 def check_stored_batch(path: Path) -> Iterator[Finding]:
     """Check that the batch in the job directory can be read."""
     if not (path / ".pyboinc").is_dir():
-        yield Finding.ok("no batch has been begun here")
+        yield Finding.ok("no batch has been started here")
         return
     try:
         batch = StoredBatch(path)
         record, journal = batch.record, batch.journal
     except PyboincError as error:
-        yield Finding.fault("the batch here can not be read", str(error))
+        yield Finding.fault("the batch here cannot be read", str(error))
         return
     yield Finding.ok(
         f"batch {record.batch or '-'}: {len(journal.handled)} of {journal.call_count} handled"

@@ -1,10 +1,13 @@
-"""Checks of ``pyboinc doctor --project`` for file permissions, users, disk space and cron."""
+"""Checks of ``pyboinc doctor --project`` of the server's setup: users, permissions, disks, cron.
+
+The project's daemons run as its owner.  Among them, the *validator* judges outputs by rules in the
+user's job directory, and the *assimilator* puts the accepted ones into that directory's new/.
+"""
 
 from __future__ import annotations
 
 import os
 import pwd
-import shutil
 import stat
 import subprocess
 from collections.abc import Iterator
@@ -17,29 +20,29 @@ from pyboinc.backends.boinc.quorum_check import (
     explain_how_to_grant_read,
     try_loading_rules,
 )
-from pyboinc.cli.doctor_checks import MIN_FREE_BYTES, Finding
-from pyboinc.cli.doctor_project import ProjectFacts
+from pyboinc.cli.doctor_findings import Finding, check_free_space
+from pyboinc.cli.doctor_project import InspectedProject
 from pyboinc.printed import shell_quote
 
 _WEB_SERVER_USERS = ("www-data", "apache", "httpd", "nginx", "http", "wwwrun", "_www")
 
 
-def check_this_user(facts: ProjectFacts) -> Finding:
+def check_this_user(project: InspectedProject) -> Finding:
     """Check that the current user owns the project or is in its group, as later checks require."""
-    root_stat, user = facts.root.stat(), current_user()
+    root_stat, user = project.root.stat(), current_user()
     group, owner = group_name(root_stat.st_gid), find_user(root_stat.st_uid).name
-    project = f"this project of {owner} and the group {group}"
+    description = f"this project of {owner} and the group {group}"
     if user.uid in (0, root_stat.st_uid) or root_stat.st_gid in user.groups:
-        return Finding.ok(f"{user.name} may use {project}")
+        return Finding.ok(f"{user.name} may use {description}")
     return Finding.fault(
-        f"{user.name} can not use {project}",
-        f"as root: usermod -a -G {group} {user.name}, then log in anew, and type this again",
+        f"{user.name} cannot use {description}",
+        f"as root: usermod -a -G {group} {user.name}, then log in again and repeat this command",
     )
 
 
-def check_web_server(facts: ProjectFacts) -> Iterator[Finding]:
+def check_web_server(project: InspectedProject) -> Iterator[Finding]:
     """Check whether the web server's user belongs to the project's group."""
-    root_stat = facts.root.stat()
+    root_stat = project.root.stat()
     group = group_name(root_stat.st_gid)
     accounts = [account for account in pwd.getpwall() if account.pw_name in _WEB_SERVER_USERS]
     if not accounts:
@@ -55,9 +58,9 @@ def check_web_server(facts: ProjectFacts) -> Iterator[Finding]:
             )
 
 
-def check_password(facts: ProjectFacts) -> Iterator[Finding]:
+def check_password(project: InspectedProject) -> Iterator[Finding]:
     """Check whether the database password is world-readable."""
-    config = facts.root / "config.xml"
+    config = project.root / "config.xml"
     if config.stat().st_mode & stat.S_IROTH:
         yield Finding.note(
             "config.xml, with the database's password, can be read by every user here",
@@ -65,21 +68,18 @@ def check_password(facts: ProjectFacts) -> Iterator[Finding]:
         )
 
 
-def check_disks(facts: ProjectFacts) -> Iterator[Finding]:
+def check_disks(project: InspectedProject) -> Iterator[Finding]:
     """Check the free space on the disks that hold the project, its inputs and its outputs."""
     checked_devices: set[int] = set()
-    for path in (facts.root, facts.download_folder, facts.upload_folder):
+    for path in (project.root, project.download_folder, project.upload_folder):
         if path.is_dir() and path.stat().st_dev not in checked_devices:
             checked_devices.add(path.stat().st_dev)
-            free = shutil.disk_usage(path).free
-            yield Finding.fault_unless(
-                free >= MIN_FREE_BYTES, f"{free / 1e9:.1f} GB free for {path}", "free some"
-            )
+            yield check_free_space(path, show_path=True)
 
 
-def check_cron(facts: ProjectFacts) -> Iterator[Finding]:
+def check_cron(project: InspectedProject) -> Iterator[Finding]:
     """Check that cron restarts stopped daemons.  Only the owner's crontab can show this."""
-    if os.geteuid() != facts.root.stat().st_uid:
+    if os.geteuid() != project.root.stat().st_uid:
         return
     try:
         run = subprocess.run(["crontab", "-l"], capture_output=True, text=True, timeout=10)
@@ -91,14 +91,14 @@ def check_cron(facts: ProjectFacts) -> Iterator[Finding]:
     else:
         yield Finding.note(
             "bin/start --cron is not in your crontab",
-            "daemons that end, with the database for example, stay down without it:\n"
-            + cron_line(facts.root),
+            "without it, daemons stay down after a database outage, for example:\n"
+            + cron_line(project.root),
         )
 
 
-def check_kept_outputs(facts: ProjectFacts) -> Iterator[Finding]:
+def check_kept_outputs(project: InspectedProject) -> Iterator[Finding]:
     """Report outputs that the assimilator could not put into their job directory."""
-    folder = facts.pyboinc_folder / "kept"
+    folder = project.pyboinc_folder / "kept"
     if outputs := list(folder.glob("*/*")):
         yield Finding.note(
             f"{len(outputs)} outputs are kept in {folder}",
@@ -106,44 +106,46 @@ def check_kept_outputs(facts: ProjectFacts) -> Iterator[Finding]:
         )
 
 
-def check_job_directory(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
+def check_job_directory(project: InspectedProject, path: Path) -> Iterator[Finding]:
     """Check that the assimilator can write to new/, and that the validator can read its files."""
-    owner = find_user(facts.root.stat().st_uid)
-    new, group = path / "new", group_name(facts.root.stat().st_gid)
-    if barrier := owner.find_barrier(new):
-        text = f"the daemons' user {owner.name} can not pass {barrier.directory}"
+    owner = find_user(project.root.stat().st_uid)
+    results, group = path / "new", group_name(project.root.stat().st_gid)
+    if barrier := owner.find_barrier(results):  # a parent directory that is closed to it
+        text = f"the daemons' user {owner.name} cannot pass {barrier.directory}"
         yield Finding.fault(text, barrier.command)
         return
-    folder = new if new.is_dir() else path
-    if owner.command_to_grant(folder, "wx") is None:
-        yield Finding.ok(f"{folder} can be written to by the daemons' user {owner.name}")
+    target = results if results.is_dir() else path
+    is_writable = owner.command_to_grant(target, "wx") is None
+    if is_writable:
+        yield Finding.ok(f"{target} can be written to by the daemons' user {owner.name}")
     else:
-        quoted = shell_quote(new)
+        quoted = shell_quote(results)
         yield Finding.fault(
-            f"{folder} can not be written to by the daemons' user {owner.name}",
+            f"{target} cannot be written to by the daemons' user {owner.name}",
             f"mkdir -p {quoted} && chgrp {group} {quoted} && chmod 2775 {quoted}",
         )
     for name in FILES_READ_BY_VALIDATOR:
         if command := explain_how_to_grant_read(owner, path / name):
-            remedy = f"a script validator asks it: {command}"
-            yield Finding.fault(f"{name} can not be read by {owner.name}", remedy)
+            remedy = f"the validator needs it: {command}"
+            yield Finding.fault(f"{name} cannot be read by {owner.name}", remedy)
         elif (path / name).is_file():
             yield Finding.ok(f"{name} can be read by {owner.name}")
-    if facts.read_validator_name() == "script":
-        yield from _check_output_rules(facts, path)
+    if project.read_validator_name() == "script":
+        yield from _check_output_rules(project, path)
 
 
-def _check_output_rules(facts: ProjectFacts, path: Path) -> Iterator[Finding]:
+def _check_output_rules(project: InspectedProject, path: Path) -> Iterator[Finding]:
     """Check that the validator's interpreter can import the classes of outputs."""
-    problem = try_loading_rules(facts, path)
+    problem = try_loading_rules(project, path)
     if problem and not problem.is_fatal:
         remedy = f"it compares outputs byte for byte only: {problem.message}"
         yield Finding.fault("the validator has an older PyBOINC than this one", remedy)
     elif problem:
         yield Finding.fault(
-            "the validator can not load the classes of outputs",
-            f"it judges nothing meanwhile: {problem.message}",
+            "the validator cannot load the classes of outputs",
+            f"until then it validates nothing: {problem.message}",
         )
 
 
 CHECKS = (check_web_server, check_password, check_disks, check_cron, check_kept_outputs)
+"""The checks that always run.  The others depend on the user, or on a job directory."""

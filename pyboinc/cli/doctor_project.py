@@ -29,7 +29,7 @@ from pyboinc.backends.boinc.setup.record import RECORD_FILE
 from pyboinc.backends.boinc.setup.registration import AppRegistration
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
 from pyboinc.backends.causes import last_line
-from pyboinc.cli.doctor_checks import Finding
+from pyboinc.cli.doctor_findings import Finding
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedArchive
 from pyboinc.jobdir.run_record import parse_record
 from pyboinc.printed import shorten_list
@@ -47,7 +47,7 @@ _MAX_NAMES_SHOWN = 5
 _LOG_TAIL_BYTES = 4096
 
 
-class ProjectFacts(Project):
+class InspectedProject(Project):
     """A project with a readable config.xml, plus cached data that several checks share."""
 
     def __init__(self, root: Path, app: str) -> None:
@@ -61,116 +61,121 @@ class ProjectFacts(Project):
         return registration.read_registration_if_possible(self.login, self.app)
 
 
-def check_location(facts: ProjectFacts) -> Iterator[Finding]:
+def check_location(project: InspectedProject) -> Iterator[Finding]:
     """Check that the project is located where config.xml says."""
-    if misplacement := find_misplacement(facts):
+    if misplacement := find_misplacement(project):
         yield Finding.fault(misplacement.problem, misplacement.remedy)
 
 
-def check_database(facts: ProjectFacts) -> Iterator[Finding]:
+def check_database(project: InspectedProject) -> Iterator[Finding]:
     """Check that the login in config.xml works, and that the app has versions."""
-    login = facts.login
+    login = project.login
     try:
-        registered = registration.read_registration(login, facts.app)
+        registered = registration.read_registration(login, project.app)
     except (BackendError, ConfigurationError) as error:
-        yield Finding.fault(f"the database {login.database} can not be asked", str(error))
+        yield Finding.fault(f"the database {login.database} cannot be queried", str(error))
         return
     yield Finding.ok(f"the database {login.database} lets {login.user} in")
+    # BOINC stores version 1.05 as 105.
     names = [f"{number / 100:.2f} {platform}" for number, platform in sorted(registered.active)]
     yield Finding.fault_unless(
         bool(names),
         f"app versions: {', '.join(names) or 'none, so no volunteer can do its jobs'}",
-        f"pyboinc build makes some; to add them: {facts.setup_command} --apps DIR",
+        f"pyboinc build makes some; to add them: {project.setup_command} --apps DIR",
     )
     if names and not any("windows" in name for name in names):
         yield Finding.note(
             "no app version is for Windows, which most volunteers have",
             "pyboinc build makes it, with the next --version; then "
-            f"{facts.setup_command} --apps DIR",
+            f"{project.setup_command} --apps DIR",
         )
 
 
-def check_batches(facts: ProjectFacts) -> Iterator[Finding]:
-    """Check that this user has an account for submitting batches, and report orphaned batches."""
-    if facts.registered is None:
+def check_account(project: InspectedProject) -> Iterator[Finding]:
+    """Check that this user has an account for submitting batches."""
+    if project.registered is None:
         return
     user = user_name(os.geteuid())
     try:
-        with closing(Database(facts.login, timeout=0)) as database:
+        with closing(Database(project.login, timeout=0)) as database:
             account_id = find_account_id(database, user)
     except BackendError as error:
-        yield Finding.fault("the accounts can not be read", str(error))
+        yield Finding.fault("the accounts cannot be read", str(error))
         return
     if account_id:
         yield Finding.ok(f"{user} has an account at the project that may submit jobs")
     else:
         yield Finding.note(
             f"{user} has no account at the project that may submit jobs",
-            "batches that you begin are nobody's on its web pages: register there, and name your "
+            "your batches will have no owner on its web pages: register there, and name your "
             "account with --batch-user",
         )
-    folder = facts.pyboinc_folder / "batches"
-    orphaned = [path.name for path in sorted(folder.glob("*")) if _has_no_master(path)]
+
+
+def check_orphaned_batches(project: InspectedProject) -> Iterator[Finding]:
+    """Report batches whose results no master will ever collect."""
+    folder = project.pyboinc_folder / "batches"
+    orphaned = [path.name for path in sorted(folder.glob("*")) if _is_orphaned(path)]
     if orphaned:
         yield Finding.note(
             f"no master waits for the batches {shorten_list(orphaned, _MAX_NAMES_SHOWN)}",
-            "their job directories are gone, or have begun others; what comes yet is kept in "
-            f"{facts.pyboinc_folder / 'kept'}; when nobody wants that, "
-            f"remove the files in {folder}",
+            "their job directories are gone, or hold other batches; further outputs are kept in "
+            f"{project.pyboinc_folder / 'kept'}; to stop that, remove the files in {folder}",
         )
 
 
-def _has_no_master(registration: Path) -> bool:
-    """Return whether the batch's job directory is gone, or now holds a different batch."""
+def _is_orphaned(batch_file: Path) -> bool:
+    """Return whether the job directory named in *batch_file* is gone, or holds another batch."""
     try:
-        directory = BatchRegistration.from_bytes(registration.read_bytes()).job_directory
+        directory = BatchRegistration.from_bytes(batch_file.read_bytes()).job_directory
         path = directory / ".pyboinc" / "run.json"
-        return parse_record(path, path.read_bytes()).batch not in (None, registration.name)
+        return parse_record(path, path.read_bytes()).batch not in (None, batch_file.name)
     except FileNotFoundError:
         return True
     except (OSError, PyboincError):
         return False  # the directory is unreadable, so assume that it is in use
 
 
-def check_setup(facts: ProjectFacts) -> Iterator[Finding]:
+def check_setup(project: InspectedProject) -> Iterator[Finding]:
     """Check that `pyboinc setup` would have nothing left to do.
 
     Only the project's owner can run this check.  Other users' masters check what they need at
     startup.
     """
-    if os.geteuid() != facts.root.stat().st_uid:
+    if os.geteuid() != project.root.stat().st_uid:
         return
     try:
-        plan = SetupPlanner(OwnedProject(facts.root, facts.app), SetupRequest()).make_plan()
+        plan = SetupPlanner(OwnedProject(project.root, project.app), SetupRequest()).make_plan()
     except PyboincError as error:
-        yield Finding.fault("pyboinc setup can not prepare this project", str(error))
+        yield Finding.fault("pyboinc setup cannot prepare this project", str(error))
         return
     # A step that changes a file is listed by the file's name, any other by its description.
     labels = dict.fromkeys(getattr(step, "name", step.describe()) for step in plan.steps)
+    # The record of the setup itself does not affect whether the project works.
     missing = [label for label in labels if not label.endswith(RECORD_FILE)]
     if missing:
         yield Finding.fault(
             f"not as PyBOINC needs it: {shorten_list(missing, _MAX_NAMES_SHOWN)}",
-            f"to see what is wrong and mend it: {facts.setup_command}",
+            f"to see what is wrong and fix it: {project.setup_command}",
         )
     else:
-        yield Finding.ok("all is there that pyboinc setup gives to a project")
+        yield Finding.ok("pyboinc setup has nothing left to do")
     yield from map(Finding.note, plan.notes)
 
 
-def check_daemons(facts: ProjectFacts) -> Iterator[Finding]:
+def check_daemon_config(project: InspectedProject) -> Iterator[Finding]:
     """Check that config.xml lists BOINC's own daemons, and that db_purge won't run too early."""
     for program in _REQUIRED_DAEMONS:
-        if not any(daemon.program == program for daemon in facts.daemons):
+        if not any(daemon.program == program for daemon in project.daemons):
             yield Finding.fault(f"no {program} in config.xml", "make_project puts one there")
-    _, xml_root = facts.read_xml(CONFIG_XML)
+    _, xml_root = project.read_xml(CONFIG_XML)
     tasks = [task for parent in xml_root.find_all("tasks") for task in parent.find_all("task")]
     commands = [task.value("cmd") for task in tasks if task.value("disabled") in ("", "0")]
-    commands += [daemon.command for daemon in facts.daemons if not daemon.disabled]
+    commands += [daemon.command for daemon in project.daemons if not daemon.disabled]
     for command in commands:
         if _purges_too_early(command):
             yield Finding.fault(
-                f"{command} removes what is known of jobs before their master has asked",
+                f"{command} may purge jobs that their master still needs",
                 "add --batch to its <cmd> (BOINC since March 2026), or else "
                 f"--min_age_days {_MIN_PURGE_AGE_DAYS}",
             )
@@ -184,30 +189,32 @@ def _purges_too_early(command: str) -> bool:
     if "--batch" in words or "-batch" in words:
         return False
     ages = re.findall(r"-min_age_days ([0-9]+)", command)
+    # Without the flag there is no minimum age.
     return all(int(age) < _MIN_PURGE_AGE_DAYS for age in ages)
 
 
-def check_running(facts: ProjectFacts) -> Iterator[Finding]:
+def check_daemons_running(project: InspectedProject) -> Iterator[Finding]:
     """Check whether the daemons that belong on this computer are running."""
-    pid_folder = facts.root / f"pid_{host_name()}"
-    if pid_folder.is_dir() and not os.access(pid_folder, os.X_OK):
+    pid_directory = project.root / f"pid_{host_name()}"
+    if pid_directory.is_dir() and not os.access(pid_directory, os.X_OK):
         yield Finding.note(
-            "whether the daemons run can not be told", explain_access_denied(pid_folder, facts.root)
+            "cannot tell whether the daemons are running",
+            explain_access_denied(pid_directory, project.root),
         )
         return
     expected = [
         daemon
-        for daemon in facts.daemons
-        if not daemon.disabled and (daemon.host or facts.options.value("host")) == host_name()
+        for daemon in project.daemons
+        if not daemon.disabled and (daemon.host or project.options.value("host")) == host_name()
     ]
-    down = [daemon for daemon in expected if not find_pid(facts.root, daemon)]
+    down = [daemon for daemon in expected if not find_pid(project.root, daemon)]
     running = len(expected) - len(down)
     yield Finding.fault_unless(
         not down, f"daemons running: {running} of {len(expected)}", "in the project: bin/start"
     )
     for daemon in down:
         name = f"{daemon.program} --app {daemon.app}" if daemon.app else daemon.program
-        message = _read_last_line(facts.root / f"log_{host_name()}" / daemon.output)
+        message = _read_last_line(project.root / f"log_{host_name()}" / daemon.output)
         hint = f"its log {daemon.output} ends with: {message}" if message else "it has no log yet"
         yield Finding.fault(f"not running: {name}", hint)
 
@@ -222,45 +229,45 @@ def _read_last_line(log: Path) -> str:
         return ""
 
 
-def check_stop_files(facts: ProjectFacts) -> Iterator[Finding]:
+def check_stop_files(project: InspectedProject) -> Iterator[Finding]:
     """Check whether an earlier `bin/stop` has left files that stop the project."""
     for name, effect in _STOP_FILES.items():
-        if (facts.root / name).exists():
-            yield Finding.fault(f"{name} is there: {effect}", "if that is not meant: bin/start")
+        if (project.root / name).exists():
+            yield Finding.fault(f"{name} is there: {effect}", "if that is not intended: bin/start")
 
 
-def check_keys(facts: ProjectFacts) -> Iterator[Finding]:
+def check_keys(project: InspectedProject) -> Iterator[Finding]:
     """Check the signing keys: BOINC's for app versions, and PyBOINC's for slaves."""
     yield Finding.fault_unless(
-        (facts.key_folder / "code_sign_public").is_file(),
+        (project.key_folder / "code_sign_public").is_file(),
         "keys/code_sign_public",
         "make_project makes it",
     )
-    if (facts.key_folder / "code_sign_private").exists():
+    if (project.key_folder / "code_sign_private").exists():
         yield Finding.note(
-            "BOINC's private key code_sign_private lies on this server",
-            "who breaks in can give volunteers any program: for a public project keep it on a "
-            "computer without a network, and sign app versions there (bin/sign_executable)",
+            "BOINC's private key code_sign_private is stored on this server",
+            "an intruder could send volunteers any program: for a public project keep it on an "
+            "offline computer, and sign app versions there (bin/sign_executable)",
         )
-    path = facts.pyboinc_folder / "public_key"
+    path = project.pyboinc_folder / "public_key"
     try:
         key = slave_archive.key_id(signing.read_public_key(path))
     except FileNotFoundError:
         yield Finding.fault(
             "no public key of PyBOINC: no slave can be sent",
-            f"pyboinc keygen makes a pair; then: {facts.setup_command} --public-key FILE",
+            f"pyboinc keygen makes a pair; then: {project.setup_command} --public-key FILE",
         )
     except (OSError, RejectedArchive) as error:
-        yield Finding.fault("pyboinc/public_key can not be used", str(error))
+        yield Finding.fault("pyboinc/public_key cannot be used", str(error))
     else:
         yield Finding.ok(f"slaves are signed with key {key}")
 
 
-def check_interpreters(facts: ProjectFacts) -> Iterator[Finding]:
+def check_interpreters(project: InspectedProject) -> Iterator[Finding]:
     """Check that PATH has the interpreters of BOINC's scripts `bin/start` and `bin/xadd`."""
     for name in ("start", "xadd"):
         try:
-            with open(facts.root / "bin" / name, "rb") as file:
+            with open(project.root / "bin" / name, "rb") as file:
                 shebang = file.readline(200).decode("utf-8", "replace")
         except OSError as error:
             yield Finding.fault(f"bin/{name}: {error.strerror}", "upgrade the project")
@@ -281,10 +288,11 @@ CHECKS = (
     check_location,
     check_setup,
     check_interpreters,
-    check_daemons,
-    check_running,
+    check_daemon_config,
+    check_daemons_running,
     check_stop_files,
     check_keys,
     check_database,
-    check_batches,
+    check_account,
+    check_orphaned_batches,
 )

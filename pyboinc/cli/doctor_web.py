@@ -14,8 +14,8 @@ from html import unescape
 from http.client import HTTPException
 from urllib.request import ProxyHandler, build_opener
 
-from pyboinc.cli.doctor_checks import Finding
-from pyboinc.cli.doctor_project import ProjectFacts
+from pyboinc.cli.doctor_findings import Finding
+from pyboinc.cli.doctor_project import InspectedProject
 from pyboinc.printed import shell_quote
 
 _TIMEOUT_SECONDS = 30.0
@@ -41,16 +41,16 @@ _UPLOAD_REQUEST = b"""\
 </data_server_request>
 """
 
-_ADVICE_TO_READ_LOGS = "the end of log_*/{}.log, or of the web server's error log, says why"
+_ADVICE_TO_READ_LOGS = "the end of log_*/{program}.log, or of the web server's error log, says why"
 
 
 class _RequestFailed(Exception):
     """The web server did not answer, or refused the request."""
 
 
-def check_scheduler(facts: ProjectFacts) -> Iterator[Finding]:
+def check_scheduler(project: InspectedProject) -> Iterator[Finding]:
     """Check whether clients find the scheduler, and the scheduler works."""
-    address = facts.options.value("master_url")
+    address = project.options.value("master_url")
     try:
         page = _send_request(address)
     except _RequestFailed as error:
@@ -72,33 +72,33 @@ def check_scheduler(facts: ProjectFacts) -> Iterator[Finding]:
         if "<project_is_down/>" in reply or "<scheduler_reply>" not in reply:
             raise _RequestFailed(_message_in(reply))
     except _RequestFailed as error:
-        remedy = _remedy_for_scheduler(facts, str(error))
+        remedy = _remedy_for_scheduler(project, str(error))
         yield Finding.fault(f"the scheduler {url} gives no work: {error}", remedy)
     else:
         yield Finding.ok(f"the scheduler {url} answers")
 
 
-def _remedy_for_scheduler(facts: ProjectFacts, problem: str) -> str:
+def _remedy_for_scheduler(project: InspectedProject, problem: str) -> str:
     """Return what to do about a scheduler that has this *problem*."""
     if log := re.search(r"can't open log file \((.*)\)", problem):
         # The path in the message is relative to a subdirectory of the project, such as cgi-bin.
-        path = shell_quote(os.path.normpath(facts.root / "cgi-bin" / log[1]))
+        path = shell_quote(os.path.normpath(project.root / "cgi-bin" / log[1]))
         return f"the web server's user must be able to write it; type: rm -f {path}"
     if "feeder" in problem or "shared memory" in problem or "shut down" in problem:
-        return f"type: {shell_quote('cd', facts.root)} && bin/start"
-    return _ADVICE_TO_READ_LOGS.format("scheduler")
+        return f"type: {shell_quote('cd', project.root)} && bin/start"
+    return _ADVICE_TO_READ_LOGS.format(program="scheduler")
 
 
-def check_uploads(facts: ProjectFacts) -> Iterator[Finding]:
+def check_uploads(project: InspectedProject) -> Iterator[Finding]:
     """Check that clients can upload their results."""
-    address = facts.options.value("upload_url")
+    address = project.options.value("upload_url")
     try:
         reply = _send_request(address, _UPLOAD_REQUEST)
         if "<status>0</status>" not in reply:
             raise _RequestFailed(_message_in(reply))
     except _RequestFailed as error:
-        remedy = _ADVICE_TO_READ_LOGS.format("file_upload_handler")
-        yield Finding.fault(f"results can not be uploaded to {address}: {error}", remedy)
+        remedy = _ADVICE_TO_READ_LOGS.format(program="file_upload_handler")
+        yield Finding.fault(f"results cannot be uploaded to {address}: {error}", remedy)
     else:
         yield Finding.ok("results can be uploaded")
 
@@ -106,13 +106,13 @@ def check_uploads(facts: ProjectFacts) -> Iterator[Finding]:
 def _message_in(reply: str) -> str:
     """Return the error message in a server's *reply*."""
     message = re.search(r"<message[^>]*>(.*?)</message>", reply, re.DOTALL)
-    return message[1].strip() if message else "it is none of BOINC's"
+    return message[1].strip() if message else "the reply is not from BOINC"
 
 
 def _send_request(address: str, data: bytes | None = None) -> str:
     """Return the reply of the server at *address*, or raise :class:`_RequestFailed`."""
     if not address.startswith(("http://", "https://")):
-        raise _RequestFailed("that is no address of a web server")
+        raise _RequestFailed("that is not an HTTP address")
     # Bypass any proxy, which might be unable to reach the project on this computer.
     opener = build_opener(ProxyHandler({}))
     try:

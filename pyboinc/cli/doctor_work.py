@@ -1,4 +1,8 @@
-"""Checks of ``pyboinc doctor --project`` for jobs that are not sent, or would fail on hosts."""
+"""Checks of ``pyboinc doctor --project`` for jobs that are not sent, or would fail on hosts.
+
+An *app version* is the program that a host downloads.  It has two keys: BOINC's signs its files,
+and it runs only jobs whose code is signed with the PyBOINC key that it was built with.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +19,8 @@ from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.setup.registration import AppRegistration, files_match
 from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, oldest_unsent_time
-from pyboinc.cli.doctor_checks import Finding
-from pyboinc.cli.doctor_project import ProjectFacts
+from pyboinc.cli.doctor_findings import Finding, Status
+from pyboinc.cli.doctor_project import InspectedProject
 from pyboinc.errors import BackendError, RejectedArchive
 from pyboinc.printed import pluralize, shell_quote
 from pyboinc.project.states import ServerState
@@ -25,79 +29,82 @@ from pyboinc.slave.archive import key_id
 _LONG_WAIT_SECONDS = 600
 """Every host should ask for work within this time, so a longer wait needs an explanation."""
 
+_OPEN_BATCHES_WITH_NOTHING_RUNNING = """
+    select b.id from batch b
+    where b.name like 'pyboinc-%%' and b.state in %s
+    and b.app_id=(select id from app where name=%s)
+    and not exists (
+        select * from workunit w join result r on r.workunitid=w.id
+        where w.batch=b.id and r.server_state=%s
+    )
+    order by b.id
+"""
 
-def check_waiting_batches(facts: ProjectFacts) -> Iterator[Finding]:
+
+def check_waiting_batches(project: InspectedProject) -> Iterator[Finding]:
     """Report batches whose jobs are not being sent, and why."""
-    if facts.registered is None:
+    if project.registered is None:
         return
     try:
-        with closing(Database(facts.login, timeout=0)) as database:
-            yield from _diagnose_batches(facts, database)
+        with closing(Database(project.login, timeout=0)) as database:
+            yield from _diagnose_batches(project, database)
     except BackendError as error:
-        yield Finding.fault("whether jobs wait can not be told", str(error))
+        yield Finding.fault("cannot tell whether jobs are waiting", str(error))
 
 
-def _diagnose_batches(facts: ProjectFacts, database: Database) -> Iterator[Finding]:
+def _diagnose_batches(project: InspectedProject, database: Database) -> Iterator[Finding]:
+    open_states = BatchState.INIT.value, BatchState.IN_PROGRESS.value
     rows = database.execute(
-        "select b.id from batch b where b.name like 'pyboinc-%%' and b.state in %s "
-        "and b.app_id=(select id from app where name=%s) and not exists (select * from workunit w "
-        "join result r on r.workunitid=w.id where w.batch=b.id and r.server_state=%s) "
-        "order by b.id",
-        (BatchState.INIT.value, BatchState.IN_PROGRESS.value),
-        facts.app,
-        int(ServerState.IN_PROGRESS),
+        _OPEN_BATCHES_WITH_NOTHING_RUNNING, open_states, project.app, ServerState.IN_PROGRESS.value
     )
-    for (batch,) in rows:
-        created = oldest_unsent_time(database, int(batch))
-        if created is None or time.time() - created < _LONG_WAIT_SECONDS:
+    for (batch_id,) in rows:
+        since = oldest_unsent_time(database, int(batch_id))
+        if since is None or time.time() - since < _LONG_WAIT_SECONDS:
             continue
-        diagnosis = diagnose_unsent_jobs(database, facts, created)
-        if diagnosis is not None:
-            minutes = pluralize(int(time.time() - created) // 60, "minute")
-            text = f"batch {batch} has waited for {minutes}, and none of its jobs is sent"
-            finding = Finding.fault if diagnosis.is_fault else Finding.note
-            yield finding(f"{text}: {diagnosis.cause}", diagnosis.remedy)
+        if diagnosis := diagnose_unsent_jobs(database, project, since):
+            minutes = pluralize(int(time.time() - since) // 60, "minute")
+            text = f"batch {batch_id} has waited for {minutes}, and none of its jobs is sent"
+            status = Status.FAULT if diagnosis.is_fault else Status.NOTE
+            yield Finding(status, f"{text}: {diagnosis.cause}", diagnosis.remedy)
 
 
-def check_versions(facts: ProjectFacts) -> Iterator[Finding]:
+def check_versions(project: InspectedProject) -> Iterator[Finding]:
     """Check that the app versions trust the project's key and have the packages that jobs need."""
-    registered = facts.registered
+    registered = project.registered
     if registered is None or not registered.versions:
         return
-    current = app_versions.read_newest_versions(registered.active, facts)
-    yield from _check_keys(facts, registered, current)
-    for path in sorted((facts.pyboinc_folder / "batches").glob("*")):
+    newest = app_versions.read_newest_versions(registered.active, project)
+    yield from _check_keys(project, registered, newest)
+    for path in sorted((project.pyboinc_folder / "batches").glob("*")):
         imports = BatchRegistration.from_bytes(path.read_bytes()).imports
-        if missing := app_versions.missing_from_all_versions(imports, current):
+        if missing := app_versions.missing_from_all_versions(imports, newest):
             yield Finding.fault(
                 f"batch {path.name} imports {', '.join(missing)}, which no app version has",
-                app_versions.explain_how_to_add(missing, current, facts.setup_command),
+                app_versions.explain_how_to_add(missing, newest, project.setup_command),
             )
 
 
 def _check_keys(
-    facts: ProjectFacts, registered: AppRegistration, current: list[VersionContents]
+    project: InspectedProject, registered: AppRegistration, newest: list[VersionContents]
 ) -> Iterator[Finding]:
     """Check that the versions sent to hosts accept code signed with the project's key."""
-    apps = facts.root / "apps" / facts.app
-    key_file = facts.pyboinc_folder / "public_key"
+    apps = project.root / "apps" / project.app
+    key_file = project.pyboinc_folder / "public_key"
     try:
         project_key = key_id(signing.read_public_key(key_file))
-        code_sign_public = facts.read_code_sign_key()
+        boinc_key = project.read_code_sign_key()
     except (OSError, RejectedArchive):
         return  # doctor_project.check_keys() reports it
-    if not code_sign_public:
+    if not boinc_key:
         return  # likewise
-    installed = {VersionId.of(version): version for version in versions_in(apps)}
+    directories = {VersionId.of(version): apps / str(version) for version in versions_in(apps)}
     mismatched = []
-    for version in current:
-        on_disk = installed.get(version.id)
-        if on_disk is None:
+    for version in newest:
+        if version.id not in directories:
             continue
-        folder = apps / str(on_disk)
         trusts_other_key = version.key_id not in (None, project_key)
-        row = registered.versions[version.id]
-        if trusts_other_key or not files_match(row, folder, code_sign_public):
+        row = registered.versions[version.id]  # the database has the files' signatures
+        if trusts_other_key or not files_match(row, directories[version.id], boinc_key):
             mismatched.append(str(version.id))
     if not mismatched:
         yield Finding.ok(f"volunteers run what the key {project_key} has signed")
@@ -105,8 +112,8 @@ def _check_keys(
     number = app_versions.next_version_text(registered.versions)
     build = shell_quote("pyboinc", "build", "--version", number, "--public-key", key_file)
     yield Finding.fault(
-        f"{', '.join(mismatched)}: volunteers have files of another key, and refuse all slaves",
-        f"{build}; then: {facts.setup_command} --apps DIR",
+        f"{', '.join(mismatched)}: built with another key, so hosts refuse all jobs",
+        f"{build}; then: {project.setup_command} --apps DIR",
     )
 
 

@@ -30,8 +30,8 @@ __pycache__/
 """
 _SETTINGS_HEADER = """\
 # Settings of this job directory.  Each can also be given by a flag (--quorum 2) or in the
-# environment (PYBOINC_QUORUM=2), and both win over this file: `pyboinc config` shows what
-# holds.  What is commented out is the default.
+# environment (PYBOINC_QUORUM=2), and both win over this file: `pyboinc config` shows the
+# values in effect.  Each line that is commented out shows the default, or else an example.
 """
 _EXAMPLE_VALUES = {
     "backend": '"local"',
@@ -52,14 +52,13 @@ _EXAMPLE_VALUES = {
 def command(directory: Path) -> None:
     """Make a new app in DIR: three files that work, and a file of settings.
 
-    Nothing that is there is written over.  A .gitignore is added if there is none.
+    No existing file is overwritten.  A .gitignore is added if there is none.
     """
     contents = {name: read_template(name) for name in APP_FILES} | {FILE_NAME: settings_file()}
     for name in contents:
         if os.path.lexists(directory / name):
             raise ConfigurationError(
-                f"{directory / name} is there already and is not written over; name another "
-                "directory"
+                f"{directory / name} already exists and was kept; name another directory"
             )
     if not os.path.lexists(directory / ".gitignore"):
         contents[".gitignore"] = _GITIGNORE
@@ -99,13 +98,13 @@ def _example_value(setting: Setting) -> str:
 
 
 def _next_steps(directory: Path) -> str:
+    # Only a virtual environment is sure to have a command called python.
     python = "python" if sys.prefix != sys.base_prefix else Path(sys.executable).name
     lines = [f"Made {', '.join(APP_FILES)} and {FILE_NAME}.  Now type:", ""]
     if directory.absolute() != Path.cwd():
         lines.append(f"    {shell_quote('cd', directory)}")
     lines += [f"    {python} app_master.py", ""]
     lines.append(
-        f"It ends with: {EXPECTED_ANSWER}.  With --failure-rate 0.2 it does so on bad computers "
-        "too."
+        f"It ends with: {EXPECTED_ANSWER}.  Add --failure-rate 0.2 to try unreliable computers."
     )
     return "\n".join(lines)

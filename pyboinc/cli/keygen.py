@@ -37,8 +37,9 @@ def read_passphrase(file: Path | None, key_name: str, new: bool = False) -> str:
         passphrase = click.prompt(prompt, hide_input=True, confirmation_prompt=new, err=True)
     else:
         raise ConfigurationError(
-            f"nobody can be asked here for the passphrase of {key_name}: --passphrase-file FILE"
+            f"no terminal to ask for the passphrase of {key_name}; use --passphrase-file FILE"
         )
+    # An existing key may predate normalisation, so signing.load() needs the passphrase as typed.
     return signing.normalized_passphrase(passphrase) if new else passphrase
 
 
@@ -46,12 +47,12 @@ def read_passphrase(file: Path | None, key_name: str, new: bool = False) -> str:
 @click.argument(
     "directory", metavar="[DIR]", default=".", type=click.Path(file_okay=False, path_type=Path)
 )
-@click.option("--no-passphrase", is_flag=True, help="Let the file alone be enough to sign.")
+@click.option("--no-passphrase", is_flag=True, help="Do not encrypt the private key.")
 @passphrase_flag
 def command(directory: Path, no_passphrase: bool, passphrase_file: Path | None) -> None:
-    """Make a new key pair in DIR, which may be new: once for a project, for all its life.
+    """Create a key pair in DIR.  A project keeps the same pair for its whole life.
 
-    Volunteers run only what the private key has signed.  Best make it, and keep it, on a
+    Volunteers run only what the private key has signed.  It is best created and kept on a
     computer that is not the project's server.
     """
     private, public = directory / PRIVATE_KEY_FILE, directory / PUBLIC_KEY_FILE
@@ -60,8 +61,8 @@ def command(directory: Path, no_passphrase: bool, passphrase_file: Path | None) 
     for path in (private, public):
         if path.exists():
             raise ConfigurationError(
-                f"{path} is there already and stays as it is: what volunteers have would not run "
-                "what another key signs. For another project: name another directory"
+                f"{path} already exists and was kept, because volunteers would reject code signed "
+                "with a new key. For another project, name another directory"
             )
     passphrase = "" if no_passphrase else read_passphrase(passphrase_file, str(private), new=True)
     if not passphrase and not no_passphrase:
@@ -69,8 +70,8 @@ def command(directory: Path, no_passphrase: bool, passphrase_file: Path | None) 
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     key = signing.generate()
     signing.save(key, private, passphrase)
-    text = signing.public_key(key)
-    disk.publish(public, text.encode())
-    echo(f"{private}\n  signs what volunteers run: keep it secret, and a copy of it safe")
-    echo(f"{public}\n  checks it, and may be known to all: pyboinc build --public-key FILE")
-    echo(f"The key is called {key_id(text)}.")
+    public_key = signing.public_key(key)
+    disk.publish(public, public_key.encode())
+    echo(f"{private}\n  signs what volunteers run: keep it secret, and back it up")
+    echo(f"{public}\n  verifies signatures, and can be shared: pyboinc build --public-key FILE")
+    echo(f"The key is called {key_id(public_key)}.")

@@ -36,8 +36,8 @@ class JobsAndDirectory(NamedTuple):
     directory: Path
 
 
-class _JobDirectory(click.Path):
-    """A job directory.  The path of a file inside it is accepted too."""
+class _JobDirectoryType(click.Path):
+    """The click type of a job directory.  The path of a file inside it is accepted too."""
 
     def __init__(self) -> None:
         super().__init__(exists=True, file_okay=False, path_type=Path)
@@ -81,14 +81,16 @@ def parsed_by(parse: Callable[[str], object]) -> Callable[..., object]:
 
 def directory_argument(command: _Command) -> _Command:
     """Give *command* the argument DIR: a job directory, by default the current one."""
-    return click.argument("directory", metavar="[DIR]", type=_JobDirectory(), default=".")(command)
+    return click.argument("directory", metavar="[DIR]", type=_JobDirectoryType(), default=".")(
+        command
+    )
 
 
 def jobs_and_directory_argument(command: _Command) -> _Command:
     """Give *command* the arguments ``[JOB]... [DIR]``.
 
     The last word is DIR unless it looks like a job name.  The command receives a
-    :class:`JobsAndDirectory` in its parameter *directory*.
+    :class:`JobsAndDirectory` in its parameter *arguments*.
     """
 
     def split(
@@ -97,10 +99,10 @@ def jobs_and_directory_argument(command: _Command) -> _Command:
         jobs, directory = list(words), "."
         if jobs and not _is_job_name(Path(jobs[-1])):
             directory = jobs.pop()
-        return JobsAndDirectory(jobs, _JobDirectory().convert(directory, argument, context))
+        return JobsAndDirectory(jobs, _JobDirectoryType().convert(directory, argument, context))
 
     metavar = "[JOB]... [DIR]"
-    return click.argument("directory", metavar=metavar, nargs=-1, callback=split)(command)
+    return click.argument("arguments", metavar=metavar, nargs=-1, callback=split)(command)
 
 
 def _is_job_name(word: Path) -> bool:
@@ -128,11 +130,11 @@ def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
     for word in remaining:
         typed_name, equals, value = word.partition("=")
         name = plain_characters(typed_name)
-        is_flag = name.startswith("-")
-        if word == "--" or (runs_program and not is_flag):
+        has_dash = name.startswith("-")
+        if word == "--" or (runs_program and not has_dash):
             return [*repaired, word, *remaining]
         flag = f"--{name.lstrip('-')}"
-        if not is_flag or flag not in takes_value:
+        if not has_dash or flag not in takes_value:
             repaired.append(word)
             continue
         repaired.append(f"{flag}{equals}{value}")
@@ -166,7 +168,7 @@ def confirm(question: str, *, message_after_no: str, advice_for_scripts: str) ->
     If stdin is not a terminal, raise an error that includes *advice_for_scripts* instead.
     """
     if not _can_ask():
-        raise ConfigurationError(f"nobody can be asked here; {advice_for_scripts}")
+        raise ConfigurationError(f"cannot ask without a terminal; {advice_for_scripts}")
     try:
         is_confirmed = click.confirm(question)
     except click.Abort:

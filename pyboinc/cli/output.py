@@ -1,6 +1,7 @@
 """``pyboinc output JOB``: shows a job's input, its output, and what it printed.
 
-A job may run several times, on different hosts; each run is an :class:`Attempt`.
+A job may run several times, on different hosts; each run is an :class:`Attempt`, whose
+``outcome`` is BOINC's word for how it stands, such as "in progress" or "success".
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
+from enum import StrEnum
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +21,7 @@ from pyboinc.backends import WITHDRAWN, Attempt
 from pyboinc.backends.pace import span_text
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
-from pyboinc.jobdir import OUTPUT, output_of
+from pyboinc.jobdir import OUTPUT
 from pyboinc.master.failures_text import describe_ending
 from pyboinc.printed import excerpt, pluralize
 
@@ -29,18 +31,26 @@ _NOTHING_PRINTED = {
 }
 """Maps an attempt's outcome to the reason why it has no printed text."""
 
-_EXIT_CODES = {"done": 0, "failed": 1, "running": 3, "queued": 3}
+
+class JobState(StrEnum):
+    QUEUED = "queued"
+    RUNNING = "running"
+    DONE = "done"
+    FAILED = "failed"
+
+
+_EXIT_CODES = {JobState.DONE: 0, JobState.FAILED: 1, JobState.RUNNING: 3, JobState.QUEUED: 3}
 
 
 class JobReport(NamedTuple):
     """Everything that this command shows about a job."""
 
-    number: str
-    """The job's position among the program's calls, or its name if it is no longer called for."""
+    display_name: str
     name: str
     program: str
-    state: str
+    state: JobState
     texts: JobTexts
+    """Its input and output as text or, for an executor's job, its function calls and results."""
     attempts: tuple[Attempt, ...]
 
 
@@ -51,8 +61,8 @@ class JobReport(NamedTuple):
 def command(job: str, directory: Path, as_json: bool) -> None:
     """Show what JOB of the batch in DIR was given, returned and printed.
 
-    JOB is the number of a call, as in 17, or a name, as in 1_17.  Of a job that runs, it is what
-    was printed so far.  Exits with 0 if it is done, 1 if it has failed, 3 if it is not done yet.
+    JOB is the number of a call, as in 17, or a name, as in 1_17.  A running job shows what it has
+    printed so far.  Exits with 0 if it is done, 1 if it has failed, 3 if it is not done yet.
     """
     with open_to_read(directory) as batch:
         report = _read_job(batch, batch.find_job(job))
@@ -64,41 +74,50 @@ def command(job: str, directory: Path, as_json: bool) -> None:
 
 
 def _read_job(batch: StoredBatch, sequence: int) -> JobReport:
-    """Return what is known about job *sequence*, which may still be running."""
-    call = batch.directory.spool.call(sequence)
-    name = f"{batch.record.batch}_{sequence}"
+    """Return what is known about the job numbered *sequence*, which may still be running."""
+    spool, name = batch.directory.spool, batch.job_name(sequence)
+    job = spool.call(sequence)
+    texts = texts_of_job(job.slave, spool.data(job), batch.read_output(sequence))
     failure = batch.failures_by_job().get(sequence)
     attempts = batch.ask_project(lambda backend: backend.describe(name)) or ()
     if failure is not None:
         attempts = attempts or failure.attempts  # a real project eventually purges its rows
-    output = output_of(batch.path, name, batch.settings.max_output)
-    texts = texts_of_job(call.slave, batch.directory.spool.data(call), output)
     if texts.printed:  # a local job returns its printed text inside its output
         attempts = tuple(
             replace(attempt, stderr=texts.printed) if attempt.outcome == "success" else attempt
             for attempt in attempts
         )
-    if batch.directory.outcome(sequence, OUTPUT) in batch.directory.outcomes():
-        state = "done"
-    elif failure is not None:
-        state = "failed"
-    elif any(attempt.outcome == "in progress" for attempt in attempts):
-        state = "running"
-    else:
-        state = "queued"
-    program = program_name(call.slave, batch.path)
-    return JobReport(batch.display_name(sequence), name, program, state, texts, attempts)
+    return JobReport(
+        display_name=batch.display_name(sequence),
+        name=name,
+        program=program_name(job.slave, batch.path),
+        state=_state_of(batch, sequence, failure is not None, attempts),
+        texts=texts,
+        attempts=attempts,
+    )
 
 
-def _describe(job: JobReport) -> str:
-    """Format *job*; attempts with the same ending and the same text share a paragraph."""
-    lines = [f"Job {job.number}, {job.program}: {job.state}"]
-    for name, text in _values_by_name(job.texts).items():
+def _state_of(
+    batch: StoredBatch, sequence: int, has_failed: bool, attempts: Sequence[Attempt]
+) -> JobState:
+    output_file = batch.directory.outcome(sequence, OUTPUT)
+    if output_file in batch.directory.outcomes():
+        return JobState.DONE
+    if has_failed:
+        return JobState.FAILED
+    is_running = any(attempt.outcome == "in progress" for attempt in attempts)
+    return JobState.RUNNING if is_running else JobState.QUEUED
+
+
+def _describe(report: JobReport) -> str:
+    """Format *report*; attempts with the same ending and the same text share a paragraph."""
+    lines = [f"Job {report.display_name}, {report.program}: {report.state}"]
+    for name, text in _values_by_name(report.texts).items():
         if text:
             lines.append(f"{name}:\n{text}" if "\n" in text else f"{name}: {text}")
     paragraphs = ["\n".join(lines)]
     groups: dict[tuple[str, str], list[Attempt]] = {}
-    for attempt in job.attempts:
+    for attempt in report.attempts:
         groups.setdefault((describe_ending(attempt), attempt.stderr), []).append(attempt)
     for (ending, printed), attempts in groups.items():
         text = excerpt(printed.rstrip("\n"))
@@ -123,13 +142,13 @@ def _hosts_text(attempts: Sequence[Attempt]) -> str:
     return first.host
 
 
-def _as_data(job: JobReport) -> dict[str, object]:
+def _as_data(report: JobReport) -> dict[str, object]:
     return {
-        "job": job.number,
-        "name": job.name,
-        "program": job.program,
-        "state": job.state,
-        **_values_by_name(job.texts),
+        "job": report.display_name,
+        "name": report.name,
+        "program": report.program,
+        "state": report.state,
+        **_values_by_name(report.texts),
         "attempts": [
             {
                 "host": attempt.host,
@@ -138,6 +157,6 @@ def _as_data(job: JobReport) -> dict[str, object]:
                 "elapsed": attempt.elapsed,
                 "printed": attempt.stderr,
             }
-            for attempt in job.attempts
+            for attempt in report.attempts
         ],
     }

@@ -1,6 +1,6 @@
 """``pyboinc replay JOB``: runs one job in the foreground, with its original input and code.
 
-The *slave* (the user's code for the job) runs from the archive that its host received, in a
+The *slave* (the user's program for the job) runs from the archive that its host received, in a
 temporary directory (the *slot*) and with a host's clean environment.  No faults are injected, and
 there are no limits on time, memory or disk.
 """
@@ -8,7 +8,6 @@ there are no limits on time, memory or disk.
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 import tempfile
 from collections import Counter
@@ -34,84 +33,87 @@ from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 _SUCCESS_MESSAGE = "pyboinc: it worked here; its output:"
 
 
-@click.command(short_help="Run one job here, with its exact input.")
+@click.command(short_help="Run one job locally, with its exact input.")
 @click.argument("job", metavar="JOB")
 @directory_argument
 @click.option("--pdb", is_flag=True, help="Open the debugger where the slave fails.")
-@click.option("--current", is_flag=True, help="Run the slave as it is in DIR now, to try a repair.")
+@click.option("--current", is_flag=True, help="Run the slave as it is in DIR now, to try a fix.")
 def command(job: str, directory: Path, pdb: bool, current: bool) -> None:
-    """Run JOB of the batch in DIR once more, here and now, and show all that it says.
+    """Run JOB of the batch in DIR again, locally, and show everything that it prints.
 
-    JOB is the number of a call, as in 17, or a name, as in 1_17.  Nothing of the batch
-    changes.  Exits with 0 if the slave returned an output, else with 1.
+    JOB is the number of a call, as in 17, or a name, as in 1_17.  The batch is not
+    changed.  Exits with 0 if the slave returned an output, else with 1.
     """
-    with (
-        open_to_read(directory) as batch,
-        tempfile.TemporaryDirectory(prefix="pyboinc-replay-", ignore_cleanup_errors=True) as folder,
-    ):
-        slot = Path(folder)
-        call = batch.directory.spool.call(batch.find_job(job))
-        if call.slave.endswith(PROGRAM_SLAVE_ENDING):  # it ran in a fork of the user's program
-            max_output = sys.maxsize
-            job_input = replay_in_program.prepare_slot(batch, call, slot, pdb)
-            status = replay_in_program.run_program(batch, call, slot, job_input)
-        else:
-            max_output = batch.settings.max_output
-            archive, note = _archive_to_run(batch, call, current, slot)
-            number = batch.display_name(call.sequence)
-            program = program_name(call.slave, batch.path)
-            echo(f"pyboinc: job {number}, {program}{note}, in {slot}", err=True)
-            job_input = batch.directory.spool.data(call)
-            disk.publish(slot / slave.INPUT, job_input)
-            status = _run_slave(slot, archive, call.slave, max_output, pdb)
-        if status != 0 or not (slot / slave.OUTPUT).exists():
-            echo(f"pyboinc: {_failure_text(status)}", err=True)
-            sys.exit(1)
-        if call.slave.endswith(bundle.FUNCTION_SUFFIX):
-            output = disk.read_bounded(slot / slave.OUTPUT, max_output)
-            all_returned = _print_calls(call.slave, job_input, output)
-            sys.exit(0 if all_returned else 1)
-        echo(_SUCCESS_MESSAGE, err=True)
-        output = disk.read_bounded(slot / slave.OUTPUT, max_output)
-        echo(excerpt(texts_of_job(call.slave, job_input, output).output))
-    sys.exit(0)
+    scratch = tempfile.TemporaryDirectory(prefix="pyboinc-replay-", ignore_cleanup_errors=True)
+    with scratch as slot, open_to_read(directory) as batch:
+        succeeded = _replay(batch, batch.find_job(job), Path(slot), pdb, current)
+    sys.exit(0 if succeeded else 1)
 
 
-def _archive_to_run(
-    batch: StoredBatch, call: SpooledCall, current: bool, slot: Path
+def _replay(batch: StoredBatch, sequence: int, slot: Path, pdb: bool, current: bool) -> bool:
+    """Run the job numbered *sequence* in *slot*, print its output, and return whether it worked."""
+    job = batch.directory.spool.call(sequence)
+    if job.slave.endswith(PROGRAM_SLAVE_ENDING):
+        # It ran in a fork of the user's program: there is no old code, and no limit on its output.
+        max_output = sys.maxsize
+        job_input = replay_in_program.prepare_slot(batch, job, slot, pdb)
+        status = replay_in_program.run_program(batch, job, slot, job_input)
+    else:
+        max_output = batch.settings.max_output
+        job_input = batch.directory.spool.data(job)
+        disk.publish(slot / slave.INPUT, job_input)
+        archive, version = _choose_archive(batch, job, current, slot)
+        program = f"{program_name(job.slave, batch.path)} {version}".rstrip()
+        echo(f"pyboinc: job {batch.display_name(sequence)}, {program}, in {slot}", err=True)
+        status = _run_slave(slot, archive, job.slave, max_output, pdb)
+    if status != 0 or not (slot / slave.OUTPUT).exists():
+        echo(f"pyboinc: {_failure_text(status)}", err=True)
+        return False
+    output = disk.read_bounded(slot / slave.OUTPUT, max_output)
+    if job.slave.endswith(bundle.FUNCTION_SUFFIX):  # any job of an executor
+        return _print_calls(job.slave, job_input, output)
+    echo(_SUCCESS_MESSAGE, err=True)
+    echo(excerpt(texts_of_job(job.slave, job_input, output).output))
+    return True
+
+
+def _choose_archive(
+    batch: StoredBatch, job: SpooledCall, current: bool, slot: Path
 ) -> tuple[Path, str]:
-    """Return the archive to run, and a note that says which version of the slave it holds.
+    """Return the archive to run, and words that say which version of the slave it holds.
 
     The current files are used if they are unchanged, if the user accepted the changes with
     ``--accept-changes``, or if *current* is set.  Otherwise the job's original archive is used.
     """
-    current_bundle = None
     try:
-        current_bundle = bundle.pack(batch.path, call.slave, batch.record.include)
-    except ConfigurationError:
+        packed = bundle.pack(batch.path, job.slave, batch.record.include)
+    except ConfigurationError:  # the current files are missing or broken
         if current:
             raise
-    if current_bundle is not None:
-        is_unchanged = current_bundle.digest == call.bundle
-        is_accepted = current_bundle.digest == batch.record.replacements.get(call.bundle)
-        if is_unchanged or is_accepted or current:
-            archive = slot / "current.zip"
-            disk.publish(archive, current_bundle.data)
-            if is_unchanged:
-                return archive, ""
-            if is_accepted:
-                return archive, " as it was changed and accepted"
-            return archive, " as it is now"
-    kept_archive = batch.directory.bundle_path(call.bundle)
-    if not kept_archive.exists():
-        job = f"{batch.display_name(call.sequence)}{batch.directory_suffix}"
+        return _original_archive(batch, job), "as it was when it was called"
+    archive, original_digest = slot / "current.zip", job.bundle
+    if packed.digest == original_digest:
+        version = ""
+    elif packed.digest == batch.record.replacements.get(original_digest):
+        version = "as it was changed and accepted"
+    elif current:
+        version = "as it is now"
+    else:
+        version = "as it was when it was called (--current runs it as it is now)"
+        return _original_archive(batch, job), version
+    disk.publish(archive, packed.data)
+    return archive, version
+
+
+def _original_archive(batch: StoredBatch, job: SpooledCall) -> Path:
+    archive = batch.directory.bundle_path(job.bundle)
+    if not archive.exists():
         raise ConfigurationError(
-            f"the slave's archive {kept_archive} is gone; run the slave as it is now: "
-            f"pyboinc replay --current {job}"
+            f"the slave's archive {archive} is gone; run the slave as it is now: pyboinc replay "
+            f"--current {batch.display_name(job.sequence)}{batch.directory_suffix}"
         )
-    check_archive(kept_archive, call.bundle)
-    hint = "" if current_bundle is None else " (--current runs it as it is now)"
-    return kept_archive, f" as it was when it was called{hint}"
+    check_archive(archive, job.bundle)
+    return archive
 
 
 def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bool) -> int:
@@ -122,14 +124,9 @@ def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bo
     if pdb:  # the debugger may need the terminal's environment variables
         environment = dict(os.environ)
     else:
-        folders = {"HOME": str(slot / slave.FILES_DIRECTORY), "TMPDIR": str(slot)}
-        environment = {**processes.slave_environment(), **folders}
-    with subprocess.Popen(command, cwd=slot, env=environment) as process:
-        try:
-            return process.wait()
-        except KeyboardInterrupt:
-            process.wait()  # the child got the same Ctrl-C, so let it exit
-            raise
+        directories = {"HOME": str(slot / slave.FILES_DIRECTORY), "TMPDIR": str(slot)}
+        environment = {**processes.slave_environment(), **directories}
+    return replay_in_program.run_in_foreground(command, environment, slot)
 
 
 def _failure_text(status: int) -> str:

@@ -15,45 +15,46 @@ from pyboinc.cli.options import JobsAndDirectory, echo, jobs_and_directory_argum
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
 from pyboinc.jobdir import OutcomeFile, previous
 from pyboinc.jobdir.compact import as_ranges, jobs_in
-from pyboinc.master.next_command import RUN_CELL_AGAIN
 from pyboinc.printed import pluralize
 
 
-@click.command(short_help="Have jobs done again.")
+@click.command(short_help="Run jobs again.")
 @jobs_and_directory_argument
-@click.option("--failed", is_flag=True, help="Every job that can not be done.")
+@click.option("--failed", is_flag=True, help="All failed jobs.")
 @click.option("--job", "job_flags", metavar="JOB", multiple=True, help="The same as JOB.")
-def command(directory: JobsAndDirectory, failed: bool, job_flags: tuple[str, ...]) -> None:
-    """Have each JOB of the batch in DIR done again when its master is run again.
+def command(arguments: JobsAndDirectory, failed: bool, job_flags: tuple[str, ...]) -> None:
+    """Mark each JOB of the batch in DIR to be run again when its master is next started.
 
     Their earlier outcomes are set aside, not removed.
     """
-    jobs, job_directory = directory
-    names = [*jobs, *job_flags]
+    names = [*arguments.jobs, *job_flags]
     if not failed and not names:
         raise click.UsageError("say which jobs: their numbers, as in 17, or --failed")
-    with open_to_change(job_directory) as batch:
-        chosen = {batch.find_job(name) for name in names}
-        failures = batch.failures_by_job()
+    with open_to_change(arguments.directory) as batch:
+        sequences = {batch.find_job(name) for name in names}
         if failed:
-            chosen |= failures.keys()
-        outcomes = {
-            outcome: folder
-            for outcome, folder in batch.directory.outcomes().items()
-            if outcome.sequence in chosen
-        }
-        ended = {outcome.sequence for outcome in outcomes}
-        for job in sorted(chosen - ended):
-            echo(f"Job {batch.display_name(job)} has no outcome yet: it is still to be done.")
-        if not chosen:
+            sequences |= batch.failures_by_job().keys()
+        if sequences:
+            _rerun(batch, sequences)
+        else:
             echo("No job has failed: there is nothing to do again.")
-        if not ended:
-            return
-        _mark_for_rerun(batch, ended, outcomes)
-        next_step = batch.command_to_continue([failures[job] for job in failures.keys() & ended])
-        if not next_step.startswith(RUN_CELL_AGAIN):
-            next_step = f"type: {next_step}"
-        echo(f"{pluralize(len(ended), 'job')} will be done again.  Now {next_step}")
+
+
+def _rerun(batch: StoredBatch, sequences: set[int]) -> None:
+    """Mark those of the jobs numbered *sequences* that have finished, and say what to do next."""
+    all_outcomes = batch.directory.outcomes().items()
+    outcomes = {file: parent for file, parent in all_outcomes if file.sequence in sequences}
+    finished = {outcome.sequence for outcome in outcomes}
+    for sequence in sorted(sequences - finished):
+        echo(f"Job {batch.display_name(sequence)} has no outcome yet: it is still to be done.")
+    if not finished:
+        return
+    failures = [failure for job, failure in batch.failures_by_job().items() if job in finished]
+    _mark_for_rerun(batch, finished, outcomes)
+    next_step = batch.master.command_to_continue(failures)
+    if not batch.master.is_notebook:
+        next_step = f"type: {next_step}"
+    echo(f"{pluralize(len(finished), 'job')} will be done again.  Now {next_step}")
 
 
 def _mark_for_rerun(
@@ -66,6 +67,7 @@ def _mark_for_rerun(
     master could wait for a job that is never run.
     """
     record = batch.record
+    # Stored by the kind of the old outcome, so that `pyboinc status` knows which count to reduce.
     for kind in {outcome.kind for outcome in outcomes}:
         jobs_of_kind = {outcome.sequence for outcome in outcomes if outcome.kind == kind}
         jobs_of_kind.update(jobs_in(record.reruns.get(kind, ())))

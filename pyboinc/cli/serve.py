@@ -16,7 +16,8 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.master.program_runner import run
 
 _ANY_FREE_PORT = "127.0.0.1:0"
-_OTHER_SERVER_SETTINGS = ("quiet", "verbose", "accept_copy", "backend")
+_GENERAL_SETTINGS = ("quiet", "verbose", "accept_copy", "backend")
+"""Settings that the server accepts too, though they do not configure it."""
 
 
 @click.command(
@@ -24,41 +25,41 @@ _OTHER_SERVER_SETTINGS = ("quiet", "verbose", "accept_copy", "backend")
     context_settings={"allow_interspersed_args": False},
     params=[*settings_options()],
 )
-@click.argument("program", metavar="[PROGRAM|DIR]", type=click.Path(path_type=Path), default=".")
+@click.argument("target", metavar="[PROGRAM|DIR]", type=click.Path(path_type=Path), default=".")
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def command(program: Path, arguments: tuple[str, ...], **flags: Any) -> None:
+def command(target: Path, arguments: tuple[str, ...], **flags: Any) -> None:
     """Let real BOINC clients do the jobs of a directory.
 
-    With the master program PROGRAM, run that, and serve as long as it runs.  With the directory
-    DIR, which is the current one if it is left out, serve until ^C, whatever becomes of masters:
-    one that is started in DIR meanwhile uses this server.
+    Given PROGRAM, run it, and serve its jobs until it exits.  Given DIR (by default the current
+    directory), serve until ^C; programs started in DIR meanwhile use this server.
 
-    It is served at --serve HOST:PORT, or else at a free port of this computer alone, which
-    stays the same in later runs; what to type to attach a client is printed.
+    The address is --serve HOST:PORT, or else a free port on localhost that stays the same in later
+    runs.  The command that attaches a client is printed.
     """
-    if program.is_dir():
-        _serve_directory(program, [*config.as_argv(flags), *arguments])
+    if target.is_dir():
+        _serve_directory(target, [*config.as_argv(flags), *arguments])
         return
-    if flags["serve"] is None and config.load(program.absolute().parent).serve is None:
+    # The setting is what makes a program serve its jobs; a directory is served in any case.
+    if flags["serve"] is None and config.load(target.absolute().parent).serve is None:
         flags["serve"] = _ANY_FREE_PORT
-    run(program, arguments, config.as_argv(flags))
+    run(target, arguments, config.as_argv(flags))
 
 
-def _serve_directory(directory: Path, words: list[str]) -> None:
-    """Serve *directory* until Ctrl-C, with the settings given by the flags in *words*."""
-    check_installed()
-    from pyboinc.backends.served.shared_server import serve  # it imports optional packages
+def _serve_directory(directory: Path, argv: list[str]) -> None:
+    """Serve *directory* until Ctrl-C, with the settings given by the flags in *argv*."""
+    check_installed()  # the optional packages that the next line imports
+    from pyboinc.backends.served.shared_server import serve
 
-    flags, extra_words = config.split_argv(words)
-    if extra_words:
+    given, positional = config.split_argv(argv)
+    if positional:
         raise click.UsageError(
-            f"{directory} is a directory, and takes flags only, not {extra_words[0]}"
+            f"{directory} is a directory, and takes flags only, not {positional[0]}"
         )
-    for setting, _ in flags:
-        if setting.name not in (*SERVER_SETTINGS, *_OTHER_SERVER_SETTINGS):
+    for setting, _ in given:
+        if setting.name not in (*SERVER_SETTINGS, *_GENERAL_SETTINGS):
             raise ConfigurationError(
                 f"{setting.flag} is for masters: give it to the one that is started there; the "
                 f"server takes {', '.join(BY_NAME[name].flag for name in SERVER_SETTINGS)}"
             )
     path = directory.absolute()
-    serve(path, config.load(path, argv=words))
+    serve(path, config.load(path, argv=argv))

@@ -24,11 +24,11 @@ from pyboinc.typed.quantities import BYTES
 _HOW_TO_START = """\
 Now start the project's daemons, in {root}:
     bin/start
-Daemons that end, with the database for example, come back by themselves only if cron has a line
+To restart daemons that exit, for example after a database outage, add this line to your crontab:
     {cron}"""
 
 _AFTER_REMOVAL = """\
-The app and its versions stay in the project's database, where no host gets them any more."""
+The app and its versions stay in the project's database, but are no longer sent to hosts."""
 
 
 @click.command(short_help="Prepare a BOINC project, on its server.")
@@ -58,15 +58,10 @@ The app and its versions stay in the project's database, where no host gets them
     type=WholeNumber(1000, 2**31 - 1, BYTES),  # the largest file that a client uploads
     help=f"The largest output of a job (if not given: {DEFAULT_MAX_OUTPUT_BYTES:,}).",
 )
-@click.option(
-    "--no-compiler",
-    is_flag=True,
-    expose_value=False,
-    help="Without effect: no compiler is needed.",
-)
+@click.option("--no-compiler", is_flag=True, expose_value=False, help="Obsolete; has no effect.")
 @click.option("--dry-run", is_flag=True, help="Show what would be done, and do nothing.")
-@click.option("--remove", is_flag=True, help="Undo it.")
-@click.option("--force", is_flag=True, help="Write over, or remove, what one is warned of.")
+@click.option("--remove", is_flag=True, help="Undo the setup.")
+@click.option("--force", is_flag=True, help="Overwrite or remove files despite warnings.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def command(
     project: Path,
@@ -80,7 +75,7 @@ def command(
     force: bool,
     yes: bool,
 ) -> None:
-    """Prepare the BOINC project in PROJECT_DIR for PyBOINC; its owner types this, on its server.
+    """Prepare the BOINC project in PROJECT_DIR for PyBOINC.  Run it as the owner, on the server.
 
     Adds an app, a template, a validator, an assimilator and app versions.  It shows what it
     will do and asks; what is there already stays, and a second run finds nothing to do.

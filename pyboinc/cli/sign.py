@@ -1,11 +1,13 @@
 """``pyboinc sign``: shows the contents of a slave's archive and signs it with the private key.
 
-A slave is the user's code for a job.  Volunteers run its archive only if it is signed.
+A *slave* is the user's program for a job.  The *master*, which submits the jobs, packs it into a
+zip archive in the job directory.  Volunteers run an archive only if it is signed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
 from io import BytesIO
@@ -51,19 +53,19 @@ class SignableArchive:
             return False
         return fields["slave"] == self.slave and zipped == self.data
 
-    def contents(self) -> Iterator[str]:
+    def listing(self) -> Iterator[str]:
         """Yield a line for each file, with its size, digest and name.
 
-        Files identical to the installed PyBOINC are summarised in one line.  An executor's archive
-        starts with a summary of what is shipped with its function.
+        Files identical to the installed PyBOINC are summarised in one line.  An archive made by
+        ``pyboinc.Executor`` has a summary of what is sent with its function, which comes first.
         """
         library_files = {
             f"{LIBRARY_DIRECTORY}/{name}": data for name, data in slave_half.source_files().items()
         }
-        with ZipFile(BytesIO(self.data)) as members:
-            if SUMMARY_FILE in members.namelist():
-                yield from printable(members.read(SUMMARY_FILE).decode()).splitlines()
-            files = {member.filename: members.read(member) for member in members.infolist()}
+        with ZipFile(BytesIO(self.data)) as zipped:
+            if SUMMARY_FILE in zipped.namelist():
+                yield from printable(zipped.read(SUMMARY_FILE).decode()).splitlines()
+            files = {member.filename: zipped.read(member) for member in zipped.infolist()}
         unchanged = 0
         for name, data in files.items():
             if data == library_files.get(name):
@@ -77,7 +79,7 @@ class SignableArchive:
 
 @click.command(short_help="Sign a slave's code, so that volunteers run it.")
 @click.argument(
-    "places", nargs=-1, metavar="[DIR|ARCHIVE.zip]...", type=click.Path(exists=True, path_type=Path)
+    "paths", nargs=-1, metavar="[DIR|ARCHIVE.zip]...", type=click.Path(exists=True, path_type=Path)
 )
 @click.option(
     "--key",
@@ -90,12 +92,12 @@ class SignableArchive:
     "--slave",
     metavar="PROGRAM",
     default="",
-    help="The program in an ARCHIVE, if it has several; a job directory knows it.",
+    help="The program to run in an ARCHIVE that has several.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @passphrase_flag
 def command(
-    places: Sequence[Path],
+    paths: Sequence[Path],
     key_file: Path | None,
     slave: str,
     yes: bool,
@@ -103,74 +105,73 @@ def command(
 ) -> None:
     """Sign the archives that the batch in DIR waits for, or each ARCHIVE.zip.
 
-    What is to be signed is shown first.  The key may lie on a computer without a network: take
-    .pyboinc/bundles/*.zip of the job directory there, sign them, and bring the .signed
-    files back to where the .zip files are.
+    The contents are shown first.  To keep the key on an offline computer, copy the job directory's
+    .pyboinc/bundles/*.zip there, sign them, and copy the .signed files back beside them.
     """
-    places = places or [Path()]
-    first_directory = places[0] if places[0].is_dir() else places[0].parent
+    paths = paths or [Path()]
+    first_directory = paths[0] if paths[0].is_dir() else paths[0].parent
     key_file = key_file or config.load(first_directory).signing_key
     if key_file is None:
-        raise ConfigurationError(f"which key is to sign? --key FILE (as in {PRIVATE_KEY_FILE})")
+        raise ConfigurationError(f"no key was given; add --key FILE (as in {PRIVATE_KEY_FILE})")
     passphrase = ""
     if signing.is_encrypted(key_file):
         passphrase = read_passphrase(passphrase_file, str(key_file))
-    key = signing.load(key_file, passphrase)
-    public_key = signing.public_key(key)
-    for place in places:
-        for archive in _archives_in(place, slave):
+    private_key = signing.load(key_file, passphrase)
+    public_key = signing.public_key(private_key)
+    for path in paths:
+        archives = [_read_archive(path, slave)] if path.is_file() else _archives_of_batch(path)
+        for archive in archives:
             if archive.is_signed(public_key):
                 echo(f"{archive.path} is signed already.")
                 continue
-            _print_contents(archive, key_id(public_key))
-            if not yes:
-                confirm(
-                    "Sign it?",
-                    message_after_no="Nothing more was signed.",
-                    advice_for_scripts="to sign it: the same command with --yes",
-                )
-            signed = signing.sign_archive(archive.data, archive.slave, key)
+            _show_and_confirm(archive, public_key, ask=not yes)
+            signed = signing.sign_archive(archive.data, archive.slave, private_key)
             disk.publish(archive.signed_path, signed)
             echo(f"Signed: {archive.signed_path}")
 
 
-def _print_contents(archive: SignableArchive, key: str) -> None:
-    """Print the archive's contents, so that the user can decide whether to sign it."""
+def _show_and_confirm(archive: SignableArchive, public_key: str, ask: bool) -> None:
+    """Print the archive's contents, and if *ask* is set, exit unless the user approves them."""
     digest, slave = sha256(archive.data).hexdigest(), printable_line(archive.slave)
     echo(f"{archive.path}\n  runs {slave}; {len(archive.data):,} bytes, sha256 {digest}")
-    for line in archive.contents():
+    for line in archive.listing():
         echo(line)
-    echo(f"  to be signed by the key {key}, and then to be run on volunteers' computers")
+    echo(f"  to be signed by the key {key_id(public_key)}, and then run on volunteers' computers")
+    if ask:
+        confirm(
+            "Sign it?",
+            message_after_no="Nothing more was signed.",
+            advice_for_scripts="to sign it: the same command with --yes",
+        )
 
 
-def _archives_in(place: Path, slave: str) -> Iterator[SignableArchive]:
-    """Yield the archives to sign in *place*, which is a job directory or a single archive."""
-    if place.is_file():
-        data = disk.read_bounded(place, MAX_SIGNED_BYTES)
-        yield SignableArchive(place, data, program_in(data, slave))
-        return
-    directory = JobDirectory(place.absolute(), read_only=True)
-    try:
+def _read_archive(path: Path, slave: str) -> SignableArchive:
+    data = disk.read_bounded(path, MAX_SIGNED_BYTES)
+    return SignableArchive(path, data, program_in(data, slave))
+
+
+def _archives_of_batch(path: Path) -> list[SignableArchive]:
+    """Return the archives that the jobs in the directory *path* run; warn if they are outdated."""
+    with closing(JobDirectory(path.absolute(), read_only=True)) as directory:
         directory.load()
-        if not directory.spool.archives:
+        digests_by_slave = directory.spool.archives
+        if not digests_by_slave:
             raise ConfigurationError(
-                f"no calls are made in {directory.path} yet, so there is nothing to sign; start "
-                "the master once: it says what it waits for"
+                f"{directory.path} has no jobs yet, so there is nothing to sign; start the master "
+                "once, and it will say what it needs"
             )
-        current = {
-            (program, directory.run_record.archive_to_run(digest))
-            for program, digests in directory.spool.archives.items()
+        in_use = {
+            (slave, directory.run_record.archive_to_run(digest))
+            for slave, digests in digests_by_slave.items()
             for digest in digests
         }
-        for program, digest in sorted(current):
-            path = directory.bundle_path(digest)
-            check_archive(path, digest)
-            data = disk.read_bounded(path, MAX_SIGNED_BYTES)
-            yield SignableArchive(path, data, program_in(data, program))
+        archives = []
+        for slave, digest in sorted(in_use):
+            check_archive(directory.bundle_path(digest), digest)
+            archives.append(_read_archive(directory.bundle_path(digest), slave))
         if changes := find_relevant_slave_changes(directory):
             echo(
-                f"Not signed is what was changed since ({'; '.join(sorted(changes))}): start the "
-                "master, which asks what is to become of the earlier results, and sign again."
+                f"Later changes are not signed ({'; '.join(sorted(changes))}): start the master, "
+                "which asks what to do with the earlier results, and sign again."
             )
-    finally:
-        directory.close()
+        return archives

@@ -17,6 +17,7 @@ import click
 
 import pyboinc
 from pyboinc.cli.options import WholeNumber, json_flag, settings_options
+from pyboinc.config.table import BY_FLAG
 from pyboinc.errors import ConfigurationError
 
 DEFAULT_PROGRAM = Path("app_master.py")
@@ -27,14 +28,13 @@ _COMMON_FLAGS = (
         ["--hosts"],
         metavar="HOSTS",
         multiple=True,
-        help="The volunteers' computers: how many, or a file about them. Default: 20, for a batch"
-        " 200.",
+        help="A number of hosts, or a file. Default: 20 for a program, 200 for a batch.",
     ),
     click.Option(
         ["--seed"],
         metavar="N",
         type=WholeNumber(0, 2**63 - 1),
-        help="The number that all chance follows from: the same one gives the same run.",
+        help="The random seed; the same seed gives the same run.",
     ),
     click.Option(
         ["--seeds"],
@@ -58,25 +58,25 @@ PROGRAM_FLAGS = (
         ["--master-crashes"],
         metavar="K",
         type=WholeNumber(1),
-        help="Kill the program K times, at points that follow from the seed.",
+        help="Kill the program K times, at random steps.",
     ),
     click.Option(
         ["--every-crash-point"],
         is_flag=True,
-        help="Kill it at each of its steps, in as many runs.",
+        help="Do one run for each step, and kill the program there.",
     ),
     click.Option(
         ["--crash-at"],
         metavar="N",
         multiple=True,
         type=WholeNumber(1),
-        help="Kill it before its N-th step; given twice: its next start, too.",
+        help="Kill it before step N; repeat the flag to kill its restarts too.",
     ),
     click.Option(
         ["--trace"],
         type=click.Path(path_type=Path),
         metavar="FILE",
-        help="Write a line for all that happens.",
+        help="Write every event to FILE.",
     ),
 )
 """The flags that are only for testing a program."""
@@ -117,14 +117,25 @@ BATCH_FLAGS = (
         ["--fail-if"],
         metavar="CONDITION",
         multiple=True,
-        help='End with exit code 1 if this is so, as in "p95_days>7".',
+        help='Exit with code 1 if this holds, as in "p95_days>7".',
     ),
 )
 """The flags that are only for planning a batch."""
 
 
 class _SimulateCommand(click.Command):
-    """A click command whose help groups the options by purpose."""
+    """A click command whose help groups the options by purpose, and that explains unknown ones."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            if error.option_name in BY_FLAG:
+                ctx.fail(
+                    f"{error.option_name} has no meaning in a simulation, only in a real run. "
+                    "To describe the volunteers, use --hosts."
+                )
+            ctx.fail(f"{error.format_message()} The program's own flags go after --.")
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         specific = (*PROGRAM_FLAGS, *BATCH_FLAGS)
@@ -156,7 +167,8 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     With a program: does it survive volunteers whose computers fail?  It is run in a copy of its
     directory, once without faults, then with those that you ask for.  It must print and write the
     same; if not, you see the difference and how to repeat it, and the exit code is 1.  ARGUMENTS
-    after `--` are passed on to the program.
+    after `--` are passed on to the program.  A step is one change that it makes to its job
+    directory or to the project.
 
     Without a program: how long will a batch take, and what do a quorum and a deadline cost?
     """
@@ -175,7 +187,7 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     else:
         _refuse_flags(
             batch_flags_given,
-            f"beside a program, which makes its own jobs; leave it or {program} out",
+            f"with a program, which makes its own jobs; remove the flag, or {program}",
         )
         from pyboinc.cli.simulate_program import check_program
 
@@ -199,6 +211,6 @@ def _check_installed() -> None:
     if find_spec("pyboinc_simulator") is None:
         checkout = quote(str(Path(pyboinc.__file__).parents[1]))
         raise ConfigurationError(
-            "the simulator is not installed: PyBOINC was updated in a checkout that an earlier "
-            f"version was installed from; install it again: python -m pip install -e {checkout}"
+            "the simulator is not installed, as can happen after a checkout is updated; "
+            f"install it again: python -m pip install -e {checkout}"
         )

@@ -1,9 +1,11 @@
 """``pyboinc simulate app_master.py``: tests the user's program with simulated volunteers.
 
 The program (the *master*) runs in a copy of its directory: first without faults, then with failing
-hosts and with the master being killed and restarted.  It must print and write the same every time;
-a :class:`Verdict` records whether one run did.  :mod:`pyboinc_simulator.campaign` performs the
-runs; this module parses the flags and prints the results.
+hosts and with the master being killed and restarted.  It must print and write the same every time.
+
+:mod:`pyboinc_simulator.campaign` does the work; this module parses the flags and prints results.
+A *campaign* can run the program, a *case* is a seed and the steps at which to kill the master, and
+a *verdict* holds the run of one case and how it differs from the fault-free run.
 """
 
 from __future__ import annotations
@@ -48,8 +50,8 @@ _MAX_DIFFERENCES_SHOWN = 3
 """How many of the runs that differ are explained in full."""
 
 _NOTHING_FAILED = (
-    "pyboinc: nothing failed in this simulation; with --failure-rate 0.3 --master-crashes 2 "
-    "--seeds 5 you see whether your program stands that"
+    "pyboinc: nothing failed in this simulation; to test your program against failures, add "
+    "--failure-rate 0.3 --master-crashes 2 --seeds 5"
 )
 
 _MANY_STARTS = 50
@@ -113,45 +115,47 @@ def _run_and_print(check: Check, as_json: bool, trace: Path | None) -> bool:
         exit_code = fault_free.last_exit.exit_code
         echo(f"without faults: exit code {exit_code}, {summarise_run(fault_free)}")
     cases = check.cases()
-    with _progress_of_starts(sum(case.master_starts for case in cases)) as on_progress:
+    with _show_progress(sum(case.master_starts for case in cases)) as on_progress:
         verdicts = list(check.verdicts(cases, on_progress))
     verdicts.sort(key=lambda verdict: (verdict.case.seed, verdict.case.kill_steps))
     if trace is not None:
         _write_trace(trace, verdicts)
-    different = [verdict for verdict in verdicts if verdict.differences]
+    differing = [verdict for verdict in verdicts if verdict.differences]
     if as_json:
-        is_unsteady = any(VARIES_WITHOUT_FAULTS in verdict.differences for verdict in different)
+        # "unsteady" explains that the program is not deterministic, even without faults.
+        varies = any(VARIES_WITHOUT_FAULTS in verdict.differences for verdict in differing)
+        unsteady = VARIES_WITHOUT_FAULTS if varies else ""
         runs = [verdict.as_dict() for verdict in verdicts]
-        unsteady = VARIES_WITHOUT_FAULTS if is_unsteady else ""
-        echo_json({"same": not different, "unsteady": unsteady, "runs": runs})
+        echo_json({"same": not differing, "unsteady": unsteady, "runs": runs})
     else:
-        _print_verdicts(verdicts, different)
-        _print_time_alone(check, verdicts)
-    return not different
+        _print_verdicts(verdicts, differing)
+        _print_duration(check, verdicts)
+    return not differing
 
 
-def _print_verdicts(verdicts: Sequence[Verdict], different: Sequence[Verdict]) -> None:
+def _print_verdicts(verdicts: Sequence[Verdict], differing: Sequence[Verdict]) -> None:
     if len(verdicts) <= _MAX_RUNS_LISTED:
         for verdict in verdicts:
             suffix = ": NOT THE SAME" if verdict.differences else ""
             echo(f"{verdict}: {summarise_run(verdict.run)}{suffix}")
-    for verdict in different[:_MAX_DIFFERENCES_SHOWN]:
+    for verdict in differing[:_MAX_DIFFERENCES_SHOWN]:
         echo(f"\n{verdict}:")
         for line in verdict.explain():
             echo(f"  {line}")
-    if different:
+    if differing:
         echo()
     comparisons = [verdict.comparison for verdict in verdicts]
     _print_not_compared(comparisons)
-    _print_conclusion(verdicts, len(different), _compared_in_all(comparisons))
+    _print_conclusion(verdicts, _compared_in_all(comparisons))
 
 
-def _print_conclusion(verdicts: Sequence[Verdict], different: int, compared: list[str]) -> None:
-    """Print how many runs were *different*, and the names of what was *compared*."""
+def _print_conclusion(verdicts: Sequence[Verdict], compared: list[str]) -> None:
+    """Print how many runs differed, and the names of what was *compared*."""
+    differing = sum(bool(verdict.differences) for verdict in verdicts)
     runs = pluralize(len(verdicts), "run")
     prefix = f"compared: {shorten_list(compared, _MAX_FILES_NAMED)}; " if compared else ""
-    if different:
-        echo(f"{prefix}{different} of {runs} did not do as without faults")
+    if differing:
+        echo(f"{prefix}{differing} of {runs} differed from the run without faults")
     elif compared:
         echo(f"{prefix}{runs} with faults: the same answer as without")
         wrong = sum(verdict.run.wrong for verdict in verdicts)
@@ -162,13 +166,13 @@ def _print_conclusion(verdicts: Sequence[Verdict], different: int, compared: lis
             echo(_NOTHING_FAILED, err=True)
     else:
         echo(
-            f"{runs} with faults ended as without; there was nothing to compare, for the program "
-            "printed nothing and wrote no file that could be"
+            f"{runs} with faults ended as without; there was nothing to compare, because the "
+            "program printed nothing and wrote no comparable file"
         )
 
 
-def _print_time_alone(check: Check, verdicts: Sequence[Verdict]) -> None:
-    """Print how long this computer alone would take, if the program declares its job sizes."""
+def _print_duration(check: Check, verdicts: Sequence[Verdict]) -> None:
+    """Compare the simulated time with that of this computer, if the program gives job sizes."""
     job_gflops = [flop / 1e9 for flop in check.job_sizes()]
     default_gflop = Limits().fpops / 1e9
     if all(gflop == default_gflop for gflop in job_gflops):
@@ -207,8 +211,8 @@ def _write_trace(path: Path, verdicts: Sequence[Verdict]) -> None:
 
 
 @contextmanager
-def _progress_of_starts(starts: int) -> Iterator[Callable[[int, int], None]]:
-    """Show progress over *starts* master starts; yield a callback that updates one test case."""
+def _show_progress(starts: int) -> Iterator[Callable[[int, int], None]]:
+    """Show how many of the master's *starts* are done; yield a callback that updates one case."""
     if starts >= _MANY_STARTS and not sys.stderr.isatty():
         echo(f"pyboinc: starting the master {starts} times", err=True)
     starts_by_case: dict[int, int] = {}

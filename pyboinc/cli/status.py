@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import sys
 import time
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
@@ -36,49 +36,57 @@ MIN_PERIOD_SECONDS = 1.0
 _MIN_OUTCOMES_FOR_RATE = 3
 
 
+class Message(NamedTuple):
+    """A progress message (BOINC's "trickle") from the running instance of a job called *name*."""
+
+    name: str
+    time: float
+    text: str
+
+
+class SentJob(NamedTuple):
+    """A job, and the time when it was sent to a host."""
+
+    job: str
+    time: float
+
+
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A batch's progress, as ``--json`` prints it; docs/command_line.md explains each field.
-
-    ``trickle``: the latest progress message from a running job, as (name, time, text).
-    ``called``: whether the master has submitted its jobs; until then an empty batch is unfinished.
-    ``idle``: the process is alive but no longer acting as a master, as in a notebook.
-    ``longest_running``: the job that has run longest, and when it was sent.
-    ``elapsed``: seconds since the running master was started.
-    """
+    """A batch's progress."""
 
     directory: str
     program: str
     backend: str
     batch: str | None
     seed: int
-    starts: int
-    process: int | None
+    starts: int  # how often the master has been started
     jobs: Counts
     handled: int
-    rate: float | None
-    time_left: float | None
-    quarantined: int
-    trickle: tuple[str, float, str] | None = None
-    called: bool = True
-    idle: bool = False
+    quarantined: int  # files in new/ that the master refused
+    has_submitted: bool  # until it has, a batch without jobs is not finished
+    running: bool
+    pid: int | None  # a notebook's process is known even while it is not running as a master
+    last_message: Message | None = None
+    # The rest is known only while the master is running.
     elapsed: float | None = None
-    longest_running: tuple[str, float] | None = None
-
-    @property
-    def running(self) -> bool:
-        """Whether a master is running."""
-        return self.process is not None and not self.idle
+    rate: float | None = None  # jobs per second
+    longest_running: SentJob | None = None
 
     @property
     def finished(self) -> bool:
         """Whether all jobs have been handled."""
-        return self.called and self.handled >= self.jobs.total
+        return self.has_submitted and self.handled >= self.jobs.total
 
     @property
-    def work(self) -> float:
+    def progress(self) -> float:
         """The number of finished jobs, plus the completed fraction of each running job."""
         return self.jobs.done + self.jobs.failed + self.jobs.partial
+
+    @property
+    def time_left(self) -> float | None:
+        """The seconds that the remaining jobs will take at the current rate."""
+        return time_left(self.jobs.total - self.progress, self.rate) if self.rate else None
 
     @property
     def exit_code(self) -> int:
@@ -89,22 +97,25 @@ class Status:
 
     def as_data(self) -> dict[str, Any]:
         """Return what ``--json`` prints."""
-        data = asdict(self)
-        for name in ("jobs", "handled", "called", "idle"):
-            del data[name]
-        if self.trickle is not None:
-            job_name, when, text = self.trickle
-            data["trickle"] = {"name": job_name, "time": when, "text": text}
-        if self.longest_running is not None:
-            job_name, sent_time = self.longest_running
-            data["longest_running"] = {"job": job_name, "time": sent_time}
         states = ("total", "queued", "running", "done", "failed")
         jobs = {state: getattr(self.jobs, state) for state in states}
         return {
-            **data,
+            "directory": self.directory,
+            "program": self.program,
+            "backend": self.backend,
+            "batch": self.batch,
+            "seed": self.seed,
+            "starts": self.starts,
+            "process": self.pid,
+            "rate": self.rate,
+            "time_left": self.time_left,
+            "quarantined": self.quarantined,
+            "trickle": self.last_message and self.last_message._asdict(),
+            "elapsed": self.elapsed,
+            "longest_running": self.longest_running and self.longest_running._asdict(),
             "running": self.running,
             "finished": self.finished,
-            "fraction_done": min(1.0, self.work / max(1, self.jobs.total)),
+            "fraction_done": min(1.0, self.progress / max(1, self.jobs.total)),
             "jobs": {**jobs, "handled": self.handled},
             "retries": self.jobs.retries,
         }
@@ -112,40 +123,33 @@ class Status:
 
 def status_of(batch: StoredBatch, now: float) -> Status:
     """Return the progress of *batch* at the time *now* (seconds since the epoch)."""
-    journal = batch.journal
-    handled, total = len(journal.handled), journal.call_count
-    counts = batch.counts()
-    master_pid = batch.master_process
-    rate = elapsed = longest_running = None
-    if master_pid is None:
-        process = locks.lock_holder(batch.directory.state / "idle")
-    else:
-        process = master_pid
-        start_time = os.stat(batch.directory.state / "lock").st_mtime
-        elapsed = max(0.0, now - start_time)
-        longest_running = _longest_running(batch)
-        if handled < total:
-            rate = _jobs_per_second(batch, start_time, now) or counts.pace or None
-    jobs_left = total - counts.done - counts.failed - counts.partial
-    return Status(
+    state_directory, journal = batch.directory.state, batch.journal
+    # A master holds "lock" while it runs, and renames it to "idle" if its process lives on.
+    pid = locks.lock_holder(state_directory / "lock")
+    message = batch.ask_project(lambda backend: backend.last_trickle())
+    status = Status(
         directory=str(batch.path),
-        program=batch.program,
+        program=batch.master.name,
         backend=batch.record.backend,
         batch=batch.record.batch,
         seed=batch.record.seed,
         starts=batch.record.restarts + 1,
-        process=process,
-        jobs=counts,
-        handled=handled,
-        rate=rate,
-        time_left=time_left(jobs_left, rate) if rate else None,
+        handled=len(journal.handled),
+        jobs=batch.counts(),
         quarantined=_count_quarantined(batch),
-        trickle=batch.ask_project(lambda backend: backend.last_trickle()),
-        called=bool(journal.phases),
-        idle=master_pid is None,
-        elapsed=elapsed,
-        longest_running=longest_running,
+        has_submitted=bool(journal.phases),
+        running=pid is not None,
+        pid=locks.lock_holder(state_directory / "idle") if pid is None else pid,
+        last_message=Message(*message) if message else None,
     )
+    if not status.running:
+        return status
+    start_time = _time_written(state_directory / "lock") or now  # written when it is taken
+    rate = None
+    if status.handled < status.jobs.total:  # prefer our measurement to the project's estimate
+        rate = _jobs_per_second(batch, start_time, now) or status.jobs.pace or None
+    elapsed = max(0.0, now - start_time)
+    return replace(status, elapsed=elapsed, rate=rate, longest_running=_longest_running(batch))
 
 
 def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | None:
@@ -156,19 +160,19 @@ def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | 
     """
     window = min(RATE_WINDOW_SECONDS, now - started)
     outcomes = batch.directory.outcomes().items()
-    times = [_time_written(folder / outcome.file) for outcome, folder in outcomes]
+    times = [_time_written(directory / outcome.file) for outcome, directory in outcomes]
     recent_count = sum(now - window <= written <= now for written in times)
     if window < 1.0 or recent_count < _MIN_OUTCOMES_FOR_RATE:
         return None
     return recent_count / window
 
 
-def _longest_running(batch: StoredBatch) -> tuple[str, float] | None:
+def _longest_running(batch: StoredBatch) -> SentJob | None:
     longest = batch.ask_project(lambda backend: backend.longest_running())
     if longest is None:
         return None
     sequence, sent_time = longest
-    return batch.display_name(sequence), sent_time
+    return SentJob(batch.display_name(sequence), sent_time)
 
 
 def _time_written(path: Path) -> float:
@@ -179,16 +183,16 @@ def _time_written(path: Path) -> float:
 
 
 def _count_quarantined(batch: StoredBatch) -> int:
-    folder = batch.directory.state / "quarantine"
-    return sum(name.endswith(".reason") for name in disk.listing_if_any(folder))
+    directory = batch.directory.state / "quarantine"
+    return sum(name.endswith(".reason") for name in disk.listing_if_any(directory))
 
 
 def describe(status: Status, batch: StoredBatch, now: float) -> str:
     """Format *status* as of the time *now*, ending with advice on what to do next."""
     master = "not running"
-    if status.process is not None:
+    if status.pid is not None:
         activity = "running" if status.running else "idle"
-        master = f"{activity}, process {status.process or '?'}"
+        master = f"{activity}, process {status.pid or '?'}"
     starts = "once" if status.starts == 1 else f"{status.starts} times"
     begun_with = f"backend {status.backend}, seed {status.seed}"
     lines = [
@@ -207,10 +211,10 @@ def describe(status: Status, batch: StoredBatch, now: float) -> str:
 def _progress_lines(status: Status, batch: StoredBatch, now: float) -> list[str]:
     """Return the lines about the speed and the running jobs of a batch that is under way."""
     times = f"{span_text(status.elapsed)} so far, {span_text(status.time_left)} left"
-    percent = percent_text(status.work, status.jobs.total)
+    percent = percent_text(status.progress, status.jobs.total)
     lines = [f"  {percent} done, {rate_text(status.rate)}, {times}"]
-    if status.trickle is not None:
-        name, when, text = status.trickle
+    if status.last_message is not None:
+        name, when, text = status.last_message
         message = excerpt_line(" ".join(text.split()))
         lines.append(f"  {name} said {span_text(max(0.0, now - when))} ago: {message}")
     if status.longest_running is not None:
@@ -233,21 +237,21 @@ def _advice(status: Status, batch: StoredBatch) -> list[str]:
     elif status.jobs.retries and not status.finished:
         advice.append(f"errors so far: pyboinc errors --all{batch.directory_suffix}")
     if not status.running and not status.finished:
-        if not batch.record.serve_settings:
+        if not batch.record.serve_settings:  # else the master itself will serve BOINC clients
             stranded = batch.ask_project(lambda backend: backend.left_at_clients())
             if stranded:
-                reason = f"BOINC clients have {pluralize(stranded, 'job')}, done again without this"
+                reason = f"BOINC clients have {pluralize(stranded, 'job')}, which would be redone"
                 advice.append(f"first:        pyboinc serve{batch.directory_suffix}\n  ({reason})")
-        advice.append(f"to go on:     {batch.command_to_continue()}")
+        advice.append(f"to go on:     {batch.master.command_to_continue()}")
     return advice
 
 
-@click.command(short_help="Say how far a batch is.")
+@click.command(short_help="Show a batch's progress.")
 @directory_argument
 @json_flag
-@click.option("--watch", is_flag=True, help="Go on until all is handled.")
+@click.option("--watch", is_flag=True, help="Keep updating until all jobs are handled.")
 def command(directory: Path, as_json: bool, watch: bool) -> None:
-    """Say how far the batch in DIR is.
+    """Show the progress of the batch in DIR.
 
     Exits with 0 if all jobs are handled, 1 if all are and some of them failed, 3 if not
     all are handled yet.
