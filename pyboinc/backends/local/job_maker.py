@@ -46,16 +46,18 @@ class JobMaker:
         """Queue consecutive *calls* for :meth:`process_chunk`; each may override *batch_limits*."""
         self._submissions.append((calls, batch_limits))
 
-    def process_chunk(self) -> bool:
-        """Process the next chunk of calls; return whether that completed a :meth:`submit`."""
+    def process_chunk(self) -> int:
+        """Process the next chunk of calls, if any; return how many submissions that completed."""
+        if not self._submissions:
+            return 0
         calls, batch_limits = self._submissions[0]
         chunk = list(islice(calls, _CALLS_PER_CHUNK))
         if chunk:
             self._create_or_update_jobs(chunk, batch_limits)
-        is_complete = len(chunk) < _CALLS_PER_CHUNK
-        if is_complete:
-            self._submissions.popleft()
-        return is_complete
+        if len(chunk) == _CALLS_PER_CHUNK:
+            return 0
+        self._submissions.popleft()
+        return 1
 
     def _create_or_update_jobs(self, calls: list[SpooledCall], batch_limits: Limits) -> None:
         emulator = self._emulator

@@ -23,9 +23,7 @@ from pyboinc.project import ServerState
 from pyboinc.slave import FRACTION_DONE
 from pyboinc.worker.slots import has_begun
 
-_MAX_FILE_SIZE = 100
-"""The maximum size of a progress file, in bytes."""
-
+_MAX_FILE_BYTES = 100
 _CACHE_SECONDS = 0.5
 
 
@@ -83,7 +81,7 @@ def read_progress(slot: str | None) -> InstanceProgress | None:
     if slot is None:
         return None
     try:
-        text = disk.read_bounded(f"{slot}/{FRACTION_DONE}", _MAX_FILE_SIZE)
+        text = disk.read_bounded(f"{slot}/{FRACTION_DONE}", _MAX_FILE_BYTES)
         fraction, *optional = map(float, text.split())
     except (OSError, ValueError, RejectedResult):  # the user's code may write anything there
         return None

@@ -61,11 +61,9 @@ def read_from_slot(slot: str, instance: int) -> Trickle | None:
 
 def stage(store: Store, job_id: int, trickle: Trickle) -> None:
     """Store *trickle* at the next commit, and prune its instance's oldest trickles."""
-    instance_key = job_id, trickle.instance
-    trickle_key = "trickle", *instance_key, trickle.time
-    store.stage_statement(trickle_key, _UPSERT_TRICKLE, (job_id, *trickle))
-    values = (*instance_key, *instance_key)
-    store.stage_statement(("old trickles", *instance_key), _DELETE_OLD_TRICKLES, values)
+    sender = job_id, trickle.instance
+    store.stage_statement(("trickle", sender, trickle.time), _UPSERT_TRICKLE, (job_id, *trickle))
+    store.stage_statement(("old trickles", sender), _DELETE_OLD_TRICKLES, sender + sender)
 
 
 def latest_of_batch(store: Store, batch: int) -> tuple[str, float, str] | None:

@@ -35,12 +35,15 @@ class Uploads:
         self._scheduled_deliveries: list[tuple[str, str]] = []
         self._scheduled_deletions: list[str] = []
 
+    def path(self, name: str) -> str:
+        return f"{self._directory}/{name}"
+
     def take_from_slot(self, slot: str, name: str) -> None:
         """Move ``out`` from a job's working directory, *slot*, into the upload directory.
 
         Raises ``FileNotFoundError`` if it is missing.  Repairs permissions that the job changed.
         """
-        path = f"{self._directory}/{name}"
+        path = self.path(name)
         try:
             mode = _move_plain_file(f"{slot}/out", path)
         except NotADirectoryError as error:
@@ -52,14 +55,14 @@ class Uploads:
             os.chmod(path, 0o644)
         self._unsynced_paths.add(path)
 
-    def take_file(self, path: str, name: str) -> None:
-        """Move the regular file *path*, received from a BOINC client, into the upload directory."""
-        os.rename(path, f"{self._directory}/{name}")
-        self._unsynced_paths.add(f"{self._directory}/{name}")
+    def take_file(self, source: str, name: str) -> None:
+        """Move the regular file *source*, from a BOINC client, into the upload directory."""
+        os.rename(source, self.path(name))
+        self._unsynced_paths.add(self.path(name))
 
     def write(self, name: str, data: bytes) -> None:
         """Create an upload from *data*; it is durable after the next :meth:`sync`."""
-        path = f"{self._directory}/{name}"
+        path = self.path(name)
         if os.path.lexists(path):  # left by a killed server, or put there by a slave
             self.delete(name)
         try:
@@ -75,17 +78,13 @@ class Uploads:
 
         If it may have been delivered already, pass the *delivered_name* to look for as well.
         """
-        paths = [f"{self._directory}/{name}"]
+        paths = [self.path(name)]
         if delivered_name is not None:
             paths += self._outcome_paths(delivered_name)
         for path in paths:
             with suppress(FileNotFoundError, RejectedResult):  # missing, too large, or irregular
                 return disk.read_bounded(path, max_size)
         return None
-
-    def has_upload(self, name: str, md5_digest: str, max_size: int) -> bool:
-        """Whether the upload *name* exists, with at most *max_size* bytes and this MD5."""
-        return has_md5(f"{self._directory}/{name}", md5_digest, max_size)
 
     def sync(self) -> None:
         """Make all files added since the last call durable.
@@ -123,7 +122,7 @@ class Uploads:
         for name, delivered_name in deliveries:
             with suppress(FileNotFoundError):
                 target = f"{self._new_directory}/{delivered_name}"
-                disk.move("deliver", f"{self._directory}/{name}", target)
+                disk.move("deliver", self.path(name), target)
 
     def has_outcome(self, name: str) -> bool:
         """Whether an outcome is scheduled for delivery, or is in new/ or old/."""
@@ -141,11 +140,10 @@ class Uploads:
 
     def delete(self, name: str) -> None:
         """Remove the upload *name*, if it still exists."""
-        self._unsynced_paths.discard(f"{self._directory}/{name}")
-        disk.remove_tree(Path(self._directory, name))
+        self._unsynced_paths.discard(self.path(name))
+        disk.remove_tree(Path(self.path(name)))
 
     def upload_names(self) -> list[str]:
-        """Return the names of the uploaded files."""
         return disk.listing(Path(self._directory))
 
 

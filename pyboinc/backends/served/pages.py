@@ -30,9 +30,7 @@ from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
 
 _JOBS_PER_PAGE = 50
-
-_MAX_FORM_SIZE = 1000
-"""The maximum size of the login form, in bytes."""
+_MAX_LOGIN_FORM_BYTES = 1000
 
 _CONTENT_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -115,7 +113,7 @@ class Pages:
         )
 
     async def _log_in(self, request: web.Request) -> web.Response:
-        async with self._transfers.read_body(request, _MAX_FORM_SIZE) as body:
+        async with self._transfers.read_body(request, _MAX_LOGIN_FORM_BYTES) as body:
             form = parse_qs(body.decode(errors="replace"))
         key = form.get("key", [""])[0]
         if not self._project.registry.is_valid_key(key):
@@ -140,7 +138,7 @@ class Pages:
         try:
             state = JobState(request.query["state"]) if request.query.get("state") else None
         except ValueError:
-            raise web.HTTPBadRequest(text=f"state is one of {', '.join(JobState)}\n") from None
+            raise web.HTTPBadRequest(text=f"state must be one of {', '.join(JobState)}\n") from None
         first = _integer_parameter(request, "first", 0)
         limit = _integer_parameter(request, "most", _JOBS_PER_PAGE)
         return await self._answer_query(lambda: self.jobs.list_jobs(state, first, limit))
@@ -156,5 +154,5 @@ def _integer_parameter(request: web.Request, name: str, default: int) -> int:
     if not text:
         return default
     if not (text.isascii() and text.isdecimal() and len(text) <= 12):
-        raise web.HTTPBadRequest(text=f"{name} is a whole number, not {text[:40]!r}\n")
+        raise web.HTTPBadRequest(text=f"{name} must be a whole number, not {text[:40]!r}\n")
     return int(text)

@@ -54,10 +54,8 @@ class OutputFile:
     """
 
     name: str
-    url: str
     max_size: int
-    certificate: str = ""
-    open_name: str = "out"
+    certificate: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +120,6 @@ class Reply:
 
 
 def write_reply(reply: Reply) -> bytes:
-    """Serialise *reply*."""
     return f"{block('scheduler_reply', *_reply_lines(reply))}\n".encode()
 
 
@@ -208,7 +205,7 @@ def _output_file(file: OutputFile, project_url: str) -> str:
     return block(
         "file_info",
         tag("name", file.name),
-        tag("url", project_url + file.url),
+        tag("url", f"{project_url}file_upload_handler"),
         "<generated_locally/>",
         "<upload_when_present/>",
         tag("max_nbytes", file.max_size),
@@ -226,8 +223,8 @@ def _app_version(version: AppVersion) -> str:
         tag("api_version", version.api_version),
         tag("avg_ncpus", 1),
         tag("flops", FLOPS),
-        block("file_ref", tag("file_name", main_program.name), "<main_program/>"),
-        *map(_file_reference, other_files),
+        _file_reference(main_program.name, "", "<main_program/>"),
+        *(_file_reference(file.name, file.open_name) for file in other_files),
     )
 
 
@@ -239,7 +236,7 @@ def _workunit(assignment: Assignment, app: str) -> str:
         tag("name", assignment.result_name),
         tag("app_name", app),
         *(tag(name, f"{columns[name]:.1f}") for name in resource_limits),
-        *map(_file_reference, assignment.inputs),
+        *(_file_reference(file.name, file.open_name) for file in assignment.inputs),
     )
 
 
@@ -252,11 +249,11 @@ def _result(assignment: Assignment, version: AppVersion) -> str:
         tag("version_num", version.number),
         tag("plan_class", ""),
         tag("report_deadline", round(assignment.deadline)),
-        _file_reference(assignment.output, "<optional/>"),  # a failed task has no output
+        _file_reference(assignment.output.name, "out", "<optional/>"),  # a failed task has none
         "<report_immediately/>",
     )
 
 
-def _file_reference(file: DownloadFile | OutputFile, *flags: str) -> str:
-    open_name = tag("open_name", file.open_name) if file.open_name else None
-    return block("file_ref", tag("file_name", file.name), open_name, *flags)
+def _file_reference(name: str, open_name: str, flag: str | None = None) -> str:
+    open_name_line = tag("open_name", open_name) if open_name else None
+    return block("file_ref", tag("file_name", name), open_name_line, flag)

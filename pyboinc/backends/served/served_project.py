@@ -34,8 +34,8 @@ from pyboinc.project import Outcome, Result, ServerState
 OUTPUT_SUFFIX = "_r0"
 """Appended to a result's name to form the name of its output file."""
 
-_JOB_NAME = "([0-9]{1,9})_([0-9]{1,12})"
-_RESULT_NAME_PATTERN = re.compile(_JOB_NAME + "_([0-9]{1,9})")
+_JOB_NAME = "(?P<batch>[0-9]{1,9})_(?P<sequence>[0-9]{1,12})"
+_RESULT_NAME_PATTERN = re.compile(_JOB_NAME + "_(?P<instance>[0-9]{1,9})")
 _INPUT_NAME_PATTERN = re.compile(_JOB_NAME + "[.]in")
 
 
@@ -83,10 +83,11 @@ class ServedProject:
     def find_result(self, name: str) -> Result | None:
         """Return the result *name*, or None if this batch has no such result."""
         match = _RESULT_NAME_PATTERN.fullmatch(name)
-        job = self._find_job(match[1], match[2]) if match else None
-        if match is None or job is None or int(match[3]) >= len(job.results):
+        job = self._find_job(match)
+        if match is None or job is None:
             return None
-        return job.results[int(match[3])]
+        instance = int(match["instance"])
+        return job.results[instance] if instance < len(job.results) else None
 
     def find_result_of(self, host: Host, name: str) -> Result | None:
         """Return the result *name* if it was sent to *host*, or to another host of its account."""
@@ -96,8 +97,7 @@ class ServedProject:
 
     def find_input(self, name: str, secret: str) -> FilePart | None:
         """Locate the input file *name*; return None if it doesn't exist or *secret* is wrong."""
-        match = _INPUT_NAME_PATTERN.fullmatch(name)
-        job = self._find_job(match[1], match[2]) if match else None
+        job = self._find_job(_INPUT_NAME_PATTERN.fullmatch(name))
         if job is None:
             return None
         if secret:
@@ -109,10 +109,12 @@ class ServedProject:
         self._read_input(job)  # verifies the checksum
         return FilePart(self._spool.path, job.details.offset, job.details.size)
 
-    def _find_job(self, batch: str, sequence: str) -> StoredJob | None:
-        if int(batch) != self.emulator.batch or int(sequence) >= self.emulator.tally.total:
+    def _find_job(self, name: re.Match[str] | None) -> StoredJob | None:
+        if name is None:
             return None
-        return self.emulator.peek_job(workunit_id(int(batch), int(sequence)))
+        batch, sequence = int(name["batch"]), int(name["sequence"])
+        exists = batch == self.emulator.batch and sequence < self.emulator.tally.total
+        return self.emulator.peek_job(workunit_id(batch, sequence)) if exists else None
 
     def _was_sent_without_secret(self, job: StoredJob) -> bool:
         """Whether a client may still hold a URL from an older PyBOINC, which had no secret."""
@@ -157,7 +159,7 @@ class ServedProject:
     def _output_file(self, result: Result) -> OutputFile:
         name, max_size = f"{result.name}{OUTPUT_SUFFIX}", self.emulator.max_output
         certificate = self.transfer_secret.upload_certificate(name, max_size)
-        return OutputFile(name, "file_upload_handler", max_size, certificate)
+        return OutputFile(name, max_size, certificate)
 
     def _read_input(self, job: StoredJob) -> bytes:
         """Return a job's input; raises if it was altered on disk."""

@@ -79,7 +79,7 @@ class ServedServer(Server):
         for host in project.registry.hosts_of_clients_above(client_count):
             project.held_results.detach(host)  # an earlier run started more clients than this one
         volunteer_key = project.registry.volunteer_account().key
-        client_keys = [project.registry.client_account(n + 1).key for n in range(client_count)]
+        client_keys = [project.registry.client_account(n).key for n in range(1, client_count + 1)]
         return ProjectAccess(project.url, volunteer_key, project.local_url, client_keys)
 
     def _expire_overdue(self) -> None:
@@ -169,7 +169,6 @@ class SupervisedServer(ServedServer):
 
 
 def main(arguments: list[str]) -> int:
-    """Run the server whose options, as JSON, are the only argument."""
     options = ServedOptions.from_json(arguments[0])
     return run_server(ServedServer if options.lifeline is None else SupervisedServer, options)
 

@@ -203,7 +203,8 @@ class SharedServer:
     def _start_project_without_master(self) -> None:
         """Start a project process that continues the batch on disk, if there is one."""
         options = self._options
-        if (record := _load_batch(self._path, self._settings)) and record.batch is not None:
+        record = _load_batch(self._path, self._settings)
+        if record and record.batch:
             options = replace(
                 options,
                 batch=int(record.batch),
@@ -225,9 +226,11 @@ class SharedServer:
             raise directory_moved_error(self._path)
         lifeline, lifeline_end = socket.socketpair()
         with lifeline_end:
-            inherited = self._http_listener.fileno(), lifeline_end.fileno()
-            options = replace(options, listener=inherited[0], lifeline=inherited[1])
-            process = start_server_process(SERVER_MODULE, options, channel_end, pass_fds=inherited)
+            listener_fd, lifeline_fd = self._http_listener.fileno(), lifeline_end.fileno()
+            options = replace(options, listener=listener_fd, lifeline=lifeline_fd)
+            process = start_server_process(
+                SERVER_MODULE, options, channel_end, pass_fds=(listener_fd, lifeline_fd)
+            )
         self._project = _ProjectProcess(process, lifeline, channel)
 
     def _read_messages(self, channel: Channel) -> None:

@@ -10,6 +10,7 @@ from pyboinc.backends.causes import cause_of_end
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS
 from pyboinc.backends.local import trickles
 from pyboinc.backends.local.records import StoredJob
+from pyboinc.backends.local.uploads import has_md5
 from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.incoming_uploads import IncomingUploads
@@ -87,7 +88,7 @@ class TaskReports:
         if file_name not in task.files:
             return None
         self._incoming.hand_over(file_name, uploads, result_name)
-        if not uploads.has_upload(result_name, task.files[file_name], self._emulator.max_output):
+        if not has_md5(uploads.path(result_name), task.files[file_name], self._emulator.max_output):
             uploads.delete(result_name)
             return None
         return self._emulator.outputs.register(result_name)
