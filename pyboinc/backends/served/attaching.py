@@ -102,9 +102,10 @@ class Announcer:
         if self._is_quiet or self._has_announced:
             return
         self._has_announced = True
-        say(
-            f"pyboinc: BOINC clients find the project at {access.url}\n"
-            f"pyboinc: to attach one: boinccmd --project_attach {access.url} {access.volunteer_key}"
+        url, key = access.url, access.volunteer_key
+        sys.stderr.write(  # not say(), which would copy the key into a log that others can read
+            f"pyboinc: BOINC clients find the project at {url}\n"
+            f"pyboinc: to attach one: boinccmd --project_attach {url} {key}\n"
         )
         if not other_users_can_start(sys.executable):
             say(

@@ -83,7 +83,7 @@ async function fetchJson(endpoint) {
   if (response.status === 401) {
     login.hidden = false;
     main.replaceChildren();
-    summary.textContent = "The key of an account of this project is wanted.";
+    summary.textContent = "This page requires an account key of the project.";
     return null;
   }
   if (response.status === 404) throw new Error("There is no such job.");
@@ -276,7 +276,7 @@ async function refresh() {
 login.addEventListener("submit", async (event) => {
   event.preventDefault();
   const response = await fetch(`${path}login`, { method: "POST", body: new URLSearchParams(new FormData(login)) });
-  document.getElementById("refused").textContent = response.ok ? "" : "This is no account key of the project.";
+  document.getElementById("refused").textContent = response.ok ? "" : "This is not an account key of the project.";
   if (response.ok) { login.reset(); refresh(); }
 });
 
