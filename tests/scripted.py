@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -138,7 +139,8 @@ class Backend:
 
 def install(project: Project, monkeypatch: pytest.MonkeyPatch) -> Project:
     """Make *project* the backend "scripted", and this process one that runs masters."""
-    monkeypatch.setitem(finding._BUILT_IN, "scripted", project.open)
+    opener = partial(finding._open_third_party, project.open)
+    monkeypatch.setitem(finding._BUILT_IN, "scripted", opener)
     monkeypatch.setattr(sys, "argv", ["app_master.py"])
     monkeypatch.setattr(sys, "excepthook", sys.__excepthook__)
     monkeypatch.setattr(exits, "_earlier_hook", [])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from zipfile import ZipFile
 
@@ -14,7 +15,8 @@ import scripted_program
 from scripted import Project, names, run
 
 from pyboinc import __version__, config, disk, pyboinc_call
-from pyboinc.backends.finding import find_backend
+from pyboinc.backends import Backend
+from pyboinc.backends.finding import _open_third_party, find_backend
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, RunRecord, cleaning
 from pyboinc.master import master_faults
@@ -442,6 +444,20 @@ def open_it(directory, settings):
     assert (backend.start(), backend.left_at_clients()) == ("theirs", 0)
     with pytest.raises(ConfigurationError, match=r"no backend 'their'; did you mean 'theirs'"):
         find_backend("their")
+
+
+def test_an_older_backend_that_inherits_is_told_of_new_archives(tmp_path: Path) -> None:
+    """Backends: its use_program is called, and not the empty use_archives that it inherits."""
+    told = []
+
+    class Older(Backend):
+        def use_program(self, slave: str, digest: str) -> None:
+            told.append((slave, digest))
+
+    directory: Any = SimpleNamespace(spool=SimpleNamespace(archives={"app_slave.py": ["old"]}))
+    backend = _open_third_party(lambda *_: Older(), directory, config.load(tmp_path))
+    backend.use_archives({"old": "new"})
+    assert told == [("app_slave.py", "new")]
 
 
 def test_a_backend_that_is_not_there() -> None:

@@ -110,7 +110,7 @@ def test_an_output_that_was_too_large_to_be_uploaded_has_advice() -> None:
     """The client alone knows the project's limit; what the slave wrote stays."""
     too_large = NO_OUTPUT.replace("-161 (not found)", "-131 (file size too big)")
     text = slave_stderr(too_large.replace("<stderr_txt>", "<stderr_txt>done"))
-    assert text.startswith("done\nthe output is larger than the project takes")
+    assert text.startswith("done\nthe output is larger than the project allows")
 
 
 def test_each_bit_of_an_error_mask_is_said() -> None:

@@ -109,7 +109,7 @@ def test_a_proxy_with_a_path_of_its_own(tmp_path: Path, passed_on: str) -> None:
         assert "Path=/science/" in headers["Set-Cookie"].split("; ")
         assert "Lab at" in computer.ask_lab()
         door = DoorClient(JoinedLab(direct.url, key_of(lab.invite("ann"))), "ann")
-        assert "platforms" in door.request_or_fail("/", {})[0]
+        assert "platforms" in door.request("/", {})[0]
 
         lab.kill()
         assert "<repeat_sec>" in computer.ask_lab()
@@ -217,17 +217,14 @@ def test_only_the_own_results_are_seen(lab: LabSite, tmp_path: Path) -> None:
     theirs = DoorClient(JoinedLab(lab.address.url, key_of(bob)), "theirs")
     for action in ("look-up", "do", "calls", "archive"):
         with pytest.raises(BackendError, match="has not been started"):
-            theirs.request_or_fail(f"/{token}/{action}", NOTHING)
+            theirs.request(f"/{token}/{action}", NOTHING)
     own = dict.fromkeys(("computer", "process", "program", "folder", "compare"), "")
     with pytest.raises(BackendError, match="rejected a request"):
-        theirs.request_or_fail(f"/{token}/begin", {**own, "seed": "none"})
-    assert (
-        theirs.request_or_fail(f"/{token}/begin", {**own, "seed": 1, "max_output": 9})[0]["bytes"]
-        == 0
-    )
+        theirs.request(f"/{token}/begin", {**own, "seed": "none"})
+    assert theirs.request(f"/{token}/begin", {**own, "seed": 1, "max_output": 9})[0]["bytes"] == 0
     for what, answer in ((["counts"], 0), (["describe", "1_0"], []), (["retried"], [])):
         head = {"what": what[0], "arguments": what[1:]}
-        found = theirs.request_or_fail(f"/{token}/look-up", head)[0]["answer"]
+        found = theirs.request(f"/{token}/look-up", head)[0]["answer"]
         assert (found[0] if what == ["counts"] else found) == answer, "it is a batch of their own"
     _, page = lab.address.get("", {"Cookie": f"pyboinc_lab={lab.key}"})
     assert b"1 program at work" in page, "a batch without jobs is not at work"

@@ -131,7 +131,7 @@ def breakages() -> dict[str, dict]:
 @pytest.mark.parametrize("name", breakages())
 def test_a_history_that_is_not_of_the_format_is_refused(name: str) -> None:
     """It is named, rather than counted among those that differ or agree."""
-    with pytest.raises(ConfigurationError, match="history detach-q1 is not of the format"):
+    with pytest.raises(ConfigurationError, match="history detach-q1 is malformed"):
         replay(breakages()[name])
 
 
@@ -147,7 +147,7 @@ def test_what_is_not_of_the_format_is_said(name: str, cause: str) -> None:
     """The message ends with what was found."""
     with pytest.raises(ConfigurationError) as caught:
         replay(breakages()[name])
-    assert str(caught.value) == f"history detach-q1 is not of the format: {cause}"
+    assert str(caught.value) == f"history detach-q1 is malformed: {cause}"
 
 
 def test_the_command_line_helps(
@@ -193,7 +193,7 @@ def test_the_command_line_some_differ(tmp_path: Path, capsys: pytest.CaptureFixt
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b'{"id": 1}\n', "line 1: history 1 is not of the format: KeyError"),
+        (b'{"id": 1}\n', "line 1: history 1 is malformed: KeyError"),
         (b"\n{oops\n", "line 2: can not be read"),
         (b"\n\n[]\n", "line 3: can not be read: a history is a JSON object, this is list"),
         (b"\xff\xfe\n", "line 1: can not be read"),

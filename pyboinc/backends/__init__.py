@@ -1,9 +1,17 @@
 """The interface between the master (the user's program) and whatever runs its jobs.
 
 The master appends each ``pyboinc_call`` to a log, the *spool*, under a *sequence* number.  A
-backend turns each call into a job, sends *instances* (attempts) of the job to hosts, and delivers
-the *outcome* (an output or a failure report) into ``new/`` in the job directory.  The master may
-submit a call twice, for example after a crash; the job's name reveals the duplicate.
+backend turns each call into a job, has hosts run the *slave* (the user's code for a job), and
+delivers the *outcome* (an output or a failure report) into ``new/`` in the job directory.  One run
+of a job on one host is an *attempt*.  A run of the master looks like this:
+
+    backend.use_archives(...)           # only if the user has edited the slave since the last run
+    batch = backend.begin_batch(token)
+    backend.submit(0, 1000)             # after a restart, the same calls are submitted again
+    backend.start()
+    while there are calls without an outcome:
+        backend.wait(timeout)           # then the master handles what is in new/
+    backend.close()
 
 Third parties add a backend through the entry-point group ``pyboinc.backends``.  The entry names a
 callable that takes a :class:`~pyboinc.jobdir.JobDirectory` and
@@ -45,7 +53,7 @@ __all__ = [
 class Counts:
     """The progress of a batch: the number of jobs in each state.
 
-    ``queued + running + done + failed == total``.  ``retries`` counts replacement instances.
+    ``queued + running + done + failed == total``.  ``retries`` counts replacement attempts.
     ``partial`` is the completed share of the running jobs (in jobs) and ``pace`` its growth per
     second; slaves report both, and they are 0 if unknown.  ``arriving`` counts the queued jobs
     that have finished at the project but are not delivered yet.
@@ -80,37 +88,20 @@ class Counts:
 
 
 GIVEN_UP = " (given up)"
-"""Suffix of a result's name in :attr:`Backend.first_errors` if its job has failed for good."""
+"""Suffix of an attempt's name in :attr:`Backend.first_errors` if its job has failed for good."""
 
 
-class Backend(Protocol):
-    """Runs the jobs of a batch on hosts.  Every method may raise :class:`BackendError`.
-
-    Methods with a body beyond the docstring are optional: that body is the default.
-    """
+class CoreBackend(Protocol):
+    """What every backend must provide.  Each method may raise :class:`BackendError`."""
 
     first_errors: list[str]
-    """The first error of each kind ("<result>: <last line>"), until the display removes it."""
-
-    judged: bool = False
-    """Whether outputs in new/ already passed the app's ``validate``; if not, the master runs it."""
-
-    seeds: Path | None = None
-    """The file in which local slaves record the random seeds they use."""
-    variables: Path | None = None
-    """The file in which the first local slave records the variables of its modules."""
-
-    # A batch and its jobs.
-
-    def check_settings(self) -> None:
-        """Raise if a new batch would be refused; called before ``--fresh`` discards the old one."""
-        return
+    """The first error of each kind, as "<attempt>: <cause>".  The master shows and removes them."""
 
     def begin_batch(self, token: str) -> str:
-        """Return the ID of the batch with this *token*; begin the batch if there is none."""
+        """Return the ID of the batch with this random *token*; begin it if there is none."""
 
     def submit(self, first: int, last: int) -> None:
-        """Create the missing jobs for the spooled calls with first <= sequence < last.
+        """Create the missing jobs for the spooled calls in ``range(first, last)``.
 
         The jobs, named ``<batch>_<sequence>``, are durable on return.  Raises
         :class:`CheckpointMismatch` if a job of that name exists with a different input, which
@@ -120,45 +111,61 @@ class Backend(Protocol):
     def use_archives(self, archives: Mapping[str, str]) -> None:
         """Switch unfinished jobs to new archives of the slave's code.
 
-        *archives* maps old digests to new ones.  Instances still running an old archive are
-        discarded.  When a batch is resumed, this method is called first.
+        *archives* maps old digests to new ones.  Attempts that use an old archive are discarded.
         """
-
-    def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
-        """Run these jobs again, because their outcomes are lost, rejected or outdated.
-
-        With *unless_there*, skip jobs whose outcome has meanwhile appeared in new/ or old/: the
-        project may have noticed the loss before the master did.
-        """
-
-    def withdraw(self, sequences: Sequence[int]) -> None:
-        """Cancel these jobs if unfinished; the master calls :meth:`reissue` to get them back."""
-        return
-
-    def cancel(self) -> int:
-        """Cancel every unfinished job; return how many there were."""
-
-    # The work of hosts.
-
-    def start_early(self) -> None:
-        """Let hosts start while jobs are still being created.
-
-        Called only if no earlier job has to be reissued, withdrawn or changed.
-        """
-        return
 
     def start(self) -> None:
         """Let the hosts start working, if they have not started yet."""
 
-    def all_is_handled(self) -> None:
-        """Note that earlier runs handled every call, so only a result handler can still add jobs.
-
-        The previous master may have been killed before it could end the batch.
-        """
-        return
-
     def wait(self, timeout: float) -> None:
         """Block until an outcome may have arrived in new/, or for at most *timeout* seconds."""
+
+    def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
+        """Run these jobs again, because their outcomes are lost, rejected or outdated.
+
+        With *unless_there*, skip jobs whose outcome has meanwhile appeared in the job directory:
+        the project may have noticed the loss before the master did.
+        """
+
+    def cancel(self) -> int:
+        """Cancel every unfinished job; return how many there were."""
+
+    def counts(self) -> Counts:
+        """Return how many jobs the batch has in each state."""
+
+    def describe(self, name: str) -> tuple[Attempt, ...]:
+        """Return the attempts at the job *name*, in order."""
+
+    def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
+        """Yield (name, attempts) of jobs that survived a failed attempt, or lack agreement."""
+
+    def close(self) -> None:
+        """Stop working and release all resources; the batch can be resumed later."""
+
+
+class Backend(CoreBackend, Protocol):
+    """A backend with all optional features.  The defaults here mean "not supported"."""
+
+    judged: bool = False
+    """Whether outputs in new/ already passed the app's ``validate``; if not, the master runs it."""
+    seeds: Path | None = None
+    """The file in which slaves on this computer record the random seeds they use."""
+    variables: Path | None = None
+    """The file in which the first slave on this computer records the variables of its modules."""
+
+    # Further steps in a run.
+
+    def check_settings(self) -> None:
+        """Raise if a new batch would be refused; called before ``--fresh`` discards the old one."""
+        return
+
+    def start_early(self) -> None:
+        """Let hosts start before :meth:`submit` is done; called if no earlier job has to change."""
+        return
+
+    def withdraw(self, sequences: Sequence[int]) -> None:
+        """Cancel these jobs if unfinished; the master calls :meth:`reissue` to get them back."""
+        return
 
     def wait_for_news(self, timeout: float) -> bool:
         """Block, holding no lock, until :meth:`wait` has work to do; return False if unsupported.
@@ -168,22 +175,14 @@ class Backend(Protocol):
         """
         return False
 
-    def close(self) -> None:
-        """Stop working and release all resources; the batch can be resumed later."""
+    def all_is_handled(self) -> None:
+        """Called if earlier runs handled every outcome, so the batch may only need cleaning up."""
+        return
 
-    # Queries about jobs.
-
-    def counts(self) -> Counts:
-        """Return how many jobs the batch has in each state."""
-
-    def describe(self, name: str) -> tuple[Attempt, ...]:
-        """Return the instances of job *name* that were sent, in order."""
-
-    def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
-        """Yield (name, instances) of jobs that survived a failed instance, or lack agreement."""
+    # Details for progress reports and warnings.
 
     def last_trickle(self) -> tuple[str, float, str] | None:
-        """Return the latest message from a running slave as (result name, time in s, text)."""
+        """Return the latest message from a running slave as (attempt's name, time in s, text)."""
         return None
 
     def longest_running(self) -> tuple[int, float] | None:
@@ -195,16 +194,9 @@ class Backend(Protocol):
         return False
 
     def left_at_clients(self) -> int:
-        """Return how many jobs are stranded at BOINC clients because no server is running.
-
-        The next master reissues these jobs.
-        """
+        """Return how many jobs are stranded at BOINC clients because no server is running."""
         return 0
 
     def platforms(self) -> tuple[list[str], bool]:
-        """Return (BOINC platforms that have an app version, whether a job may mix platforms).
-
-        A job mixes platforms if its instances go to different ones even though their outputs must
-        be bit-identical.
-        """
+        """Return the BOINC platforms that get jobs, and whether one job may go to several."""
         return [], False

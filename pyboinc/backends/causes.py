@@ -1,7 +1,7 @@
 """Extracts the cause of a failed instance (one attempt at a job), and groups similar errors.
 
-Used by the progress display, ``pyboinc errors`` and the pages of a served project, so that all of
-them group errors in the same way.
+A thousand jobs often fail with the same error, in which only a number or a name differs:
+``KeyError: 'a'`` and ``KeyError: 'b'`` are one *kind*, and users are shown one example of it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import re
 from collections.abc import Hashable
 
 INJECTED_ERROR_START = "injected error (the emulator told"
-"""The start of an injected error's message; such an error says nothing about the program."""
+"""The start of the message of a failure that the user asked to have simulated, as a test."""
 
 LIMIT_REACHED = re.compile(
     r"^(?:memory|disk|time|output) limit .* reached|^deadline .* missed", re.M
@@ -27,8 +27,8 @@ _VARYING_PARTS_PATTERN = re.compile(
 )
 """Matches an address, a quoted text or a number."""
 
-_MAX_KINDS_PER_LINE = 50
-"""The most kinds of message tracked per source line; further ones join the last kind."""
+_MAX_KINDS_PER_LOCATION = 50
+"""Bounds memory and time, since each message is compared with all kinds of its location."""
 
 _MAX_COMPARED_LENGTH = 400
 """How many characters of a message are compared; untrusted hosts may send far more."""
@@ -72,16 +72,21 @@ class ErrorKinds:
     def __len__(self) -> int:
         return sum(map(len, self._kinds.values()))
 
-    def classify(self, message: str, line: Hashable = None) -> str:
-        """Return the kind of *message*; *line* identifies the source line it came from, if any."""
+    def classify(self, message: str, location: Hashable = None) -> str:
+        """Return the kind of *message*, registering a new kind if it matches none.
+
+        *location* identifies where in the user's code the error was raised, if that is known.
+        """
         pattern = without_numbers(message[:_MAX_COMPARED_LENGTH])
-        kinds = self._kinds.setdefault(line, [])
+        kinds = self._kinds.setdefault(location, [])
         for kind in kinds:
             if _are_similar(kind, pattern):
                 return kind
-        if len(kinds) < _MAX_KINDS_PER_LINE:
+        if len(kinds) < _MAX_KINDS_PER_LOCATION:
             kinds.append(pattern)
-        return pattern if line is None else kinds[-1]
+        elif location is not None:
+            return kinds[-1]  # errors from the same place are related, however they are worded
+        return pattern
 
     def is_new(self, message: str) -> bool:
         """Classify *message*, and return whether it started a new kind."""
@@ -93,8 +98,8 @@ class ErrorKinds:
 class FirstErrors(list[str]):
     """The first error of each kind, as ``"<result>: <cause>"``, for a display to take and show.
 
-    The list is capped in length and size.  A master does not read from its project while it handles
-    a result, which may take an hour, and the project must not block on sending errors meanwhile.
+    It is a list because ``Backend.first_errors`` is one.  The number and the length of the entries
+    are capped, so that they fit into a pipe even if the reader is busy for an hour.
     """
 
     def __init__(self) -> None:

@@ -1,6 +1,9 @@
 """Parses the text in which a BOINC client reports a finished task.
 
-The text holds the stderr of the *slave* (the user's worker program) and a message from the client.
+The text holds the stderr of the *slave* (the user's worker program) and a message from the client:
+
+    <message>process exited with code 1</message>
+    <stderr_txt>ValueError: ...</stderr_txt>
 """
 
 from __future__ import annotations
@@ -21,8 +24,8 @@ _ESCAPED_BYTES_PATTERN = re.compile(r"(?:&#(?:12[89]|1[3-9][0-9]|2[0-4][0-9]|25[
 
 _OUTPUT_TOO_BIG = "-131 (file size too big)"
 _ADVICE_ON_OUTPUT_SIZE = (
-    "the output is larger than the project takes; return less, or give --max-output more (at a "
-    "BOINC project its administrator types: pyboinc setup --output-limit)"
+    "the output is larger than the project allows; return less, or raise --max-output (on a "
+    "BOINC project, its administrator must run: pyboinc setup --output-limit)"
 )
 
 LIMITS_BY_EXIT_STATUS = {196: "disk", 197: "delay_bound", 198: "memory"}
@@ -46,7 +49,7 @@ class TaskReport(NamedTuple):
 
 
 def read_task_report(text: str) -> TaskReport:
-    """Split *text* into the slave's stderr and the client's message, which keeps its tags.
+    """Split *text* into the client's message and the slave's stderr, made readable for the user.
 
     The client escapes non-ASCII bytes (``é`` becomes ``&#195;&#169;``) but nothing else, not even
     ``<`` and ``&``, so the text can't be parsed as XML.
@@ -55,17 +58,17 @@ def read_task_report(text: str) -> TaskReport:
     stderr, _, after = rest.rpartition("</stderr_txt>")
     message = before + after
     signal = status = 0
-    if match := _CLIENT_SIGNAL_PATTERN.search(message):  # the stderr may contain anything
-        signal = int(match[1])
     if match := _SIGNAL_LINE_PATTERN.search(stderr):
         signal = int(match[1])
-        stderr = f"{stderr[: match.start()].rstrip()}\nended by signal {match[1]}\n"
+        stderr = f"{stderr[: match.start()].rstrip()}\nended by signal {signal}\n"
+    elif match := _CLIENT_SIGNAL_PATTERN.search(message):
+        signal = int(match[1])
+    if match := _EXIT_LINE_PATTERN.search(stderr):
+        status, stderr = int(match[1]), stderr[: match.start()]
+    stderr = _ESCAPED_BYTES_PATTERN.sub(_decode_bytes, stderr)
     if _OUTPUT_TOO_BIG in message:
         stderr = f"{stderr.rstrip()}\n{_ADVICE_ON_OUTPUT_SIZE}\n"
-    if match := _EXIT_LINE_PATTERN.search(stderr):
-        status = int(match[1])
-        stderr = stderr[: match.start()]
-    return TaskReport(_ESCAPED_BYTES_PATTERN.sub(_decode_bytes, stderr), message, signal, status)
+    return TaskReport(stderr, message, signal, status)
 
 
 def _decode_bytes(numbers: re.Match[str]) -> str:

@@ -1,8 +1,7 @@
 """Records that describe a job: its attempts, its failure, and the view given to result handlers.
 
-An *instance* is one run of a job on one host, recorded as an :class:`Attempt`.  The instances of a
-failed job may report different errors; this module picks the most informative one for the progress
-display, ``pyboinc errors`` and the web pages.
+An *attempt* is one run of the *slave* (the user's code for a job) on one host.  The attempts at a
+failed job may report different errors; this module picks the most informative one to show.
 """
 
 from __future__ import annotations
@@ -32,28 +31,29 @@ _RETURNED_NOTHING = "without an output: it must call pyboinc_return_output"
 _VALIDATE_FAILED_PATTERN = re.compile(
     r"^its output is not valid: validate in \S+ (?:raised|returned) ", re.M
 )
-"""Matches the emulator's message when the user's ``validate`` failed to give a verdict."""
+"""Matches the message when the user's ``validate`` failed to give a verdict."""
 
 
 class _Evidence(IntEnum):
-    """How well an instance explains its job's failure; higher is better."""
+    """How well an attempt explains its job's failure; higher is better."""
 
     NONE = 0
     FAULT_OF_HOST = 1
-    KILLED = 2
+    UNEXPLAINED = 2
+    """The slave was killed, or its output was rejected."""
     EXIT_STATUS = 3
     OWN_ERROR = 4
     """The program's own code failed or reached a limit."""
 
 
 WITHDRAWN = "withdrawn"
-"""The outcome of an instance that the project took back from its host; not an error."""
+"""The outcome of an attempt that the project took back from its host; not an error."""
 
 SUCCESS, CLIENT_ERROR, VALIDATE_ERROR = "success", "client error", "validate error"
 """Values of ``Attempt.outcome``.  They are plain strings, which programs compare and store."""
 
 INCONCLUSIVE = "inconclusive"
-"""The outcome of an instance whose output was compared with others, but too few agreed."""
+"""The outcome of an attempt whose output was compared with others, but too few agreed."""
 
 OUTPUTS_DIFFER = (
     "its outputs differ from computer to computer: random numbers without a seed? If only the last "
@@ -70,10 +70,11 @@ _CANCELLED_BIT = 16
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One instance of a job on one host.
+    """One run of a job on one host.
 
+    ``instance`` numbers the attempts at a job, and ``python`` is the version of the host's Python.
     ``elapsed`` is in seconds; the other times are seconds since the epoch.  If ``signal`` is true,
-    ``exit_status`` is the number of the signal that killed the instance.
+    ``exit_status`` is the number of the signal that killed the slave.
     """
 
     instance: int
@@ -89,73 +90,78 @@ class Attempt:
     received: float = 0.0
 
 
-def find_best_explanation(instances: Sequence[Attempt]) -> Attempt | None:
-    """Return the instance that best explains a job's failure, or None.
+def find_best_explanation(attempts: Sequence[Attempt]) -> Attempt | None:
+    """Return the attempt that best explains a job's failure, or None.
 
-    An error in the slave's own code outranks an instance that was lost, killed or sent garbage.
-    Among equally ranked instances, the latest one with the most frequent error wins.
+    An error in the slave's own code outranks an attempt that was lost, killed or sent garbage.
+    Among equally ranked attempts, the latest one with the most frequent error wins.
     """
-    best = max(map(_evidence_of, instances), default=_Evidence.NONE)
+    best = max(map(_evidence_of, attempts), default=_Evidence.NONE)
     if best is _Evidence.NONE:
         return None
-    best_instances = [
-        instance for instance in reversed(instances) if _evidence_of(instance) is best
-    ]
-    errors = [without_numbers(last_line(instance.stderr)) for instance in best_instances]
+    best_attempts = [attempt for attempt in reversed(attempts) if _evidence_of(attempt) is best]
+    errors = [without_numbers(last_line(attempt.stderr)) for attempt in best_attempts]
     most_frequent, _ = Counter(errors).most_common(1)[0]
-    return best_instances[errors.index(most_frequent)]
+    return best_attempts[errors.index(most_frequent)]
 
 
-def is_program_at_fault(instances: Sequence[Attempt]) -> bool:
+def is_program_at_fault(attempts: Sequence[Attempt]) -> bool:
     """Whether the program is to blame: it raises, reaches a limit, or its outputs never agree."""
-    return outputs_differ(instances) or _count_own_errors(instances) > 0
+    return outputs_differ(attempts) or _count_own_errors(attempts) > 0
 
 
-def outputs_differ(instances: Sequence[Attempt]) -> bool:
+def outputs_differ(attempts: Sequence[Attempt]) -> bool:
     """Whether a job fails mainly because its outputs disagree, rather than because of errors."""
-    inconclusive = sum(instance.outcome == INCONCLUSIVE for instance in instances)
-    return inconclusive >= _MIN_INCONCLUSIVE and inconclusive > _count_own_errors(instances)
+    inconclusive = sum(attempt.outcome == INCONCLUSIVE for attempt in attempts)
+    return inconclusive >= _MIN_INCONCLUSIVE and inconclusive > _count_own_errors(attempts)
 
 
-def _count_own_errors(instances: Sequence[Attempt]) -> int:
-    return sum(_evidence_of(instance) is _Evidence.OWN_ERROR for instance in instances)
+def _count_own_errors(attempts: Sequence[Attempt]) -> int:
+    return sum(_evidence_of(attempt) is _Evidence.OWN_ERROR for attempt in attempts)
 
 
-def mark_uncompared_as_success(instances: Sequence[Attempt], quorum: int) -> tuple[Attempt, ...]:
-    """Relabel inconclusive instances as successes if their outputs were never compared.
+def mark_uncompared_as_success(attempts: Sequence[Attempt], quorum: int) -> tuple[Attempt, ...]:
+    """Relabel inconclusive attempts as successes if their outputs were never compared.
 
     Outputs are compared only once there are *quorum* of them.  When BOINC gives up on a job, it
     no longer records whether that happened, so it is inferred from their number.
     """
-    if sum(instance.outcome == INCONCLUSIVE for instance in instances) >= quorum:
-        return tuple(instances)
+    if sum(attempt.outcome == INCONCLUSIVE for attempt in attempts) >= quorum:
+        return tuple(attempts)
     return tuple(
-        replace(instance, outcome="success") if instance.outcome == INCONCLUSIVE else instance
-        for instance in instances
+        replace(attempt, outcome=SUCCESS) if attempt.outcome == INCONCLUSIVE else attempt
+        for attempt in attempts
     )
 
 
-def _evidence_of(instance: Attempt) -> _Evidence:
-    stderr = instance.stderr
+def _evidence_of(attempt: Attempt) -> _Evidence:
+    """Rank an attempt.  Hosts report only text, so its stderr is searched for known messages."""
+    stderr = attempt.stderr
     if not stderr.strip():
         return _Evidence.NONE
-    if LIMIT_REACHED.search(stderr):
+    if _reports_own_error(attempt):
         return _Evidence.OWN_ERROR
-    if instance.outcome == "validate error" and _VALIDATE_FAILED_PATTERN.search(stderr):
-        return _Evidence.OWN_ERROR
-    if INJECTED_ERROR_START in stderr or instance.outcome not in ("client error", "validate error"):
+    if INJECTED_ERROR_START in stderr or attempt.outcome not in (CLIENT_ERROR, VALIDATE_ERROR):
         return _Evidence.FAULT_OF_HOST
-    has_python_error = TRACEBACK_START in stderr or _RETURNED_NOTHING in stderr
-    if instance.outcome == "client error" and has_python_error:
-        return _Evidence.OWN_ERROR
-    if instance.exit_status in PROGRAM_EXIT_STATUSES and not instance.signal:
+    if attempt.exit_status in PROGRAM_EXIT_STATUSES and not attempt.signal:
         return _Evidence.EXIT_STATUS
-    return _Evidence.KILLED
+    return _Evidence.UNEXPLAINED
+
+
+def _reports_own_error(attempt: Attempt) -> bool:
+    stderr = attempt.stderr
+    if LIMIT_REACHED.search(stderr):
+        return True
+    if attempt.outcome == VALIDATE_ERROR:
+        return _VALIDATE_FAILED_PATTERN.search(stderr) is not None
+    has_python_error = TRACEBACK_START in stderr or _RETURNED_NOTHING in stderr
+    is_injected = INJECTED_ERROR_START in stderr
+    return attempt.outcome == CLIENT_ERROR and has_python_error and not is_injected
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A job that failed for good: which job, why, and what its instances reported.
+    """A job that failed for good: which job, why, and what its attempts reported.
 
     ``index`` is the zero-based number of the call in the program, as in :class:`Job`.  ``reason``
     says why the project gave up (for example "too many error results"), and ``error_mask`` is the
@@ -170,7 +176,7 @@ class Failure:
 
     @property
     def stderr(self) -> str:
-        """The stderr of the instance that explains the failure best."""
+        """The stderr of the attempt that explains the failure best."""
         if outputs_differ(self.attempts):
             return ""
         best = find_best_explanation(self.attempts)
@@ -195,7 +201,7 @@ class Failure:
 
     @property
     def host(self) -> str:
-        """The host of the last instance."""
+        """The host of the last attempt."""
         return self.attempts[-1].host if self.attempts else ""
 
     @property
@@ -225,6 +231,7 @@ def failure_from_bytes(data: bytes) -> Failure:
 
 def _check_types(record: Failure | Attempt) -> None:
     """Raise ``TypeError`` if a field of *record* does not have its declared type."""
+    # The annotations are strings, because this module imports `annotations` from `__future__`.
     types: dict[object, Any] = {"int": int, "float": (int, float), "str": str, "bool": bool}
     for field in fields(record):
         value = getattr(record, field.name)
@@ -241,7 +248,7 @@ class Job:
     are the times it got the job and answered (seconds since the epoch).
     """
 
-    __slots__ = ("_attempts", "_describe", "_load_input", "index", "name")
+    __slots__ = ("_attempts", "_load_attempts", "_load_input", "index", "name")
 
     def __init__(
         self,
@@ -252,15 +259,15 @@ class Job:
     ) -> None:
         self.index = index
         self.name = name
-        self._describe = describe
+        self._load_attempts = describe
         self._load_input = load_input
         self._attempts: tuple[Attempt, ...] | None = None
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
-        """Every instance of the job, in the order they were made."""
+        """Every attempt at the job, in the order they were made."""
         if self._attempts is None:
-            self._attempts = self._describe(self.name)
+            self._attempts = self._load_attempts(self.name)
         return self._attempts
 
     @property
@@ -270,11 +277,11 @@ class Job:
 
     @property
     def _successful(self) -> Attempt | None:
-        return next((attempt for attempt in self.attempts if attempt.outcome == "success"), None)
+        return next((attempt for attempt in self.attempts if attempt.outcome == SUCCESS), None)
 
     @property
     def host(self) -> str:
-        """The host whose output was accepted; empty if the backend does not know."""
+        """The first host whose output was accepted; empty if the backend does not know."""
         return self._successful.host if self._successful else ""
 
     @property

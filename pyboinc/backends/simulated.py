@@ -4,6 +4,10 @@
 state itself (``pyboinc_simulator.campaign.simulated_project``), so the state survives a killed
 master.  This backend forwards each request over a socket and waits for the answer.  While the
 master waits, the simulator advances virtual time until an outcome arrives in new/.
+
+    request:  ["withdraw", [17]]
+    reply:    {"answer": null, "counts": [...], "errors": [...]}
+    or:       {"kind": "BackendError", "refused": "the error's message"}
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ SOCKET_VARIABLE = "PYBOINC_SIMULATION"
 class SimulatedBackend(Backend):
     """Forwards requests to the simulator over the socket named by :data:`SOCKET_VARIABLE`."""
 
-    judged = True
+    judged = True  # the simulator validates outputs itself
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
@@ -37,48 +41,49 @@ class SimulatedBackend(Backend):
         self._open_channel()
 
     def _open_channel(self) -> Channel:
-        """Return the channel, connecting first if it is not open."""
-        if self._channel is None:
-            self._channel = _connect()
-            self._ask("directory", str(self._directory.path))
+        """Connect to the simulator, and tell it where the job directory is."""
+        self._channel = _connect()
+        self._exchange(self._channel, ["directory", str(self._directory.path)])
         return self._channel
 
     def begin_batch(self, token: str) -> str:
-        return str(self._ask("batch", token))
+        return str(self._call("batch", token))
 
     def submit(self, first: int, last: int) -> None:
         record = self._directory.run_record
-        position = self._directory.spool.start_of(first)
-        self._ask("submit", first, last, position, record.limits, record.preload, record.modules)
+        spool_offset = self._directory.spool.start_of(first)
+        self._call(
+            "submit", first, last, spool_offset, record.limits, record.preload, record.modules
+        )
 
     def start(self) -> None:
         """Do nothing: simulated hosts work whenever the master waits."""
 
     def wait(self, timeout: float) -> None:
         """Advance virtual time until an outcome arrives in new/; *timeout* is ignored."""
-        self._ask("wait")
+        self._call("wait")
 
     def counts(self) -> Counts:
         return self._counts
 
     def describe(self, name: str) -> tuple[Attempt, ...]:
-        return tuple(Attempt(**fields) for fields in self._ask("describe", name))
+        return tuple(Attempt(**fields) for fields in self._call("describe", name))
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
-        for name, attempts in self._ask("retried"):
+        for name, attempts in self._call("retried"):
             yield name, tuple(Attempt(**fields) for fields in attempts)
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
-        self._ask("reissue", list(sequences), unless_there)
+        self._call("reissue", list(sequences), unless_there)
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
-        self._ask("archives", archives)
+        self._call("archives", archives)
 
     def withdraw(self, sequences: Sequence[int]) -> None:
-        self._ask("withdraw", list(sequences))
+        self._call("withdraw", list(sequences))
 
     def cancel(self) -> int:
-        return int(self._ask("cancel"))
+        return int(self._call("cancel"))
 
     def close(self) -> None:
         """Disconnect; the simulated project keeps running without a master."""
@@ -86,18 +91,21 @@ class SimulatedBackend(Backend):
             self._channel.close()
             self._channel = None
 
-    def _ask(self, request: str, *details: object) -> Any:
-        """Send a request to the process of ``pyboinc simulate``, and return its answer."""
-        channel = self._open_channel()
-        channel.send([request, *details])
-        answer = channel.wait_for_message()
-        if answer is None:
+    def _call(self, request: str, *arguments: object) -> Any:
+        """Send a request, reconnecting after :meth:`close`, and return the answer."""
+        return self._exchange(self._channel or self._open_channel(), [request, *arguments])
+
+    def _exchange(self, channel: Channel, message: list[object]) -> Any:
+        """Return the answer to *message*, and store the counts and errors that come with it."""
+        channel.send(message)
+        reply = channel.wait_for_message()
+        if reply is None:
             raise BackendError("pyboinc simulate has ended; nothing is lost: run it again")
-        if "refused" in answer:
-            raise getattr(errors, answer["kind"])(answer["refused"])
-        self._counts = Counts(*answer["counts"])
-        self.first_errors += answer["errors"]
-        return answer["answer"]
+        if "refused" in reply:
+            raise getattr(errors, reply["kind"])(reply["refused"])
+        self._counts = Counts(*reply["counts"])
+        self.first_errors += reply["errors"]
+        return reply["answer"]
 
 
 def _connect() -> Channel:
@@ -111,6 +119,6 @@ def _connect() -> Channel:
         return Channel(socket.socket(fileno=os.dup(int(number))))
     except OSError as error:
         raise BackendError(
-            f"the socket to pyboinc simulate is closed ({error.strerror}): a master that runs in a "
-            "process which the program starts does not get it; call pyboinc_master in the program"
+            f"the socket to pyboinc simulate is closed ({error.strerror}): child processes do not "
+            "inherit it, so call pyboinc_master in the program's main process"
         ) from None

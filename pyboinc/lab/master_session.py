@@ -182,7 +182,8 @@ class MasterSession:
         )  # read first, because an outcome is written before it is counted
         errors: list[str] = []
         if backend := self._batch.backend:  # early warnings only, so they are not sent again
-            errors, backend.first_errors = backend.first_errors, []
+            errors = list(backend.first_errors)
+            backend.first_errors.clear()  # the backend may keep adding to this very list
         outcomes = self._unsent_outcomes()
         paths = [self._directory.new / outcome.file for outcome in outcomes]
         sizes: list[tuple[str, int]] = []

@@ -10,14 +10,15 @@ would on a real BOINC server:
     workunit, results = send(workunit, results, 0, "host", now=1.0)
     workunit, results, _ = report(workunit, results, Report.success(0, b"42"), now=2.0)
     workunit, results, assimilations = settle(workunit, results, now=2.0)
+    assert assimilations[0].output == b"42"
 
 The modules mirror the programs of a BOINC server, and cite the source of their rules:
 ``states`` (the rows), ``transitioner``, ``validator``, ``assimilator``, ``file_deleter``,
 ``daemons`` (all four together), ``scheduler``, ``administrator``.  ``python -m
 pyboinc.project.replay`` checks them against histories recorded on a real server.
 
-The emulator, the simulator and the served project all use these rules, and differ only in their
-clocks and hosts.  ``now`` is the time in seconds on any monotonic clock.
+PyBOINC's stand-ins for a BOINC server all use these rules, whether their hosts are local processes,
+real clients or simulated.  ``now`` is the time in seconds on any monotonic clock.
 """
 
 from pyboinc.project.administrator import (

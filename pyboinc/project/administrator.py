@@ -84,6 +84,7 @@ def limit(
 
     The deadline of an instance in progress can be extended, but never shortened.  If the quorum
     changes, validation is requested when the existing successes already reach it.
+    ``max_success_results`` is set to *max_total_results* too, so that it never applies first.
     """
     rows = list(results)
     for index, row in enumerate(rows):
@@ -140,7 +141,7 @@ def expire(
 def withdraw(
     workunit: Workunit, results: Sequence[Result], instances: Iterable[int], now: float
 ) -> tuple[Workunit, Results]:
-    """Take back *instances* that are in progress or late, and return the updated rows.
+    """Take back *instances*, which the caller knows to be unreported; return the updated rows.
 
     As after a detach, later reports of them are ignored.  The exit status records that the project
     ended them, not the host.

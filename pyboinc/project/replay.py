@@ -72,7 +72,7 @@ def replay(history: Record) -> Difference | None:
         return _replay(history)
     except (KeyError, IndexError, TypeError, AttributeError, ValueError, PyboincError) as error:
         raise ConfigurationError(
-            f"history {history.get('id')} is not of the format: {type(error).__name__}: {error}"
+            f"history {history.get('id')} is malformed: {type(error).__name__}: {error}"
         ) from error
 
 
@@ -114,6 +114,7 @@ def _apply_event(event: Record, workunit: Workunit, results: Results, now: float
         for instance in event["instances"]:
             workunit, results = detach(workunit, results, f"host_{instance}", now)
         return workunit, results
+    # Any other event is a report, or several that a client sends "together" in one request.
     events = event["events"] if kind == "together" else [event]
     reported = report(workunit, results, [_parse_report(event) for event in events], now)
     return reported.workunit, reported.results
@@ -162,7 +163,7 @@ def next_transition(workunit: Workunit, results: Results, now: float) -> str | f
     if in_progress and time == min(row.report_deadline for row in in_progress):
         return "AT_DEADLINE"
     if 0.0 <= time - max_seconds_between_passes(workunit) <= now:
-        return "SAFETY_NET"
+        return "SAFETY_NET"  # nothing is due, but some earlier pass scheduled a routine check
     return time
 
 

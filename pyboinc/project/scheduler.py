@@ -102,8 +102,8 @@ def may_send(
     """Return whether *host* may be given an instance of this workunit.
 
     *one_result_per_host* is BOINC's ``one_result_per_host_per_wu``: a host never gets a second
-    instance, even if its first failed (``slow_check()``).  Checking the error mask matters only
-    until the transitioner's next pass; BOINC checks it here only with homogeneous redundancy.
+    instance, even if its first failed (``slow_check()``).  A workunit that has failed is refused at
+    once, whereas BOINC usually leaves it to the transitioner to withdraw its unsent instances.
     """
     if workunit.error_mask:
         return False
@@ -115,8 +115,8 @@ def may_send(
 def quorum_hosts(results: Iterable[Result]) -> set[str | None]:
     """Return the hosts whose results count towards the quorum, or may do so when reported.
 
-    Once every host has had an instance, BOINC waits for a new host.  The emulator and the served
-    project instead send another instance to a host that is not in this set.
+    Once every host has had an instance, BOINC waits for a new host.  PyBOINC's own servers
+    instead send another instance to a host that is not in this set.
     """
     return {
         row.host
@@ -180,18 +180,17 @@ def report(
     rows = list(results)
     ignored: list[tuple[int, str]] = []
     reported_twice = _reported_twice(reports)
-    for report in reports:
-        index = find_index(workunit, rows, report.instance)
-        if report.instance in reported_twice:
-            rows[index] = _as_written_back(rows[index])
-            ignored.append((report.instance, "reported twice in one request"))
-            continue
-        reason = _reason_to_ignore(rows[index], report, same_user)
-        if reason is None:
-            rows[index] = _with_report(rows[index], report, now)
+    has_written = False
+    for entry in reports:
+        index = find_index(workunit, rows, entry.instance)
+        if entry.instance in reported_twice:
+            ignored.append((entry.instance, "reported twice in one request"))
+            rows[index], has_written = _as_written_back(rows[index]), True
+        elif reason := _reason_to_ignore(rows[index], entry, same_user):
+            ignored.append((entry.instance, reason))
         else:
-            ignored.append((report.instance, reason))
-    if len(ignored) == len(reports) and not reported_twice:
+            rows[index], has_written = _with_report(rows[index], entry, now), True
+    if not has_written:
         return Reported(workunit, tuple(results), tuple(ignored))
     return Reported(replace(workunit, transition_time=now), tuple(rows), tuple(ignored))
 
@@ -199,9 +198,8 @@ def report(
 def _reported_twice(reports: Sequence[Report]) -> set[int]:
     """Return the instances that one request reports more than once.
 
-    BOINC acknowledges such reports but records none of them, so the instance misses its deadline.
-    It applies them all to one copy of the row, which the second report marks as "do not write".
-    It then writes back another, unmodified copy.
+    By a quirk, BOINC records none of these reports and writes the old row back, so the instance
+    misses its deadline.
     """
     counts = Counter(report.instance for report in reports)
     return {instance for instance, count in counts.items() if count > 1}

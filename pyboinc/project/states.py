@@ -189,7 +189,7 @@ class Workunit:
         return self.assimilate_state == AssimilateState.DONE
 
     def copy(self) -> Workunit:
-        """Return a shallow copy."""
+        """Return a copy for a rule to modify; this is faster than ``dataclasses.replace``."""
         return Workunit(*workunit_columns(self))
 
 

@@ -35,7 +35,7 @@ from pyboinc.project.states import (
     find_index,
 )
 
-TEN_DAYS = 10 * 86400.0
+_MIN_SAFETY_NET_SECONDS = 10 * 86400.0
 
 
 class InstanceCounts(NamedTuple):
@@ -57,23 +57,29 @@ def transition(
     *delete_delay* is BOINC's setting of that name: the number of seconds for which files are kept
     after the last report.  Unchanged rows are returned as the same objects.
     """
-    rows = list(results)
-    _time_out_overdue(workunit, rows, now)
+    rows = list(results)  # the steps below replace items of `rows`, and modify `updated`
+    _time_out_overdue(rows, now)
+    if _is_canonical_file_deleted(workunit, rows):
+        _mark_too_late(rows)
     counts = _count_instances(rows)
     updated = workunit.copy()
     if counts.has_new_success and counts.successes >= workunit.min_quorum:
         updated.need_validate = True
-    new_count, has_too_many = _new_instances_needed(workunit, counts, len(rows))
+    # Every instance that failed, timed out, was INVALID or was not needed calls for a replacement,
+    # even if there is a canonical result.  A workunit with a valid output can therefore fail too.
+    useful = counts.unsent + counts.in_progress + counts.successes
+    wanted = max(0, workunit.target_nresults - useful)
+    allowed = workunit.max_total_results - len(rows)
     if counts.has_unsendable:
         updated.error_mask |= ErrorMask.COULDNT_SEND_RESULT
     if counts.errors > workunit.max_error_results:
         updated.error_mask |= ErrorMask.TOO_MANY_ERROR_RESULTS
-    if has_too_many:
+    if allowed < 0 or (allowed == 0 and wanted > 0):
         updated.error_mask |= ErrorMask.TOO_MANY_TOTAL_RESULTS
     if updated.error_mask:
         _give_up(updated, rows)
-    elif new_count and workunit.canonical_instance is None:
-        rows += _new_instances(workunit, rows, new_count)
+    elif wanted and workunit.canonical_instance is None:
+        rows += _new_instances(workunit, rows, min(wanted, allowed))
     release_time = NEVER
     if workunit.assimilate_state == AssimilateState.DONE:
         release_time = _release_files_or_wait(updated, rows, now, delete_delay)
@@ -83,18 +89,16 @@ def transition(
     return updated, tuple(results if rows == list(results) else rows)
 
 
-def _time_out_overdue(workunit: Workunit, rows: list[Result], now: float) -> None:
-    """Time out overdue instances, and mark successes that arrived too late to be validated."""
-    is_canonical_file_deleted = _is_canonical_file_deleted(workunit, rows)
+def _time_out_overdue(rows: list[Result], now: float) -> None:
     for index, row in enumerate(rows):
-        if row.server_state == ServerState.IN_PROGRESS:
-            if row.report_deadline <= now:
-                rows[index] = replace(row, server_state=ServerState.OVER, outcome=Outcome.NO_REPLY)
-        elif (
-            is_canonical_file_deleted
-            and row.outcome == Outcome.SUCCESS
-            and row.validate_state == ValidateState.INIT
-        ):
+        if row.server_state == ServerState.IN_PROGRESS and row.report_deadline <= now:
+            rows[index] = replace(row, server_state=ServerState.OVER, outcome=Outcome.NO_REPLY)
+
+
+def _mark_too_late(rows: list[Result]) -> None:
+    """Mark the successes that have not been validated, and no longer can be."""
+    for index, row in enumerate(rows):
+        if row.outcome == Outcome.SUCCESS and row.validate_state == ValidateState.INIT:
             rows[index] = replace(row, validate_state=ValidateState.TOO_LATE)
 
 
@@ -118,22 +122,6 @@ def _count_instances(rows: Sequence[Result]) -> InstanceCounts:
         has_unsendable=any(row.outcome == Outcome.COULDNT_SEND for row in finished),
         has_new_success=any(row.validate_state == ValidateState.INIT for row in successes),
     )
-
-
-def _new_instances_needed(
-    workunit: Workunit, counts: InstanceCounts, total: int
-) -> tuple[int, bool]:
-    """Return (number of instances to create, whether ``max_total_results`` is exceeded).
-
-    If the limit is exceeded, the number is meaningless, because the workunit fails.
-
-    Every instance that failed, timed out, was INVALID or was not needed calls for a replacement,
-    even if there is a canonical result.  A workunit with a valid output can therefore fail too.
-    """
-    useful = counts.unsent + counts.in_progress + counts.successes
-    missing = max(0, workunit.target_nresults - useful)
-    remaining = workunit.max_total_results - total
-    return min(missing, remaining), remaining < 0 or (remaining == 0 and missing > 0)
 
 
 def _give_up(updated: Workunit, rows: list[Result]) -> None:
@@ -216,4 +204,5 @@ def _next_pass_time(updated: Workunit, rows: Sequence[Result], now: float) -> fl
 
 def max_seconds_between_passes(workunit: Workunit) -> float:
     """Return the longest interval between passes over an undecided workunit, as a safety net."""
-    return max(float(int(1.5 * workunit.delay_bound)), TEN_DAYS)
+    whole_seconds = int(1.5 * workunit.delay_bound)  # BOINC truncates
+    return max(float(whole_seconds), _MIN_SAFETY_NET_SECONDS)

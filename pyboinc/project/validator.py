@@ -9,8 +9,8 @@ The rules follow BOINC's ``sched/validator.cpp``, ``handle_wu()``, and ``sched/v
 ``check_set()`` and ``check_pair()``.  The app's author decides which outputs are valid and which
 agree, through the hooks *valid* (BOINC's ``init_result()``) and *same* (``compare_results()``).
 The defaults match ``sample_bitwise_validator``: an output is valid if the file exists, and two
-agree if they are identical.  :mod:`pyboinc.app.output_rules` holds the author's rules, both for the
-emulated project and for a real one, whose server runs BOINC's own validator.
+agree if they are identical.  Beware of BOINC's words: an output that fails *valid* becomes a
+VALIDATE_ERROR, whereas the states VALID and INVALID say whether it agrees with the canonical one.
 
 Not modelled: transient failures of the hooks (BOINC retries after six hours), "suspicious" results,
 and the amount of credit (here a result is either credited or not).
@@ -136,7 +136,7 @@ def _accept_canonical(
 def _request_another_instance(
     updated: Workunit, rows: list[Result], usable: list[int], now: float
 ) -> None:
-    """Mark the usable results as inconclusive, and request one more instance."""
+    """Mark the usable results as inconclusive, and request another instance or give up."""
     for index in usable:
         if rows[index].validate_state == ValidateState.INIT:
             rows[index] = replace(rows[index], validate_state=ValidateState.INCONCLUSIVE)

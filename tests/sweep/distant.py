@@ -12,6 +12,7 @@ import json
 import os
 import re
 from collections.abc import Sequence
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -179,4 +180,4 @@ class DistantPlace(Place):
         assert {name: inputs[name] for name in recorded} == recorded
 
 
-finding._BUILT_IN["distant"] = Distant
+finding._BUILT_IN["distant"] = partial(finding._open_third_party, Distant)

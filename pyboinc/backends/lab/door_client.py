@@ -1,6 +1,11 @@
-"""The HTTP client for a lab's API, the *door* (:mod:`pyboinc.lab.door` is the server).
+"""The HTTP client with which a user's program talks to a lab (a shared job server).
 
-Each request and response body is a line of JSON (the *head*) followed by raw bytes (the *data*).
+The lab's API is at the path ``door/``, and :mod:`pyboinc.lab.door` lists its requests.  Each body,
+in either direction, is a line of JSON *fields* followed by raw *data*:
+
+    {"digest": "9f86d0..."}\\n<the bytes of a zip file>
+
+A refused request gets the fields ``kind`` (the name of an exception class) and ``message``.
 """
 
 from __future__ import annotations
@@ -9,157 +14,184 @@ import json
 import select
 import ssl
 import time
-from collections.abc import Mapping
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from typing import Any
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from pyboinc import errors
 from pyboinc.backends.lab.membership import JoinedLab
-from pyboinc.errors import BackendError
+from pyboinc.errors import BackendError, PyboincError
 from pyboinc.log import log, say
 
 _TIMEOUT_SECONDS = 60.0
 """How long the lab may be silent before it is considered unreachable."""
 
 _RETRY_SECONDS = 2.0
-"""The delay between retries while the lab is unreachable."""
 
-Response = tuple[Any, bytes]
-
-
-class LabUnreachable(Exception):  # not a PyboincError: callers retry
-    """The lab can't be reached now."""
-
-
-def pack(head: Mapping[str, Any], data: bytes = b"") -> bytes:
-    """Serialise *head* and *data* as a message body."""
-    return json.dumps(head).encode() + b"\n" + data
+_ERROR_CLASSES = {
+    name: value
+    for name, value in vars(errors).items()
+    if isinstance(value, type) and issubclass(value, PyboincError)
+}
 
 
-def unpack(message: bytes) -> Response:
-    """Split a message body into its head and data; the inverse of :func:`pack`."""
-    line, _, data = message.partition(b"\n")
-    return json.loads(line), data
+class Message(NamedTuple):
+    """The body of a request or a response."""
+
+    fields: Any
+    data: bytes
+
+
+class LabUnreachable(BackendError):
+    """The lab did not respond, or is temporarily out of order."""
+
+    def __init__(self, url: str, cause: object) -> None:
+        super().__init__(f"the lab at {url} can't be reached: {cause}; try again when it is back")
+        self.cause = cause
+
+
+def pack(fields: Mapping[str, Any], data: bytes = b"") -> bytes:
+    """Serialise a message."""
+    return json.dumps(fields).encode() + b"\n" + data
+
+
+def unpack(body: bytes) -> Message:
+    """Parse a message; the inverse of :func:`pack`."""
+    line, _, data = body.partition(b"\n")
+    return Message(json.loads(line), data)
 
 
 class DoorClient:
-    """Sends the requests of one user's program, identified by *master* (``DIRECTORY-PID``)."""
+    """Sends requests to *lab* on behalf of the running program that has this *program_id*."""
 
-    def __init__(self, lab: JoinedLab, master: str) -> None:
-        self._lab = lab
-        self._headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": master}
-        self._address = urlsplit(lab.url)
-        self._poll_connection: HTTPConnection | None = None
-        """The connection of the pending long poll, if any."""
-        self._poll_start = 0.0
-        self._is_unreachable = False
+    def __init__(self, lab: JoinedLab, program_id: str) -> None:
+        self._url = lab.url
+        self._http_headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": program_id}
+        self._pending_poll: _Exchange | None = None
+        self._has_reported_outage = False
 
-    def request(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Response:
-        """Send a request, retrying until the lab responds, and return the response.
+    def request(self, path: str, fields: Mapping[str, Any], data: bytes = b"") -> Message:
+        """Send a request, and return the response; raises :class:`LabUnreachable`."""
+        return self._finish(_Exchange(self._url, path, self._http_headers, pack(fields, data)))
 
-        Retrying is safe, because the lab detects repeated requests.
-        """
+    def request_with_retries(
+        self, path: str, fields: Mapping[str, Any], data: bytes = b""
+    ) -> Message:
+        """Repeat a request until the lab responds.  This is safe: the lab detects duplicates."""
         while True:
             try:
-                return self.request_once(path, head, data)
+                return self.request(path, fields, data)
             except LabUnreachable as error:
-                self._report_unreachable(error)
+                self._report_outage(error)
                 time.sleep(_RETRY_SECONDS)
 
-    def request_or_fail(self, path: str, head: Mapping[str, Any]) -> Response:
-        """Send a request once; raise :class:`BackendError` if the lab is unreachable."""
-        try:
-            return self.request_once(path, head)
-        except LabUnreachable as error:
-            raise BackendError(
-                f"the lab at {self._lab.url} can't be reached: {error}; run the same command again "
-                "when it is there"
-            ) from None
-
-    def request_once(self, path: str, head: Mapping[str, Any], data: bytes = b"") -> Response:
-        """Send a request once; raise :class:`LabUnreachable` if there is no response."""
-        return self._receive(self._send(path, pack(head, data)))
-
-    def poll(self, path: str, head: Mapping[str, Any], seconds: float) -> Response | None:
+    def poll(self, path: str, fields: Mapping[str, Any], seconds: float) -> Message | None:
         """Wait up to *seconds* for the response to a long poll; return None if none arrives.
 
-        A poll stays open across calls.  *head* is sent only if no poll is pending.
+        A poll stays open across calls.  *fields* are sent only if no poll is pending.
         """
         try:
-            if self._poll_connection is None:
-                self._poll_connection = self._send(path, pack(head))
-                self._poll_start = time.monotonic()
-            if not select.select([self._poll_connection.sock], [], [], seconds)[0]:
-                if time.monotonic() > self._poll_start + _TIMEOUT_SECONDS:  # e.g. after suspend
-                    self.cancel_poll()
-                return None
-            connection, self._poll_connection = self._poll_connection, None
-            return self._receive(connection)
+            if self._pending_poll is None:
+                self._pending_poll = _Exchange(self._url, path, self._http_headers, pack(fields))
+            if self._pending_poll.wait(seconds):
+                exchange, self._pending_poll = self._pending_poll, None
+                return self._finish(exchange)
+            if time.monotonic() > self._pending_poll.deadline:  # e.g. after a laptop was suspended
+                self.cancel_poll()
         except LabUnreachable as error:
-            self._report_unreachable(error)
+            self.cancel_poll()
+            self._report_outage(error)
             time.sleep(min(seconds, _RETRY_SECONDS))
-            return None
+        return None
 
     def cancel_poll(self) -> None:
         """Abandon the pending long poll, if any."""
-        connection, self._poll_connection = self._poll_connection, None
-        if connection is not None:
-            connection.close()
+        if self._pending_poll is not None:
+            self._pending_poll.close()
+            self._pending_poll = None
 
-    def _send(self, path: str, message: bytes) -> HTTPConnection:
-        address = self._address
-        kind = HTTPSConnection if address.scheme == "https" else HTTPConnection
-        connection = kind(address.hostname or "", address.port, timeout=_TIMEOUT_SECONDS)
+    def _finish(self, exchange: _Exchange) -> Message:
+        """Return the response of *exchange*, or raise the error that it describes."""
+        status, body = exchange.read_response()
         try:
-            connection.request("POST", f"{address.path}door{path}", message, self._headers)
+            message = unpack(body)
+            explanation = message.fields.get("message", f"HTTP status {status}")
+        except (ValueError, AttributeError):  # not from the lab, but perhaps from a proxy
+            message, explanation = None, f"HTTP status {status}"
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise LabUnreachable(self._url, explanation)
+        if message is None:
+            raise BackendError(f"{self._url} is not a PyBOINC lab: it answers with {explanation}")
+        if self._has_reported_outage:
+            self._has_reported_outage = False
+            say("pyboinc: the lab answers again")
+        if status != HTTPStatus.OK:
+            raise _ERROR_CLASSES.get(str(message.fields.get("kind")), BackendError)(explanation)
+        return message
+
+    def _report_outage(self, error: LabUnreachable) -> None:
+        if not self._has_reported_outage:
+            self._has_reported_outage = True
+            log.info("the lab is unreachable: %s", error.cause)
+            say(
+                f"pyboinc: the lab at {self._url} does not answer ({error.cause}); its computers "
+                "continue their jobs, and this program waits (^C stops; nothing is lost)"
+            )
+
+
+class _Exchange:
+    """One POST request on its own connection.  The constructor sends it."""
+
+    def __init__(self, url: str, path: str, http_headers: Mapping[str, str], body: bytes) -> None:
+        self._url = url
+        address = urlsplit(url)
+        connect = HTTPSConnection if address.scheme == "https" else HTTPConnection
+        self._connection = connect(address.hostname or "", address.port, timeout=_TIMEOUT_SECONDS)
+        with self._translating_errors():
+            self._connection.request("POST", f"{address.path}door{path}", body, http_headers)
+        self._response = HTTPResponse(self._connection.sock, method="POST")
+        self.deadline = time.monotonic() + _TIMEOUT_SECONDS
+
+    def wait(self, seconds: float) -> bool:
+        """Wait at most *seconds*, and return whether the response has begun to arrive."""
+        sock = self._connection.sock
+        if not select.select([sock], [], [], seconds)[0]:
+            return False
+        # A TLS socket also becomes readable when the server sends only a session ticket.
+        with self._translating_errors():
+            sock.setblocking(False)
+            try:
+                self._response.fp.peek()
+            except ssl.SSLWantReadError:
+                return False
+            finally:
+                sock.settimeout(_TIMEOUT_SECONDS)
+        return True
+
+    def read_response(self) -> tuple[int, bytes]:
+        """Return the HTTP status and the body, and close the connection."""
+        with closing(self), self._translating_errors():
+            self._response.begin()
+            return self._response.status, self._response.read()
+
+    def close(self) -> None:
+        self._response.close()
+        self._connection.close()
+
+    @contextmanager
+    def _translating_errors(self) -> Iterator[None]:
+        try:
+            yield
         except ssl.SSLCertVerificationError as error:
-            connection.close()
+            self._connection.close()
             raise BackendError(
-                f"the certificate of {self._lab.url} is not trusted here: {error.verify_message}; "
+                f"the certificate of {self._url} is not trusted here: {error.verify_message}; "
                 "add it to this computer's certificates"
             ) from None
         except (OSError, HTTPException) as error:
-            connection.close()
-            raise LabUnreachable(
-                getattr(error, "strerror", None) or str(error) or repr(error)
-            ) from error
-        return connection
-
-    def _receive(self, connection: HTTPConnection) -> Response:
-        try:
-            with closing(connection):
-                response = connection.getresponse()
-                body = response.read()
-        except (OSError, HTTPException) as error:
-            raise LabUnreachable(
-                getattr(error, "strerror", None) or str(error) or repr(error)
-            ) from error
-        try:
-            head, data = unpack(body)
-        except ValueError:
-            if response.status >= 500:  # an error page from a proxy in front of the lab
-                raise LabUnreachable(f"HTTP status {response.status}") from None
-            raise BackendError(
-                f"{self._lab.url} is no PyBOINC lab: it answers with HTTP status {response.status}"
-            ) from None
-        if response.status >= 500:
-            raise LabUnreachable(head["message"])
-        if self._is_unreachable:
-            self._is_unreachable = False
-            say("pyboinc: the lab answers again")
-        if response.status != 200:
-            kind = getattr(errors, str(head.get("kind")), BackendError)
-            raise kind(head.get("message", f"the lab refuses: HTTP status {response.status}"))
-        return head, data
-
-    def _report_unreachable(self, error: LabUnreachable) -> None:
-        if not self._is_unreachable:
-            self._is_unreachable = True
-            log.info("the lab is away: %s", error)
-            say(
-                f"pyboinc: the lab at {self._lab.url} does not answer ({error}); its computers "
-                "go on with the jobs that they have, and this program waits (^C stops; nothing is "
-                "lost)"
-            )
+            self._connection.close()
+            cause = getattr(error, "strerror", None) or str(error) or repr(error)
+            raise LabUnreachable(self._url, cause) from error

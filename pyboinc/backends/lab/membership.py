@@ -14,7 +14,7 @@ _MAX_BYTES = 10_000
 
 
 class JoinedLab(NamedTuple):
-    """The lab to which masters with ``--lab`` send their jobs."""
+    """The lab to which programs started with ``--lab`` send their jobs."""
 
     url: str
     """The lab's address, ending with a slash."""
@@ -22,11 +22,11 @@ class JoinedLab(NamedTuple):
 
 
 def _path() -> Path:
-    folder = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
-    return Path(folder, "pyboinc", "lab.json")
+    directory = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
+    return Path(directory, "pyboinc", "lab.json")
 
 
-def join(lab: JoinedLab) -> Path:
+def save_membership(lab: JoinedLab) -> Path:
     """Save *lab* in the user's configuration directory and return the file's path."""
     path = _path()
     disk.make_private_directory(path.parent)
@@ -35,7 +35,7 @@ def join(lab: JoinedLab) -> Path:
     return path
 
 
-def joined_lab() -> JoinedLab:
+def load_membership() -> JoinedLab:
     """Return the lab that this user has joined; raises :class:`ConfigurationError` if none."""
     path = _path()
     try:

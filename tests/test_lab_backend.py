@@ -1,0 +1,119 @@
+"""The master's end of a lab, against a server whose answers the test decides."""
+
+from __future__ import annotations
+
+import ssl
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from reverse_proxy import self_made_certificate
+
+from pyboinc import config
+from pyboinc.backends import Counts
+from pyboinc.backends.lab import LabBackend, door_client
+from pyboinc.backends.lab.door_client import DoorClient, pack
+from pyboinc.backends.lab.inbox import Inbox
+from pyboinc.backends.lab.membership import JoinedLab, save_membership
+from pyboinc.errors import BackendError, CheckpointMismatch
+from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.run_record import RunRecord
+from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.master_session import MasterSession
+
+
+@contextmanager
+def lab_that_answers(
+    status: int, body: bytes, ready: threading.Event | None = None, certificate: Path | None = None
+) -> Iterator[JoinedLab]:
+    """A server that gives this answer to every request, as soon as it is *ready*."""
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            if ready is not None:
+                ready.wait(20)
+            self.send_response_only(status)
+            self.end_headers()
+            self.wfile.write(body)
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        if certificate is not None:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(certificate)
+            server.socket = context.wrap_socket(server.socket, server_side=True)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        scheme = "https" if certificate else "http"
+        try:
+            yield JoinedLab(f"{scheme}://127.0.0.1:{server.server_port}/", "key")
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+@pytest.mark.parametrize("body", [b'{"error": "upstream"}', b"502", b"<html>"])
+def test_any_error_page_of_a_proxy_is_an_outage(
+    body: bytes, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Outages: the program waits, also if the page happens to be JSON."""
+    monkeypatch.setattr(door_client, "_RETRY_SECONDS", 0.0)
+    with lab_that_answers(502, body) as lab:
+        assert DoorClient(lab, "me").poll("/news", {}, 20) is None
+    assert "does not answer (HTTP status 502)" in capsys.readouterr().err
+
+
+def test_a_poll_over_tls_returns_before_the_lab_answers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Waiting: the session tickets of TLS 1.3 are not taken for the start of an answer."""
+    certificate, ready = self_made_certificate(tmp_path), threading.Event()
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+    with lab_that_answers(200, pack({"n": 1}, b"data"), ready, certificate) as lab:
+        client = DoorClient(lab, "me")
+        assert client.poll("/news", {}, 0.1) is None
+        ready.set()
+        while (answer := client.poll("/news", {}, 20)) is None:
+            pass
+    assert answer == ({"n": 1}, b"data")
+
+
+def test_a_batch_that_differs_at_the_lab_is_refused_each_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Resuming: a program that catches the error and tries again is not let through."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    with lab_that_answers(200, pack({"batch": "1", "bytes": 99, "checksum": ""})) as lab:
+        save_membership(lab)
+        with closing(JobDirectory(tmp_path)) as directory:
+            directory.lock()
+            directory.begin(RunRecord("token", "lab", 1, "m.py"))
+            backend = LabBackend(directory, config.load(tmp_path, environ={}))
+            for _ in range(2):
+                with pytest.raises(CheckpointMismatch, match="older backup"):
+                    backend.begin_batch("token")
+
+
+def test_a_lab_passes_on_errors_that_come_later(tmp_path: Path) -> None:
+    """Errors: the backend of a real project goes on adding to the list that it began with."""
+    errors = ["1_0_0: first"]
+    backend: Any = SimpleNamespace(first_errors=errors, wait=lambda timeout: None, counts=Counts)
+    batch = LabBatch(tmp_path, lambda *_: backend)
+    batch.backend = backend
+    session = MasterSession(batch)
+    assert session.updates()[0]["errors"] == ["1_0_0: first"]
+    errors.append("1_1_0: second")
+    assert session.updates()[0]["errors"] == ["1_1_0: second"]
+
+
+def test_a_lab_can_store_nothing_but_outcomes(tmp_path: Path) -> None:
+    """Outcomes: a name that would lead out of new/ is refused."""
+    (tmp_path / "new").mkdir()
+    with pytest.raises(BackendError, match=r"invalid name '\.\./1_0\.out'"):
+        Inbox(JobDirectory(tmp_path)).receive([("../1_0.out", 1)], b"x")
+    assert not (tmp_path / "1_0.out").exists()
