@@ -166,7 +166,7 @@ def test_without_a_network_small_versions_are_built(typed: Path) -> None:
     made = run("build", "--mirror", NOWHERE)
     assert made.exit_code == 0, made.output
     assert set(built(typed)) == SMALL
-    assert "can not be fetched (Connection refused), so these are small versions" in made.output
+    assert "cannot be fetched (Connection refused), so these are small versions" in made.output
     assert run("build", "--python3").output.count("(unchanged)") == len(SMALL)
 
 
@@ -208,7 +208,7 @@ def test_a_folder_without_the_archive_is_told(typed: Path, folder: Path, tmp_pat
     """Bad input: a folder that has no Python for this platform, or none of this version."""
     (tmp_path / "empty").mkdir()
     refused = run("build", "--mirror", tmp_path / "empty")
-    assert (refused.exit_code, "can not be read: No such file" in refused.output) == (2, True)
+    assert (refused.exit_code, "cannot be read: No such file" in refused.output) == (2, True)
     sums = (folder / runtimes.CHECKSUMS_FILE).read_text()
     other = sums.replace(f"cpython-{PYTHON_VERSION}.", "cpython-3.99.")
     (tmp_path / "empty" / runtimes.CHECKSUMS_FILE).write_text(other)
@@ -341,4 +341,4 @@ def test_a_package_index_that_is_away_is_told(
     monkeypatch.delenv("PIP_NO_INDEX")
     monkeypatch.setenv("PIP_INDEX_URL", NOWHERE)
     refused = run("build", "--with", "waves", "--mirror", folder)
-    assert (refused.exit_code, "index can not be reached" in refused.output) == (2, True)
+    assert (refused.exit_code, "index cannot be reached" in refused.output) == (2, True)

@@ -237,7 +237,7 @@ def test_what_can_not_be_signed(pair: Path, tmp_path: Path) -> None:
             "Bad CRC-32 for file 'data/x.txt'",
         ),
         ([tmp_path, "--key", key], "has no jobs yet"),
-        ([archive, "--key", tmp_path / "missing"], "can not be read"),
+        ([archive, "--key", tmp_path / "missing"], "cannot be read"),
     ):
         refused = run("sign", *words)
         assert refused.exit_code == 2, refused.output

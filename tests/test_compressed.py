@@ -33,5 +33,5 @@ def test_what_is_damaged_is_refused(cut: int) -> None:
     whole = gzip.compress(TEXT)
     with pytest.raises(RejectedResult, match="cut short"):
         gunzip_if_compressed(whole[:-cut], 10_000)
-    with pytest.raises(RejectedResult, match="can not be expanded"):
+    with pytest.raises(RejectedResult, match="cannot be expanded"):
         gunzip_if_compressed(whole[:12] + b"\xff" * 8 + whole[20:], 10_000)

@@ -348,7 +348,10 @@ def test_the_help_names_every_flag() -> None:
     assert [line.split()[0] for line in text.splitlines() if line.startswith("  --")] == [
         setting.flag for setting in SETTINGS
     ]
-    assert "  --hosts N               How many volunteers' computers are emulated. Default: 20." in text
+    assert (
+        "  --hosts N               How many volunteers' computers are emulated. Default: 20."
+        in text
+    )
     assert max(map(len, text.splitlines())) <= 100
 
 
@@ -681,7 +684,7 @@ def test_a_file_that_is_not_text_is_named(tmp_path: Path) -> None:
 
     (tmp_path / config.FILE_NAME).unlink()
     (tmp_path / config.FILE_NAME).mkdir()
-    with pytest.raises(ConfigurationError, match=r"pyboinc\.toml can not be read: Is a directory"):
+    with pytest.raises(ConfigurationError, match=r"pyboinc\.toml cannot be read: Is a directory"):
         load(tmp_path, environ={})
 
 

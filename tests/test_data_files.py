@@ -342,7 +342,7 @@ def test_a_name_that_is_not_utf_8_is_told(job: Path) -> None:
     """It can't be sent: the message says how to rename it."""
     (job / os.fsdecode(b"tables/K\xf6ln.csv")).touch()
 
-    with pytest.raises(ConfigurationError, match=r"tables/K\\xf6ln\.csv can not .* 'tables/Köln"):
+    with pytest.raises(ConfigurationError, match=r"tables/K\\xf6ln\.csv cannot .* 'tables/Köln"):
         packed(job, "", include=("tables/*.csv",))
     assert "not in UTF-8" in packed(job, "os.listdir('tables')").notes[0]
 

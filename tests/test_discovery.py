@@ -497,11 +497,11 @@ def test_a_file_that_can_not_be_read_is_named(job: Job) -> None:
     """A dangling link, or a loop of links, is one clear message."""
     directory = job({"app_slave.py": "import gone"})
     (directory / "gone.py").symlink_to("nothing.py")
-    with pytest.raises(ConfigurationError, match=r"gone\.py can not be read: No such file"):
+    with pytest.raises(ConfigurationError, match=r"gone\.py cannot be read: No such file"):
         ProgramModules(directory, "app_slave.py")
 
     (directory / "nothing.py").symlink_to("gone.py")
-    with pytest.raises(ConfigurationError, match=r"gone\.py can not be read: Too many levels"):
+    with pytest.raises(ConfigurationError, match=r"gone\.py cannot be read: Too many levels"):
         ProgramModules(directory, "app_slave.py")
 
 
@@ -515,5 +515,5 @@ def test_a_directory_that_can_not_be_listed_is_named(
 
     directory = job({"app_slave.py": "import inner", "inner.py": ""})
     monkeypatch.setattr(os, "listdir", fail)
-    with pytest.raises(ConfigurationError, match=r"job can not be read: Input/output error"):
+    with pytest.raises(ConfigurationError, match=r"job cannot be read: Input/output error"):
         ProgramModules(directory, "app_slave.py")

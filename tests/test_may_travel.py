@@ -123,7 +123,7 @@ def test_what_stays_at_home_is_said_in_one_line(job: Path) -> None:
 
 def test_a_private_key_never_travels(job: Path) -> None:
     """Keys: not by a text, and not by the very name."""
-    with pytest.raises(ConfigurationError, match="include 'id_rsa' can not be sent: it is a priv"):
+    with pytest.raises(ConfigurationError, match="include 'id_rsa' cannot be sent: it is a priv"):
         packed(job, "id_rsa")
     bundle = packed(job, text="open('data/notes.txt')")
     assert bundle.data_files == ()

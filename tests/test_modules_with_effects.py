@@ -67,7 +67,7 @@ def test_a_class_that_can_not_be_had_is_named_with_the_reason(tmp_path: Path) ->
     ran = run(tmp_path, app_slave=SLAVE.format(home="helper"), helper=helper)
 
     assert ran.code == 1
-    wanted = "class Output is not known here, because helper can not be imported (FileNotFoundError"
+    wanted = "class Output is not known here, because helper cannot be imported (FileNotFoundError"
     assert wanted in ran.stderr
     assert "move the class to app_types.py" in ran.stderr
 

@@ -357,7 +357,7 @@ def test_what_is_no_key_is_said(tmp_path: Path) -> None:
     """Keys: a missing file, other text, another kind of key and a short one are told apart."""
     path = tmp_path / "private.pem"
     for check in (signing.load, signing.is_encrypted):
-        with pytest.raises(ConfigurationError, match="can not be read"):
+        with pytest.raises(ConfigurationError, match="cannot be read"):
             check(path)
     path.write_text("no key")
     with pytest.raises(ConfigurationError, match="not a usable private key"):

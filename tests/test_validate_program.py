@@ -175,9 +175,9 @@ UNKNOWN: dict[str, tuple[Callable[[Server], Any], str]] = {
     "empty registration": (lambda s: s.register(), "is empty"),
     "job directory is away": (lambda s: s.job.rename(s.job.with_name("x")), "can not be read"),
     "record is damaged": (lambda s: (s.job / ".pyboinc/run.json").write_text("{"), "not a check"),
-    "half an app_types.py": (lambda s: s.say("def validate(output"), "can not be read: '\\(' was"),
+    "half an app_types.py": (lambda s: s.say("def validate(output"), "cannot be read: '\\(' was"),
     "missing library": (lambda s: s.say("import no_such\n" + RULES), "install what it"),
-    "author's mistake": (lambda s: s.say("def validate(): pass"), "can not be called as"),
+    "author's mistake": (lambda s: s.say("def validate(): pass"), "cannot be called as"),
 }
 
 
@@ -307,13 +307,13 @@ def test_a_package_that_the_server_lacks(
     looked = call(scripts.VALIDATE, output)
     assert looked.returncode == 0
     assert (
-        "is accepted unchecked: app_types can not be imported: ModuleNotFoundError" in looked.stderr
+        "is accepted unchecked: app_types cannot be imported: ModuleNotFoundError" in looked.stderr
     )
     assert call(scripts.COMPARE, output, other).returncode == 3
     check = [sys.executable, "-P", "-m", "pyboinc.backends.boinc.setup.validate", "--check"]
     checked = subprocess.run([*check, server.job], capture_output=True, text=True, check=False)
     assert checked.returncode == REJECT
-    assert checked.stdout.startswith("app_types can not be imported: ModuleNotFoundError: No mod")
+    assert checked.stdout.startswith("app_types cannot be imported: ModuleNotFoundError: No mod")
     assert sys.executable in checked.stdout
     server.say(TYPES)
     assert subprocess.run([*check, server.job], check=False).returncode == ACCEPT
@@ -332,7 +332,7 @@ def test_a_library_that_the_server_lacks(
         patch.setenv("PYTHONPATH", str(server.project))
         run = call(scripts.VALIDATE, output)
     assert run.returncode == 0
-    assert f"{library} can not be imported: it is not installed; " in run.stderr
+    assert f"{library} cannot be imported: it is not installed; " in run.stderr
 
 
 @pytest.mark.parametrize(

@@ -145,12 +145,12 @@ MISTAKES = {
     "two arguments": (
         ["def validate(output, limit):", "    return True"],
         1,
-        r"validate\(output, limit\) can not be called as validate\(output\): missing .*'limit'",
+        r"validate\(output, limit\) cannot be called as validate\(output\): missing .*'limit'",
     ),
     "one argument": (
         ["", "def compare(a):", "    return True"],
         2,
-        r"compare\(a\) can not be called as compare\(a, b\): too many positional arguments",
+        r"compare\(a\) cannot be called as compare\(a, b\): too many positional arguments",
     ),
     "a number": (["compare = 1e-9"], 1, r"compare is 1e-09; define a function compare\(a, b\), or"),
     "a word": (["validate = 'yes'"], 1, r"validate is 'yes'; define a function validate\(output\)"),
@@ -201,7 +201,7 @@ def test_only_what_says_something_is_imported(app: Say, tmp_path: Path) -> None:
         assert load_user_rules(app(line)).validate is not None
         sys.modules.pop("rules")
     assert load_user_rules(app("if True:", "    validate = bool")).validate is bool
-    with pytest.raises(ConfigurationError, match="can not be read"):
+    with pytest.raises(ConfigurationError, match="cannot be read"):
         load_user_rules(app("def validate(output:"))
 
 

@@ -12,11 +12,10 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from pyboinc.app.syntax import FUNCTION_NODES, literal_text, names_used_by, parse
+from pyboinc.app.syntax import FUNCTION_NODES, last_name, literal_text, names_used_by, parse
 
 _ARGUMENT_READER_NAME = re.compile(r"argv|docopt|parse_(known_)?(intermixed_)?args")
 _ENVIRONMENT_IN_SOURCE = re.compile(rb"\benviron|\bgetenv\b|\benvvar\b")
-_PROGRAM_NAME_PATTERN = re.compile(rb"\bargv\[0\]")
 
 _IGNORED_VARIABLE_PATTERN = re.compile(
     r"PATH|HOME|USER|USERNAME|LOGNAME|SHELL|PWD|OLDPWD|HOSTNAME|DISPLAY|TERM|LANG|TE?MP(DIR)?|CI"
@@ -46,8 +45,13 @@ def environment_variables_read(sources: Iterable[bytes]) -> list[str]:
 
 
 def _parse(source: bytes) -> ast.Module:
-    """Parse *source*, masking ``argv[0]``, which is the program name rather than an argument."""
-    return parse(_PROGRAM_NAME_PATTERN.sub(b"name[0]", source), Path("slave"))
+    """Parse *source*, without ``argv[0]``, which is the program's name rather than an argument."""
+    tree = parse(source, Path("<archive>"))  # it has been parsed before, when it was packed
+    for node in ast.walk(tree):
+        match node:
+            case ast.Subscript(value, ast.Constant(0)) if last_name(value) == "argv":
+                node.value = ast.Constant(None)
+    return tree
 
 
 def _runs_on_import(statement: ast.stmt) -> bool:

@@ -50,10 +50,11 @@ class _DigestCache:
         metadata = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
         # Decide this first: hashing may take so long that a recent change no longer looks recent.
         age = time.time_ns() - max(status.st_mtime_ns, status.st_ctime_ns)
+        is_recent = age <= _RECENT_NANOSECONDS
         entry = self._used.get(path) or self._saved.get(path)
         if entry is None or entry != (*metadata, entry.digest):
             entry = _Entry(*metadata, _compute_digest(path, status))
-        if age > _RECENT_NANOSECONDS:
+        if not is_recent:
             self._used[path] = entry
         return entry.digest
 

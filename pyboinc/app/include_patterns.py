@@ -49,7 +49,7 @@ class IncludedFiles:
             if normalize("NFC", name) == normalize("NFC", relative_pattern):
                 if reason := reason_not_to_send(name, path, RequestedBy.NAME):
                     raise ConfigurationError(
-                        f"include {pattern!r} can not be sent: {reason}, and whoever attaches a"
+                        f"include {pattern!r} cannot be sent: {reason}, and whoever attaches a"
                         " computer to the project could read it"
                     )
             else:

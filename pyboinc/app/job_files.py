@@ -70,6 +70,4 @@ def read_inside(root: Path, path: Path) -> bytes:
 def unreadable_file_error(path: Path, error: OSError) -> ConfigurationError:
     """Return the error for a file or directory that is needed, but can't be read."""
     cause = error.strerror
-    return ConfigurationError(
-        f"{path} can not be read: {cause}; fix that and run the command again"
-    )
+    return ConfigurationError(f"{path} cannot be read: {cause}; fix that and run the command again")

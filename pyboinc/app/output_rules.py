@@ -74,7 +74,7 @@ class OutputValidator:
         if try_all_modules:
             self._classes.import_modules()
         import_errors = self._classes.import_errors.items()
-        return "; ".join(f"{name} can not be imported: {error}" for name, error in import_errors)
+        return "; ".join(f"{name} cannot be imported: {error}" for name, error in import_errors)
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""

@@ -56,7 +56,7 @@ def find_program_files(
 
     for name in found.files.contents:
         if problem := problem_with_name(name):
-            raise ConfigurationError(f"{printable_line(name)} can not be sent to hosts: {problem}")
+            raise ConfigurationError(f"{printable_line(name)} cannot be sent to hosts: {problem}")
     if note := included.note_on_files_left_out(found.files.contents):
         found.notes.append(note)
     main = modules.parsed[0]

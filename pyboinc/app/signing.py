@@ -117,7 +117,7 @@ def _read_key_file(path: Path) -> str:
     try:
         return decode_text(path.read_bytes(), path, or_latin1=True)
     except OSError as error:
-        raise ConfigurationError(f"the private key can not be read: {error}") from None
+        raise ConfigurationError(f"the private key cannot be read: {error}") from None
 
 
 def normalized_passphrase(passphrase: str) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from pyboinc import codec
 from pyboinc.app.slave_modules import SlaveModules
@@ -23,7 +23,11 @@ from pyboinc.slave.calls import portable_paths
 TYPES_FILE = "app_types.py"
 
 _T = TypeVar("_T")
-_ClassName = tuple[str, str]  # the module and the qualified name
+
+
+class _ClassName(NamedTuple):
+    module: str
+    qualified_name: str
 
 
 class UserClasses:
@@ -32,7 +36,7 @@ class UserClasses:
     def __init__(self, job_directory: Path) -> None:
         self._job_directory = job_directory
         self._modules = SlaveModules(job_directory)
-        self._installed_classes: dict[_ClassName, type] = {}
+        self._installed_classes: dict[tuple[str, str], type] = {}
         #: built on demand, and discarded whenever more classes become available
         self._registry: _Registry | None = None
         #: why a module or library with needed classes could not be imported, by its name
@@ -74,22 +78,24 @@ class UserClasses:
         If it fails because a class is unknown, import the module that defines the class and retry.
         """
         while True:
-            registry = self._registry = self._registry or self._build_registry()
+            registry = self._current_registry()
             registry.missed_classes.clear()
             try:
                 return action(registry)
             except (RejectedResult, EncodeError) as error:
-                missed = [name for name in registry.missed_classes if name[0] in self._modules]
+                missed = [name for name in registry.missed_classes if name.module in self._modules]
                 if not any(self._modules.try_import_for(*name) for name in missed):
                     self._explain_missing_import(error, missed)
                     raise
             self._registry = None
 
-    def _build_registry(self) -> _Registry:
-        registry = _Registry.from_modules(self._modules.loaded())
-        assert isinstance(registry, _Registry)
-        registry.extend(self._installed_classes, self._job_directory)
-        return registry
+    def _current_registry(self) -> _Registry:
+        if self._registry is None:
+            registry = _Registry.from_modules(self._modules.loaded())
+            assert isinstance(registry, _Registry)
+            registry.extend(self._installed_classes, self._job_directory)
+            self._registry = registry
+        return self._registry
 
     def _explain_missing_import(self, error: Exception, missed: Iterable[_ClassName]) -> None:
         """If a failed import caused *error*, record that, or raise an error that says so."""
@@ -98,7 +104,7 @@ class UserClasses:
         for module, name in missed:
             if isinstance(error, RejectedResult) and module in self.import_errors:
                 raise RejectedResult(
-                    f"class {name} is not known here, because {module} can not be imported "
+                    f"class {name} is not known here, because {module} cannot be imported "
                     f"({self.import_errors[module]}); move the class to {TYPES_FILE}"
                 ) from error
 
@@ -106,12 +112,14 @@ class UserClasses:
 class _Registry(codec.Registry):
     """A registry that remembers the classes that it did not find."""
 
-    def __init__(self, classes: Mapping[_ClassName, type], trusted: Iterable[type] = ()) -> None:
+    def __init__(
+        self, classes: Mapping[tuple[str, str], type], trusted: Iterable[type] = ()
+    ) -> None:
         super().__init__(classes, trusted)
         self.missed_classes: set[_ClassName] = set()
         self._job_directory = ""
 
-    def extend(self, classes: Mapping[_ClassName, type], job_directory: Path) -> None:
+    def extend(self, classes: Mapping[tuple[str, str], type], job_directory: Path) -> None:
         """Also allow *classes*, and paths that are relative to *job_directory*."""
         self._classes.update(classes)
         self._job_directory = str(job_directory)
@@ -126,5 +134,5 @@ class _Registry(codec.Registry):
         """Return how to rebuild a class; if it is unknown, remember that and return None."""
         rebuilder = super().find_rebuilder(module, name) or result_rebuilder(module, name)
         if rebuilder is None:
-            self.missed_classes.add((module, name))
+            self.missed_classes.add(_ClassName(module, name))
         return rebuilder

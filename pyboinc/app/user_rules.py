@@ -91,7 +91,7 @@ def _lines_of_names(path: Path) -> dict[str, int]:
     except FileNotFoundError:
         return {}
     except (OSError, SyntaxError, ValueError) as error:
-        raise ConfigurationError(f"{path} can not be read: {error}") from None
+        raise ConfigurationError(f"{path} cannot be read: {error}") from None
     nodes = module_level_nodes(tree)
     return {name: getattr(node, "lineno", 1) for node in nodes for name in names_bound(node)}
 
@@ -136,5 +136,5 @@ def _problem_with_rule(name: str, function: object) -> str | None:
     try:
         signature.bind(*[None] * len(parameters))
     except TypeError as error:
-        return f"{name}{signature} can not be called as {call}: {error}"
+        return f"{name}{signature} cannot be called as {call}: {error}"
     return None

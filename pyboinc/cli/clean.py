@@ -30,7 +30,7 @@ def command(directory: Path, yes: bool) -> None:
         echo(f"There is nothing of PyBOINC's in {job_directory.path}.")
         return
     with closing(job_directory):
-        job_directory.lock(make_folders=False)
+        job_directory.lock(create_new_and_old=False)
         suffix = directory_suffix(job_directory.path)
         ServerDiscovery(job_directory.path).refuse_if_served(f"run pyboinc clean{suffix} again")
         batch = _load_batch(job_directory)

@@ -95,7 +95,7 @@ def settings_from_file(path: Path) -> dict[str, GivenValue]:
         return {}
     except OSError as error:
         raise ConfigurationError(
-            f"{path} can not be read: {error.strerror}; fix that and run the command again"
+            f"{path} cannot be read: {error.strerror}; fix that and run the command again"
         ) from None
     settings: dict[str, GivenValue] = {}
     for name, value, location in _entries(parse_toml(data, path), path):

@@ -44,7 +44,6 @@ from pyboinc.jobdir.outcomes import (
     output_of,
     read_outcome,
 )
-from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import FORMAT, RunRecord, check_format, parse_record
 from pyboinc.jobdir.spool import Spool
 from pyboinc.printed import printable
@@ -134,16 +133,16 @@ class JobDirectory(OutcomeDirectories):
                 "committed; restore it from a backup, or start a new batch with --fresh"
             )
 
-    def lock(self, make_folders: bool = True) -> None:
+    def lock(self, create_new_and_old: bool = True) -> None:
         """Keep other masters out until :meth:`close`; raise ``DirectoryBusy`` if one is running.
 
-        With *make_folders*, also check new/ and old/, and create them if they are missing.
+        With *create_new_and_old*, also check these directories and create them if necessary.
         """
-        if make_folders:
+        if create_new_and_old:
             ownership.check_outcome_directories(self.path)
         self.is_new = not self.state.exists()
         self.master_lock.acquire()
-        if make_folders:
+        if create_new_and_old:
             ownership.claim_job_directory(self.path)
         self._remove_temporaries()
 
@@ -242,7 +241,7 @@ class JobDirectory(OutcomeDirectories):
         self.close_logs()
         target = previous.move_batch(self.path, self.batches)
         if target is not None:
-            self._quarantine = Quarantine(self.state / "quarantine")
+            self.quarantined.reset()
             self.record = None
             self.jobs_made = 0
         return target

@@ -55,7 +55,7 @@ class OutcomeDirectories:
         self.master_lock = MasterLock(path)
         #: describes the current batch; None if there is none
         self.record: RunRecord | None = None
-        self._quarantine = Quarantine(self.state / "quarantine")
+        self.quarantined = Quarantine(self.state / "quarantine")
 
     @property
     def run_record(self) -> RunRecord:
@@ -143,7 +143,7 @@ class OutcomeDirectories:
     def quarantine(self, reason: str, *names: str, source: Path | None = None) -> None:
         """Move the files *names* from new/ (or *source*) to quarantine, recording *reason*."""
         self.master_lock.verify()
-        self._quarantine.add([(source or self.new) / name for name in names], reason)
+        self.quarantined.add([(source or self.new) / name for name in names], reason)
 
 
 def output_of(directory: Path, name: str, limit: int) -> bytes | None:
@@ -176,7 +176,7 @@ def gunzip_if_compressed(data: bytes, limit: int) -> bytes:
     try:
         expanded = decompressor.decompress(data, limit + 1)
     except zlib.error as error:
-        raise RejectedResult(f"compressed, and can not be expanded: {error}") from None
+        raise RejectedResult(f"compressed, and cannot be expanded: {error}") from None
     if len(expanded) > limit:
         raise RejectedResult(f"more than {limit} bytes when it is expanded; that is the limit")
     if not decompressor.eof:

@@ -115,7 +115,7 @@ def check_outcome_directories(job_directory: Path) -> None:
             continue
         if path.is_symlink() and not path.exists():
             problem = f"is a link to {os.readlink(path)}, which is not there"
-            remedy = "make that folder"
+            remedy = "create that directory"
         elif not path.is_dir():
             problem, remedy = "is a file", "give it another name"
         elif not os.access(path, os.W_OK | os.X_OK):
@@ -123,8 +123,8 @@ def check_outcome_directories(job_directory: Path) -> None:
         else:
             continue
         raise JobDirectoryError(
-            f"{path} {problem}, and results are kept in a folder of this name: {remedy}, or put "
-            "the program into a folder of its own; nothing was changed"
+            f"{path} {problem}, and results are kept in a directory of this name: {remedy}, or put "
+            "the program into a directory of its own; nothing was changed"
         )
 
 

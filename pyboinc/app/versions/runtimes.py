@@ -147,7 +147,7 @@ class Runtimes:
             with urlopen(url, timeout=_TIMEOUT_SECONDS) as response:
                 data = response.read()
         except (OSError, HTTPException, ValueError) as error:
-            raise DownloadFailed(f"{url} can not be fetched ({_describe_error(error)})") from None
+            raise DownloadFailed(f"{url} cannot be fetched ({_describe_error(error)})") from None
         _check_digest(archive, data, url)
         disk.make_directory(cached.parent)
         disk.publish(cached, data)
@@ -162,7 +162,7 @@ class Runtimes:
             data = path.read_bytes()
         except OSError as error:
             raise ConfigurationError(
-                f"{path} can not be read: {error.strerror}; python-build-standalone's release "
+                f"{path} cannot be read: {error.strerror}; python-build-standalone's release "
                 f"{archive.release} has this file"
             ) from None
         _check_digest(archive, data, path)

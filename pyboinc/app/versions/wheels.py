@@ -172,7 +172,7 @@ class Wheels:
         option = f"--with {' '.join(self._requirements)}"
         if "connection broken by" in stderr:  # pip's exit status does not tell
             return ConfigurationError(
-                f"{option}: the package index can not be reached; check the network and pip's "
+                f"{option}: the package index cannot be reached; check the network and pip's "
                 "settings"
             )
         lines = stderr.strip().splitlines() or ["pip failed"]
