@@ -33,6 +33,7 @@ from pyboinc.errors import BackendError
 ANSWER = "The answer is 140\n"  # of eight calls
 
 NOTHING = {"what": "counts", "arguments": [], "first": 0, "last": 0, "number": 1, "digest": ""}
+NOTHING |= {"command": "start", "at": 0, "limits": {}, "in_program": [], "max_output": 9}
 """What each action of the door reads."""
 
 

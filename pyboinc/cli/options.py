@@ -90,7 +90,7 @@ def jobs_and_directory_argument(command: _Command) -> _Command:
     """Give *command* the arguments ``[JOB]... [DIR]``.
 
     The last word is DIR unless it looks like a job name.  The command receives a
-    :class:`JobsAndDirectory` in its parameter *arguments*.
+    :class:`JobsAndDirectory` in its parameter *directory*, a name that was released.
     """
 
     def split(
@@ -102,7 +102,7 @@ def jobs_and_directory_argument(command: _Command) -> _Command:
         return JobsAndDirectory(jobs, _JobDirectoryType().convert(directory, argument, context))
 
     metavar = "[JOB]... [DIR]"
-    return click.argument("arguments", metavar=metavar, nargs=-1, callback=split)(command)
+    return click.argument("directory", metavar=metavar, nargs=-1, callback=split)(command)
 
 
 def _is_job_name(word: Path) -> bool:

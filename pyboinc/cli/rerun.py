@@ -22,15 +22,16 @@ from pyboinc.printed import pluralize
 @jobs_and_directory_argument
 @click.option("--failed", is_flag=True, help="All failed jobs.")
 @click.option("--job", "job_flags", metavar="JOB", multiple=True, help="The same as JOB.")
-def command(arguments: JobsAndDirectory, failed: bool, job_flags: tuple[str, ...]) -> None:
+def command(directory: JobsAndDirectory, failed: bool, job_flags: tuple[str, ...]) -> None:
     """Mark each JOB of the batch in DIR to be run again when its master is next started.
 
     Their earlier outcomes are set aside, not removed.
     """
-    names = [*arguments.jobs, *job_flags]
+    jobs, path = directory
+    names = [*jobs, *job_flags]
     if not failed and not names:
         raise click.UsageError("say which jobs: their numbers, as in 17, or --failed")
-    with open_to_change(arguments.directory) as batch:
+    with open_to_change(path) as batch:
         sequences = {batch.find_job(name) for name in names}
         if failed:
             sequences |= batch.failures_by_job().keys()

@@ -25,9 +25,9 @@ _GENERAL_SETTINGS = ("quiet", "verbose", "accept_copy", "backend")
     context_settings={"allow_interspersed_args": False},
     params=[*settings_options()],
 )
-@click.argument("target", metavar="[PROGRAM|DIR]", type=click.Path(path_type=Path), default=".")
+@click.argument("program", metavar="[PROGRAM|DIR]", type=click.Path(path_type=Path), default=".")
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def command(target: Path, arguments: tuple[str, ...], **flags: Any) -> None:
+def command(program: Path, arguments: tuple[str, ...], **flags: Any) -> None:
     """Let real BOINC clients do the jobs of a directory.
 
     Given PROGRAM, run it, and serve its jobs until it exits.  Given DIR (by default the current
@@ -36,13 +36,13 @@ def command(target: Path, arguments: tuple[str, ...], **flags: Any) -> None:
     The address is --serve HOST:PORT, or else a free port on localhost that stays the same in later
     runs.  The command that attaches a client is printed.
     """
-    if target.is_dir():
-        _serve_directory(target, [*config.as_argv(flags), *arguments])
+    if program.is_dir():
+        _serve_directory(program, [*config.as_argv(flags), *arguments])
         return
     # The setting is what makes a program serve its jobs; a directory is served in any case.
-    if flags["serve"] is None and config.load(target.absolute().parent).serve is None:
+    if flags["serve"] is None and config.load(program.absolute().parent).serve is None:
         flags["serve"] = _ANY_FREE_PORT
-    run(target, arguments, config.as_argv(flags))
+    run(program, arguments, config.as_argv(flags))
 
 
 def _serve_directory(directory: Path, argv: list[str]) -> None:

@@ -79,7 +79,7 @@ class SignableArchive:
 
 @click.command(short_help="Sign a slave's code, so that volunteers run it.")
 @click.argument(
-    "paths", nargs=-1, metavar="[DIR|ARCHIVE.zip]...", type=click.Path(exists=True, path_type=Path)
+    "places", nargs=-1, metavar="[DIR|ARCHIVE.zip]...", type=click.Path(exists=True, path_type=Path)
 )
 @click.option(
     "--key",
@@ -97,7 +97,7 @@ class SignableArchive:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @passphrase_flag
 def command(
-    paths: Sequence[Path],
+    places: Sequence[Path],
     key_file: Path | None,
     slave: str,
     yes: bool,
@@ -108,7 +108,7 @@ def command(
     The contents are shown first.  To keep the key on an offline computer, copy the job directory's
     .pyboinc/bundles/*.zip there, sign them, and copy the .signed files back beside them.
     """
-    paths = paths or [Path()]
+    paths = places or [Path()]
     first_directory = paths[0] if paths[0].is_dir() else paths[0].parent
     key_file = key_file or config.load(first_directory).signing_key
     if key_file is None:
