@@ -16,10 +16,10 @@ from boinc_project.place import StandIn
 from contract import BoincSide
 
 from pyboinc import codec
+from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.boinc import quorum_check
 from pyboinc.backends.boinc.permissions import User
 from pyboinc.backends.finding import find_backend
-from pyboinc.backends.jobs import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.errors import ConfigurationError
 
 TYPES = "from pyboinc import close_to\ncompare = close_to(relative=1e-12)\n"

@@ -251,7 +251,7 @@ def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     join[1] = join[1].replace("127.0.0.1", "localhost")  # only BOINC's projects need a dot
     assert verb(*join).exit_code == 0
     stranger = finish(begin(place, {"XDG_CONFIG_HOME": str(tmp_path)}))
-    assert "you have not joined a lab yet: type the line" in stranger.stderr
+    assert "you have not joined a lab yet: run the command" in stranger.stderr
     assert OfficeComputer(lab.address, "guess", 1).ask_lab().count("Wrong name or password") == 1
     assert verb("lab", lab.place.path, "--withdraw", "ann").exit_code == 0
     assert "the lab does not know your key, or has withdrawn it" in finish(begin(place, ann)).stderr

@@ -15,7 +15,14 @@ import pytest
 
 from pyboinc import config
 from pyboinc.backends import GIVEN_UP, Counts
-from pyboinc.backends.pace import Rate, State, counts_text, rate_text, span_text, time_left
+from pyboinc.backends.pace import (
+    BatchProgress,
+    RateEstimator,
+    counts_text,
+    rate_text,
+    span_text,
+    time_left,
+)
 from pyboinc.master import progress
 from pyboinc.master.progress import MAX_CAUSES_SHOWN, SECONDS_BETWEEN_LINES, Display
 
@@ -496,19 +503,19 @@ def test_in_ci_a_terminal_gets_plain_text() -> None:
 
 def test_a_rate_is_unknown_until_something_is_known() -> None:
     """Honest numbers: before a second and three jobs there is no rate, and no time left."""
-    rate = Rate()
+    rate = RateEstimator()
     assert rate.value is None
     rate.observe(0.0, 0)
     rate.observe(0.5, 100)
     assert rate.value is None
     rate.observe(2.0, 100)
     assert rate.value == pytest.approx(50, rel=0.1)
-    assert State(counts(1), 1, None, 3.0).time_left is None
+    assert BatchProgress(counts(1), 1, None, 3.0).time_left is None
 
 
 def test_a_rate_follows_a_change_of_pace() -> None:
     """Honest numbers: the recent past counts more than what was long ago."""
-    rate = Rate()
+    rate = RateEstimator()
     for second in range(600):
         rate.observe(second, second * 10)
     assert rate.value == pytest.approx(10, rel=0.01)
@@ -519,7 +526,7 @@ def test_a_rate_follows_a_change_of_pace() -> None:
 
 def test_the_rate_of_long_jobs_does_not_jump_from_job_to_job() -> None:
     """Honest numbers: two jobs each ten minutes are 0.2 a minute, whenever one looks."""
-    rate = Rate()
+    rate = RateEstimator()
     seen = []
     for second in range(0, 40_000, 10):
         rate.observe(second, second // 300)
@@ -531,7 +538,7 @@ def test_the_rate_of_long_jobs_does_not_jump_from_job_to_job() -> None:
 
 def test_a_resumed_run_does_not_count_what_was_handled_before() -> None:
     """Honest numbers: the jobs of earlier runs do not make this one look quick."""
-    rate = Rate()
+    rate = RateEstimator()
     rate.observe(0.0, 5000)
     for second in range(1, 11):
         rate.observe(second, 5000 + second)

@@ -26,14 +26,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
 
-from pyboinc.backends.jobs import (
-    WITHDRAWN,
-    Attempt,
-    Failure,
-    Job,
-    failure_from_bytes,
-    failure_to_bytes,
-)
+from pyboinc.backends.attempts import WITHDRAWN, Attempt
+from pyboinc.backends.jobs import Failure, Job, failure_from_bytes, failure_to_bytes
 from pyboinc.jobdir import ERROR, JobDirectory
 
 __all__ = [

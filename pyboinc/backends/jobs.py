@@ -1,162 +1,30 @@
-"""Records that describe a job: its attempts, its failure, and the view given to result handlers.
+"""The objects that describe a job to the user's handlers: :class:`Job` and :class:`Failure`.
 
-An *attempt* is one run of the *slave* (the user's code for a job) on one host.  The attempts at a
-failed job may report different errors; this module picks the most informative one to show.
+A failure is also stored as JSON, in the job's ``.error`` file.  Both objects list the job's
+*attempts*: the runs of the *slave* (the user's code for a job) on individual hosts.
 """
 
 from __future__ import annotations
 
 import json
-import re
-from collections import Counter
-from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, fields, replace
-from enum import IntEnum
+from collections.abc import Callable
+from dataclasses import asdict, dataclass, fields
 from typing import Any
 
+from pyboinc.backends.attempts import (
+    OUTPUTS_DIFFER,
+    SUCCESS,
+    Attempt,
+    find_best_explanation,
+    outputs_differ,
+)
 from pyboinc.backends.causes import (
-    INJECTED_ERROR_START,
-    LIMIT_REACHED,
-    PROGRAM_EXIT_STATUSES,
-    TRACEBACK_START,
     cause_of_end,
-    last_line,
-    without_numbers,
 )
 from pyboinc.errors import RejectedResult
 
-_RETURNED_NOTHING = "without an output: it must call pyboinc_return_output"
-"""Part of the error from :mod:`pyboinc.slave.runner` when a slave ends without an output."""
-
-_VALIDATE_FAILED_PATTERN = re.compile(
-    r"^its output is not valid: validate in \S+ (?:raised|returned) ", re.M
-)
-"""Matches the message when the user's ``validate`` failed to give a verdict."""
-
-
-class _Evidence(IntEnum):
-    """How well an attempt explains its job's failure; higher is better."""
-
-    NONE = 0
-    FAULT_OF_HOST = 1
-    UNEXPLAINED = 2
-    """The slave was killed, or its output was rejected."""
-    EXIT_STATUS = 3
-    OWN_ERROR = 4
-    """The program's own code failed or reached a limit."""
-
-
-WITHDRAWN = "withdrawn"
-"""The outcome of an attempt that the project took back from its host; not an error."""
-
-SUCCESS, CLIENT_ERROR, VALIDATE_ERROR = "success", "client error", "validate error"
-"""Values of ``Attempt.outcome``.  They are plain strings, which programs compare and store."""
-
-INCONCLUSIVE = "inconclusive"
-"""The outcome of an attempt whose output was compared with others, but too few agreed."""
-
-OUTPUTS_DIFFER = (
-    "its outputs differ from computer to computer: random numbers without a seed? If only the last "
-    "digits differ, write compare = pyboinc.close_to(1e-9) into app_types.py"
-)
-"""The cause of a job that fails because no quorum of hosts agrees."""
-
-_MIN_INCONCLUSIVE = 3
-"""How many inconclusive outputs it takes to blame the program: of two, one host may be wrong."""
-
 _CANCELLED_BIT = 16
 """``WU_ERROR_CANCELLED`` in BOINC's error mask (db/boinc_db_types.h)."""
-
-
-@dataclass(frozen=True, slots=True)
-class Attempt:
-    """One run of a job on one host.
-
-    ``instance`` numbers the attempts at a job, and ``python`` is the version of the host's Python.
-    ``elapsed`` is in seconds; the other times are seconds since the epoch.  If ``signal`` is true,
-    ``exit_status`` is the number of the signal that killed the slave.
-    """
-
-    instance: int
-    host: str
-    outcome: str
-    exit_status: int = 0
-    signal: bool = False
-    stderr: str = ""
-    python: str = ""
-    platform: str = ""
-    elapsed: float = 0.0
-    sent: float = 0.0
-    received: float = 0.0
-
-
-def find_best_explanation(attempts: Sequence[Attempt]) -> Attempt | None:
-    """Return the attempt that best explains a job's failure, or None.
-
-    An error in the slave's own code outranks an attempt that was lost, killed or sent garbage.
-    Among equally ranked attempts, the latest one with the most frequent error wins.
-    """
-    best = max(map(_evidence_of, attempts), default=_Evidence.NONE)
-    if best is _Evidence.NONE:
-        return None
-    best_attempts = [attempt for attempt in reversed(attempts) if _evidence_of(attempt) is best]
-    errors = [without_numbers(last_line(attempt.stderr)) for attempt in best_attempts]
-    most_frequent, _ = Counter(errors).most_common(1)[0]
-    return best_attempts[errors.index(most_frequent)]
-
-
-def is_program_at_fault(attempts: Sequence[Attempt]) -> bool:
-    """Whether the program is to blame: it raises, reaches a limit, or its outputs never agree."""
-    return outputs_differ(attempts) or _count_own_errors(attempts) > 0
-
-
-def outputs_differ(attempts: Sequence[Attempt]) -> bool:
-    """Whether a job fails mainly because its outputs disagree, rather than because of errors."""
-    inconclusive = sum(attempt.outcome == INCONCLUSIVE for attempt in attempts)
-    return inconclusive >= _MIN_INCONCLUSIVE and inconclusive > _count_own_errors(attempts)
-
-
-def _count_own_errors(attempts: Sequence[Attempt]) -> int:
-    return sum(_evidence_of(attempt) is _Evidence.OWN_ERROR for attempt in attempts)
-
-
-def mark_uncompared_as_success(attempts: Sequence[Attempt], quorum: int) -> tuple[Attempt, ...]:
-    """Relabel inconclusive attempts as successes if their outputs were never compared.
-
-    Outputs are compared only once there are *quorum* of them.  When BOINC gives up on a job, it
-    no longer records whether that happened, so it is inferred from their number.
-    """
-    if sum(attempt.outcome == INCONCLUSIVE for attempt in attempts) >= quorum:
-        return tuple(attempts)
-    return tuple(
-        replace(attempt, outcome=SUCCESS) if attempt.outcome == INCONCLUSIVE else attempt
-        for attempt in attempts
-    )
-
-
-def _evidence_of(attempt: Attempt) -> _Evidence:
-    """Rank an attempt.  Hosts report only text, so its stderr is searched for known messages."""
-    stderr = attempt.stderr
-    if not stderr.strip():
-        return _Evidence.NONE
-    if _reports_own_error(attempt):
-        return _Evidence.OWN_ERROR
-    if INJECTED_ERROR_START in stderr or attempt.outcome not in (CLIENT_ERROR, VALIDATE_ERROR):
-        return _Evidence.FAULT_OF_HOST
-    if attempt.exit_status in PROGRAM_EXIT_STATUSES and not attempt.signal:
-        return _Evidence.EXIT_STATUS
-    return _Evidence.UNEXPLAINED
-
-
-def _reports_own_error(attempt: Attempt) -> bool:
-    stderr = attempt.stderr
-    if LIMIT_REACHED.search(stderr):
-        return True
-    if attempt.outcome == VALIDATE_ERROR:
-        return _VALIDATE_FAILED_PATTERN.search(stderr) is not None
-    has_python_error = TRACEBACK_START in stderr or _RETURNED_NOTHING in stderr
-    is_injected = INJECTED_ERROR_START in stderr
-    return attempt.outcome == CLIENT_ERROR and has_python_error and not is_injected
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
-"""Estimates and formats the speed of a batch and its remaining time.
+"""Estimates and formats the rate at which a batch's jobs are handled, and the remaining time.
 
-Used by the progress display and ``pyboinc status``.  An unknown value is None and is shown as "-",
-because a guess that looks like a measurement is worse than no value.
+A job is *done* once a host has computed it, and *handled* once the user's program has processed its
+output or failure.  An unknown value is None and is shown as "-", because a guess that looks like a
+measurement is worse than no value.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class _Observation(NamedTuple):
     handled: int
 
 
-class Rate:
+class RateEstimator:
     """An exponentially weighted moving average of jobs per second.
 
     The window grows for slow jobs, because half a minute says nothing about jobs that take an hour.
@@ -59,7 +60,7 @@ class Rate:
         return self._weighted_jobs / self._weighted_seconds
 
 
-class State(NamedTuple):
+class BatchProgress(NamedTuple):
     """What the progress display shows; ``elapsed`` in seconds, ``rate`` in jobs per second.
 
     ``work`` is the number of handled jobs plus the completed fractions of running jobs.

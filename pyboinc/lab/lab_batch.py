@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 from pyboinc import disk
 from pyboinc.backends import Backend, Counts
-from pyboinc.backends.pace import Rate, time_left
+from pyboinc.backends.pace import RateEstimator, time_left
 from pyboinc.backends.served.attaching import ProjectAccess
 from pyboinc.errors import BackendError
 from pyboinc.jobdir import JobDirectory, RunRecord
@@ -50,7 +50,7 @@ class LabBatch:
             self.metadata = json.loads(self._metadata_file.read_bytes())
         self._make_backend = make_backend
         self._lock = asyncio.Lock()
-        self._rate = Rate()
+        self._rate = RateEstimator()
         self._last_busy_time = time.monotonic()
 
     async def in_thread(self, function: Callable[..., _T], *arguments: Any) -> _T:

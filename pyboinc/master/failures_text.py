@@ -20,8 +20,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
+from pyboinc.backends.attempts import INCONCLUSIVE
 from pyboinc.backends.causes import LIMIT_REACHED, ErrorKinds
-from pyboinc.backends.jobs import INCONCLUSIVE
 from pyboinc.printed import excerpt, excerpt_line, pluralize, shorten_list
 
 _MAX_LINES_SHOWN = 30

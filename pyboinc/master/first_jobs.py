@@ -14,7 +14,7 @@ from dataclasses import replace
 from itertools import chain, islice
 
 from pyboinc.backends import Backend, Failure, failure_to_bytes
-from pyboinc.backends.jobs import is_program_at_fault
+from pyboinc.backends.attempts import is_program_at_fault
 from pyboinc.errors import FirstJobsFailed
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.failures_text import Cause, describe_cause, group_by_cause

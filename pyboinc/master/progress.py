@@ -16,7 +16,14 @@ from typing import TYPE_CHECKING, TextIO
 
 from pyboinc.backends import GIVEN_UP, Counts
 from pyboinc.backends.causes import ErrorKinds
-from pyboinc.backends.pace import Rate, State, counts_text, percent_text, rate_text, span_text
+from pyboinc.backends.pace import (
+    BatchProgress,
+    RateEstimator,
+    counts_text,
+    percent_text,
+    rate_text,
+    span_text,
+)
 from pyboinc.config import Settings
 from pyboinc.log import log, silence_stderr
 from pyboinc.master.notebook_bar import NotebookBar, is_notebook
@@ -65,7 +72,7 @@ class Display:
     def _reset(self) -> None:
         """Reset the measurements for a new phase."""
         self._started_at = self._clock()
-        self._rate = Rate()
+        self._rate = RateEstimator()
         self._work_done = 0.0
         self._latest = Counts(), 0
         # These times are seconds since the start.
@@ -91,7 +98,7 @@ class Display:
         # while a finished job waits for its handler, but the bar must never move backwards.
         self._work_done = max(self._work_done, min(handled + counts.partial, counts.total))
         rate = self._rate.value or counts.pace or None
-        state = State(counts, handled, rate, elapsed, self._work_done)
+        state = BatchProgress(counts, handled, rate, elapsed, self._work_done)
         fraction = self._work_done / max(1, counts.total)
         # The fraction can shrink, because handlers may add jobs.
         self._fraction_at_last_line = min(self._fraction_at_last_line, fraction)
@@ -212,19 +219,19 @@ def _make_bar(stream: TextIO, color: bool) -> TerminalBar | NotebookBar | None:
     return TerminalBar(stream, color)
 
 
-def _line_text(state: State) -> str:
+def _line_text(state: BatchProgress) -> str:
     percent = f"{percent_text(state.work, state.counts.total)}: " if state.counts.partial else ""
     pace = f"{rate_text(state.rate)}, {span_text(state.time_left)} left"
     return f"{percent}{counts_text(state.counts, state.handled)}, {pace}"
 
 
-def _bar_text(state: State) -> str:
+def _bar_text(state: BatchProgress) -> str:
     total = state.counts.total
     times = f"{span_text(state.elapsed)} so far, {span_text(state.time_left)} left"
     return f"{percent_text(state.work, total)}  {state.handled:,} of {total:,} handled  {times}"
 
 
-def _bar_details(state: State) -> list[tuple[str, str]]:
+def _bar_details(state: BatchProgress) -> list[tuple[str, str]]:
     """Return the counts and the rate, each with its style in rich's notation."""
     counts = state.counts
     return [

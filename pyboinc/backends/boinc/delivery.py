@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from pyboinc import disk
 from pyboinc.backends import GIVEN_UP, Attempt, Failure, failure_to_bytes
+from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.boinc import results
 from pyboinc.backends.boinc.batch import Batch, Workunit
 from pyboinc.backends.boinc.batch_files import BatchFiles
@@ -21,7 +22,6 @@ from pyboinc.backends.boinc.failures import make_attempts, make_failure, read_jo
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.workunit_names import WorkunitName, parse_workunit_name
 from pyboinc.backends.causes import FirstErrors, cause_of_end
-from pyboinc.backends.jobs import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory
 from pyboinc.jobdir.ownership import OUTCOME_NAME

@@ -12,11 +12,11 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from pyboinc.backends import Attempt, Failure
+from pyboinc.backends.attempts import CLIENT_ERROR, mark_uncompared_as_success
 from pyboinc.backends.boinc.batch import Workunit
 from pyboinc.backends.boinc.database import as_text
 from pyboinc.backends.boinc.results import ResultRow
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, TaskReport, read_task_report
-from pyboinc.backends.jobs import CLIENT_ERROR, mark_uncompared_as_success
 from pyboinc.config.limit_message import deadline_message, limit_message
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir import JobDirectory

@@ -43,10 +43,10 @@ def load_membership() -> JoinedLab:
         return JoinedLab(str(stored["url"]), str(stored["key"]))
     except FileNotFoundError:
         raise ConfigurationError(
-            "you have not joined a lab yet: type the line `pyboinc join ...` that its "
-            "administrator has for you"
+            "you have not joined a lab yet: run the command `pyboinc join ...` that its "
+            "administrator gives you"
         ) from None
     except (RejectedResult, ValueError, KeyError, TypeError):
         raise ConfigurationError(
-            f"{path} does not name a lab any more: type `pyboinc join ...` again"
+            f"{path} does not name a lab any more: run `pyboinc join ...` again"
         ) from None

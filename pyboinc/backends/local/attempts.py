@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
-from pyboinc.backends.jobs import mark_uncompared_as_success
+from pyboinc.backends.attempts import mark_uncompared_as_success
 from pyboinc.backends.local.records import Execution, StoredJob
 from pyboinc.project import Result, ServerState, is_withdrawn
 from pyboinc.project.states import REASONS_OF_ERRORS, describe_outcome

@@ -20,8 +20,8 @@ from typing import Any
 from pyboinc import project as rules
 from pyboinc.app.output_rules import Undecided, ValidatorProtocol
 from pyboinc.backends import GIVEN_UP, failure_to_bytes
+from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.causes import FirstErrors
-from pyboinc.backends.jobs import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.local.attempts import attempts_of, failure_of
 from pyboinc.backends.local.end_report import BatchLimits
 from pyboinc.backends.local.hosts import is_emulated
