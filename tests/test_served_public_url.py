@@ -82,7 +82,7 @@ def test_clients_that_are_started_here_go_past_the_proxy(tmp_path: Path) -> None
     site.bench.create(2)
     path = site.path
     for number, base in ((0, "https://boinc.example.org"), (1, "http://127.0.0.1:8080")):
-        site.bench.keys.append(site.bench.project.registry.find_or_add_client_account(1).key)
+        site.bench.keys.append(site.bench.project.registry.client_account(1).key)
         answer = site.bench.client(number).ask()
         addresses = set(re.findall("<(?:master_)?url>(.*?)</", answer))
         assert addresses and all(url.startswith(base + path) for url in addresses)
@@ -189,7 +189,7 @@ def test_a_renewed_certificate_is_used_at_once(
 
 def test_what_is_no_certificate_is_said(tmp_path: Path, certificate: Path) -> None:
     """Errors: a missing file, and a key that has a passphrase, which nobody is asked for."""
-    with pytest.raises(ConfigurationError, match=r"nowhere[.]pem .* no certificate"):
+    with pytest.raises(ConfigurationError, match=r"nowhere[.]pem .* not a valid certificate"):
         Certificate(tmp_path / "nowhere.pem", certificate)
     locked = tmp_path / "locked.pem"
     command = ["openssl", "pkey", "-in", certificate, "-out", locked, "-aes256"]
