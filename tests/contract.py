@@ -206,11 +206,10 @@ class LocalSide(Side):
             store.close()
 
     def kill(self) -> None:
-        server: Any = self.backend._server  # type: ignore[attr-defined]  # a master dies with it
-        if server is not None:
-            os.kill(server.process.pid, signal.SIGKILL)
-            server.end()
-            self.backend._server = None  # type: ignore[attr-defined]
+        link: Any = self.backend._link  # type: ignore[attr-defined]  # a master dies with it
+        if link.private_server is not None:
+            os.kill(link.private_server.process.pid, signal.SIGKILL)
+            link.disconnect()
 
 
 class SimulatedSide(Side):

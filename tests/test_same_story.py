@@ -94,7 +94,7 @@ def handle_error(failure):
 def cancel(*_):
     from pyboinc.master.functions import _masters
     for master in _masters.values():
-        master._batch.backend._server.channel.send({{"cancel": True}})
+        master._batch.backend._link.channel.send({{"cancel": True}})
 
 signal.signal(signal.SIGUSR1, cancel)
 pyboinc_master(make_calls, handle_result, handle_error)
