@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -29,6 +30,8 @@ from pyboinc import codec
 from pyboinc.backends.lab.door_client import DoorClient
 from pyboinc.backends.lab.membership import JoinedLab
 from pyboinc.errors import BackendError
+from pyboinc.jobdir import locks
+from pyboinc.lab.standby import Standby
 
 ANSWER = "The answer is 140\n"  # of eight calls
 
@@ -170,6 +173,24 @@ def test_a_lab_that_is_killed(lab: LabSite, tmp_path: Path) -> None:
     lab.kill(signal.SIGTERM)
     with pytest.raises(URLError, match="refused"):
         other.ask_lab()
+
+
+def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
+    """Killed: the standby may wake before the system has released the lock of the killed lab."""
+    (tmp_path / "keys").mkdir()
+    lock = locks.take_lock(tmp_path / "keys/lock")
+    standby = Standby(tmp_path)
+    with socket.create_server(("127.0.0.1", 0)) as listener, standby._port_lock:
+        address = Address(f"http://127.0.0.1:{listener.getsockname()[1]}/", ())
+        standby.start(listener, ())
+    standby._channel.close()
+    try:
+        for _ in range(3):
+            assert b"<repeat_sec>" in address.post("rpc.php", b"<acct_mgr_request/>")
+    finally:
+        standby._process.kill()
+        standby._process.wait()
+        locks.close(lock)
 
 
 def test_a_computer_that_has_lost_its_jobs(lab: LabSite, tmp_path: Path) -> None:

@@ -64,7 +64,7 @@ class Standby:
             self._process = processes.start_python(
                 "the lab's standby process",
                 *("-m", "pyboinc.lab.standby"),
-                *map(str, [self._directory, *descriptors, *tls_files]),
+                *map(str, [self._directory, os.getpid(), *descriptors, *tls_files]),
                 stdin=self._child_end.fileno(),
                 stdout=subprocess.DEVNULL,  # so that readers of the lab's output see its EOF
                 stderr=subprocess.DEVNULL,
@@ -81,10 +81,11 @@ class Standby:
 class _StandbyServer:
     """Answers clients until the lab in *directory* restarts or the directory is deleted."""
 
-    def __init__(self, directory: Path, listener: socket, port_lock: int) -> None:
+    def __init__(self, directory: Path, listener: socket, port_lock: int, killed_lab: int) -> None:
         self._lab_lock = directory / "keys" / "lock"
         self._listener = listener
         self._port_lock = port_lock
+        self._killed_lab = killed_lab
         self._reply = reply_xml("Lab", load_or_make_key(directory / "keys" / "account_manager"))
         self._lab_is_back = asyncio.Event()
 
@@ -95,9 +96,13 @@ class _StandbyServer:
             app.router.add_route("*", f"/{{project:.+}}/{path}{{rest:.*}}", self._stall_transfer)
         app.router.add_route("*", "/{path:.*}", self._refuse)
         async with Connections(certificate).serve(app, self._listener):
-            while self._lab_lock.exists() and locks.lock_holder(self._lab_lock) is None:
+            while self._lab_lock.exists() and not self._has_new_lab():
                 await asyncio.sleep(_POLL_SECONDS)
             await self._hand_over()
+
+    def _has_new_lab(self) -> bool:
+        # A killed process may close its end of the channel before it releases its lock.
+        return locks.lock_holder(self._lab_lock) not in (None, self._killed_lab)
 
     async def _hand_over(self) -> None:
         host, port = self._listener.getsockname()[:2]
@@ -135,12 +140,13 @@ async def _is_listening(host: str, port: int) -> bool:
     return True
 
 
-def main(directory: str, listener: str, port_lock: str, *tls_files: str) -> None:
+def main(directory: str, lab_pid: str, listener: str, port_lock: str, *tls_files: str) -> None:
     """Wait until the lab in *directory* ends; if it was killed, answer in its place."""
     certificate = Certificate(*map(Path, tls_files)) if tls_files else None
     was_dismissed = channel_to_parent().wait_for_message() is not None
     if not was_dismissed:
-        server = _StandbyServer(Path(directory), socket(fileno=int(listener)), int(port_lock))
+        listening = socket(fileno=int(listener))
+        server = _StandbyServer(Path(directory), listening, int(port_lock), int(lab_pid))
         asyncio.run(server.serve(certificate))
 
 
