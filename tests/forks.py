@@ -40,12 +40,13 @@ WARM = (
     "app.bundle backends.boinc.backend backends.local.emulator backends.local.server "
     "backends.local.store cli.cancel cli.clean cli.config cli.doctor cli.doctor_checks cli.errors "
     "cli.init cli.options cli.replay cli.rerun cli.run cli.status master.exits master.terminal_bar "
-    "master.functions master.progress slave.volunteer worker.worker"
+    "executor.session master.functions master.progress slave.volunteer worker.worker"
 )
 """Modules of pyboinc that a master or a verb imports when it needs them."""
 
 _search_path: list[str] = []
 _forgotten: list[object] = []
+_warm_modules: set[str] = set()
 
 
 def make_ready() -> None:
@@ -65,6 +66,8 @@ def make_ready() -> None:
     processes.start_python = _starting(processes.start_python)
     # First, as PYTHONPATH has it: Debian's Python has a sitecustomize of its own.
     _search_path[:] = sys.path if str(HOOKS) in sys.path else [str(HOOKS), *sys.path]
+    of_tests = _modules_in(os.path.dirname(__file__))
+    _warm_modules.update(sys.modules.keys() - {"__main__", *of_tests})
     gc.collect()
     gc.freeze()
 
@@ -285,9 +288,17 @@ def _serve(command: Sequence[str], environ: Mapping[str, str], streams: Sequence
 
 def _forget_modules_in(place: str) -> None:
     """Let no module of that folder be imported already."""
-    for name, module in list(sys.modules.items()):
-        if (getattr(module, "__file__", None) or "").startswith(place + os.sep):
-            del sys.modules[name]
+    for name in _modules_in(place):
+        del sys.modules[name]
+
+
+def _modules_in(place: str) -> list[str]:
+    # A fork pays with a page fault for each module of the warm process that it looks at.
+    return [
+        name
+        for name in sys.modules.keys() - _warm_modules
+        if (getattr(sys.modules[name], "__file__", None) or "").startswith(place + os.sep)
+    ]
 
 
 keepers: forking.Server | None = None
