@@ -715,7 +715,7 @@ print("The answer is", total)
 """
 
 DIFFERENT = {
-    "another input": ("pyboinc_call('app_slave.py', Input(5))", "call 1 differs", "another value"),
+    "another input": ("pyboinc_call('app_slave.py', Input(5))", "call 1 differs", "has changed"),
     "another limit": (
         "pyboinc_call('app_slave.py', Input(4), priority=3)",
         "call 1 differs",

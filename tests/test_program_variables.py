@@ -9,7 +9,8 @@ import pytest
 from masters import Place, crash
 
 from pyboinc.master import random_start
-from pyboinc.reuse.reachable_variables import reachable_variables
+from pyboinc.reuse.reachable_variables import UNSET, reachable_variables
+from pyboinc.reuse.variable_values import ids_within, may_vary_between_runs
 
 SLAVE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output
@@ -655,3 +656,9 @@ def test_a_variable_that_is_off_asks_for_no_new_draws(
     """With PYBOINC_FRESH=0 the batch is resumed, so the program must draw what it drew before."""
     monkeypatch.setenv("PYBOINC_FRESH", value)
     assert random_start._asks_for_new_draws() == is_fresh
+
+
+def test_an_unbound_name_is_not_recorded() -> None:
+    """Every builtin that make_calls uses is such a name; they neither vary nor share an object."""
+    assert not may_vary_between_runs(UNSET)
+    assert ids_within([UNSET]) == set()

@@ -17,7 +17,7 @@ from weakref import WeakMethod, ref
 from pyboinc.executor.exceptions import append_advice
 from pyboinc.executor.pickles import dump_call, dumps, save_pickle
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
-from pyboinc.reuse.bytecode import digest, text_of
+from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.object_keys import Reached
 from pyboinc.slave.calls.call_runner import KEY_BYTES
 from pyboinc.slave.calls.random_generators import generators_in

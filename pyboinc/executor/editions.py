@@ -20,8 +20,8 @@ from pathlib import Path
 
 from pyboinc.executor.surroundings import hash_process_settings
 from pyboinc.master.caller import arguments_if_running
-from pyboinc.reuse.bytecode import digest, text_of
 from pyboinc.reuse.call_reads import Reads
+from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.object_keys import Reached
 from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
 from pyboinc.users_files import users_file

@@ -21,9 +21,9 @@ from pyboinc.executor.editions import format_edition
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner, writable_directories
 from pyboinc.executor.program_calls import Arguments, Call
-from pyboinc.reuse.bytecode import digest
 from pyboinc.reuse.call_recorder import read_by_program
 from pyboinc.reuse.function_keys import function_name, reach
+from pyboinc.reuse.hashing import digest
 from pyboinc.slave.calls import EDITION_FILE
 from pyboinc.slave.calls.random_streams import Streams
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING

@@ -23,8 +23,8 @@ from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import Call
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.bytecode import digest
 from pyboinc.reuse.function_keys import display_name
+from pyboinc.reuse.hashing import digest
 
 _PASSED_CHECKS_FILE = "checked"
 """The file in ``.pyboinc`` with a line ``OLD NEW`` (edition digests) per passed spot check."""

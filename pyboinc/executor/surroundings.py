@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from pyboinc.reuse.bytecode import digest, text_of
+from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.object_keys import Reached, is_users, key_of
 from pyboinc.reuse.process_settings import settings_of
 

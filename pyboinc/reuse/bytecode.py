@@ -4,31 +4,16 @@ from __future__ import annotations
 
 import dis
 import functools
-import pickle
 import sys
 import threading
 import types
 from collections.abc import Iterable, Iterator
-from hashlib import blake2b
 from typing import Any, NamedTuple
 
-DIGEST_BYTES = 16
+from pyboinc.reuse.hashing import digest, text_of
 
 _CO_NEWLOCALS = 0x2  # the code flag that distinguishes functions from modules and classes
 _GLOBAL_OPERATIONS = {"LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "IMPORT_NAME"}
-
-
-def digest(*data: bytes) -> bytes:
-    """Return the hash of *data*."""
-    return blake2b(b"\0".join(data), digest_size=DIGEST_BYTES).digest()
-
-
-def text_of(value: Any) -> bytes:
-    """Serialise a plain value, or a tuple of plain values, for hashing."""
-    try:
-        return repr(value).encode("utf-8", "surrogatepass")
-    except ValueError:  # repr refuses integers of more than 4300 digits
-        return pickle.dumps(value, 5)
 
 
 @functools.cache

@@ -54,7 +54,7 @@ class Case(Generic[Facts]):
     decision: Decision
     when: str
     then: str = "calls `make_calls` again"
-    """*when* and *then* are the two halves of the row in docs/changes.md."""
+    """*when* and *then* are the row in docs/changes.md; their "it" is the slave or the program."""
     message: str = ""
     """What the user is told, if anything.  ``master/change_messages.py`` fills it in."""
 

@@ -25,12 +25,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
 from enum import Enum
-from hashlib import blake2b
 from typing import Any
 
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.reuse import bytecode, stand_ins
-from pyboinc.reuse.bytecode import DIGEST_BYTES, digest, text_of
+from pyboinc.reuse.hashing import DIGEST_BYTES, HashingFile, digest, text_of
 from pyboinc.reuse.package_versions import hash_of_package
 from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.calls.random_generators import is_generator
@@ -170,7 +169,7 @@ class Reached:
         # Try fast mode first: without pickle's memo, equal strings get equal keys even if they are
         # distinct objects.  A cyclic value needs the memo, and an unpicklable one tolerant mode.
         for is_fast, is_tolerant in ((True, False), (False, False), (False, True)):
-            file = _HashingFile()
+            file = HashingFile()
             pickler = _KeyPickler(file, self, is_tolerant)
             pickler.fast = is_fast
             try:
@@ -187,8 +186,7 @@ class Reached:
         """
         if id(item) not in self._names_by_id:
             self._names_by_id[id(item)] = item, self._new_name(item)
-        _, name = self._names_by_id[id(item)]
-        return name
+        return self._names_by_id[id(item)][1]
 
     def _new_name(self, item: Any) -> str:
         module = item.__name__ if isinstance(item, types.ModuleType) else str(item.__module__)
@@ -319,23 +317,12 @@ def _numbered(name: str, occurrence: int) -> str:
     return name if occurrence == 1 else f"{name} {occurrence}"
 
 
-class _HashingFile:
-    """A file that only hashes what is written to it."""
-
-    def __init__(self) -> None:
-        self.hash = blake2b(digest_size=DIGEST_BYTES)
-
-    def write(self, data: Any) -> int:
-        self.hash.update(data)
-        return memoryview(data).nbytes
-
-
 class _KeyPickler(pickle.Pickler):
     """A pickler whose output for a value is the same in every process."""
 
     fast: bool
 
-    def __init__(self, file: _HashingFile, reached: Reached, is_tolerant: bool) -> None:
+    def __init__(self, file: HashingFile, reached: Reached, is_tolerant: bool) -> None:
         super().__init__(file, 5)
         self._reached = reached
         self._is_tolerant = is_tolerant

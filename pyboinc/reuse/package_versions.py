@@ -16,7 +16,7 @@ from hashlib import sha256
 from importlib.machinery import PathFinder
 from pathlib import Path
 
-from pyboinc.reuse.bytecode import digest
+from pyboinc.reuse.hashing import digest
 from pyboinc.users_files import is_users_file
 
 _USED_BY_PYBOINC = frozenset(

@@ -4,10 +4,10 @@ The search alternates between two steps.  A function, class or module has variab
 closure cells, defaults and attributes.  Their values lead to more functions, classes and modules.
 Each variable gets a name that is the same in the next run::
 
-    rate                 a global of the script
-    model.rate           a global of the user's module ``model``
-    study.grid.size      an attribute of one of the user's objects
-    counter.<locals>.add.total    the closure cell ``total`` of a nested function
+    rate                         a global of the script
+    model.rate                   a global of the user's module ``model``
+    study.grid.size              an attribute of one of the user's objects
+    counter.<locals>.add.total   the closure cell ``total`` of a nested function
 """
 
 from __future__ import annotations
@@ -46,12 +46,13 @@ _MAX_ATTRIBUTE_DEPTH = 3
 """How many levels of attributes are followed, as in ``study.settings.grid.size``."""
 
 
-class _Unset(Enum):
+class Unset(Enum):
+    """The type of ``UNSET``, the value of a name that is not bound."""
+
     UNSET = auto()
 
 
-UNSET = _Unset.UNSET
-"""The value of a name that is not bound."""
+UNSET = Unset.UNSET
 
 
 class Variable(NamedTuple):

@@ -7,13 +7,12 @@ program that iterates over a dictionary may produce a different result.
 
 from __future__ import annotations
 
-from hashlib import blake2b
-from io import BytesIO
 from pickle import Pickler, PicklingError
 from types import FunctionType
 from typing import Any
 
 from pyboinc import codec
+from pyboinc.reuse.hashing import HashingFile
 
 _PROTOCOL = 5
 
@@ -24,14 +23,14 @@ def key_of_value(value: Any) -> bytes | None:
     A cyclic value can only be pickled with a memo, so for it object identity does count.
     """
     for is_fast in (True, False):
-        file = BytesIO()
+        file = HashingFile()
         pickler = _Pickler(file, _PROTOCOL)
         pickler.fast = is_fast  # fast mode has no memo, so object identity is ignored
         try:
             pickler.dump(value)
         except Exception:  # noqa: BLE001  # a cycle, or a class that refuses pickling
             continue
-        return blake2b(file.getbuffer(), digest_size=16).digest()
+        return file.hash.digest()
     return None
 
 

@@ -7,10 +7,10 @@ the call: the digest of its value or, if the value has none, the identity of the
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from hashlib import blake2b
-from pickle import PickleBuffer, Pickler
+from pickle import Pickler
 from typing import Any, NamedTuple
 
+from pyboinc.reuse.hashing import HashingFile
 from pyboinc.reuse.process_settings import settings_as_variables
 from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.reuse.reachable_variables import UNSET, Variable, reachable_variables
@@ -132,27 +132,11 @@ def digest_of(variable: Variable) -> str | None:
     """Return a digest of a variable's value; None if it is expanded, unpicklable or too large."""
     if variable.is_expanded:  # its attributes have digests of their own
         return None
-    file = _HashingFile()
+    file = HashingFile(digest_bytes=12, max_bytes=_MAX_DIGESTED_BYTES)
+    # The callback hashes the data of an array without copying it.
+    pickler = Pickler(file, protocol=5, buffer_callback=lambda buffer: file.write(buffer.raw()))
     try:
-        Pickler(file, protocol=5, buffer_callback=file.write_buffer).dump(variable.value)
+        pickler.dump(variable.value)
     except Exception:  # noqa: BLE001  # a class may refuse pickling with any exception
         return None
     return file.hash.hexdigest()
-
-
-class _HashingFile:
-    """A write-only file that hashes whatever is written to it, up to a limit."""
-
-    def __init__(self) -> None:
-        self.hash = blake2b(digest_size=12)
-        self._bytes_left = _MAX_DIGESTED_BYTES
-
-    def write(self, data: Any) -> None:
-        self._bytes_left -= memoryview(data).nbytes
-        if self._bytes_left < 0:
-            raise OverflowError
-        self.hash.update(data)
-
-    def write_buffer(self, buffer: PickleBuffer) -> None:
-        """Hash the data of an array without copying it."""
-        self.write(buffer.raw())

@@ -17,13 +17,13 @@ from typing import Any, NamedTuple, cast
 
 from pyboinc import codec
 from pyboinc.errors import EncodeError
-from pyboinc.reuse.reachable_variables import Variable, users_modules
+from pyboinc.reuse.reachable_variables import Unset, Variable, users_modules
 
 _MAX_ENCODED_BYTES = 16 * 2**20
 _BUDGET = codec.Budget(bytes=_MAX_ENCODED_BYTES, opcodes=_MAX_ENCODED_BYTES)
 
 _CODE_TYPES = (type, ModuleType, FunctionType, MethodType, BuiltinFunctionType)
-_ATOMIC_TYPES = (*_CODE_TYPES, int, float, complex, str, bytes, type(None))
+_ATOMIC_TYPES = (*_CODE_TYPES, int, float, complex, str, bytes, type(None), Unset)
 """Types that are not searched for other objects: they are immutable, or belong to no variable."""
 
 _COLLECTION_TYPES = (list, tuple, dict, set, frozenset, deque)
