@@ -14,12 +14,11 @@ from masters import Place
 from pyboinc.backends import Attempt, Failure
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.run_record import RunRecord
+from pyboinc.master.failure_advice import advice_after_failures, suggested_settings
 from pyboinc.master.next_command import (
     RUN_CELL_AGAIN,
-    advice_after_failures,
     command_accepting_copy,
     command_for_new_batch,
-    suggested_settings,
     with_settings,
 )
 

@@ -21,18 +21,14 @@ from pyboinc.backends import Attempt, Failure
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobdir import OUTPUT
+from pyboinc.master.failure_advice import advice_after_failures, advice_prefix, suggested_settings
 from pyboinc.master.failures_text import (
     cause_as_data,
     describe_cause,
     failures_before_success,
     group_by_cause,
 )
-from pyboinc.master.next_command import (
-    advice_after_failures,
-    advice_prefix,
-    suggested_settings,
-    with_settings,
-)
+from pyboinc.master.next_command import with_settings
 from pyboinc.printed import pluralize
 from pyboinc.users_files import is_users_file
 

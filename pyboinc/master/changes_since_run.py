@@ -14,7 +14,7 @@ from pyboinc.app.bundle import FUNCTION_SUFFIX, pack
 from pyboinc.app.file_changes import describe_changes_since
 from pyboinc.jobdir import JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import jobs_in
-from pyboinc.master.files_to_include import is_safe_relative_path
+from pyboinc.master.failure_advice import is_safe_relative_path
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.package_versions import describe_version_changes, installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads

@@ -17,14 +17,9 @@ from pyboinc.backends import Backend, Failure, failure_to_bytes
 from pyboinc.backends.attempts import is_program_at_fault
 from pyboinc.errors import FirstJobsFailed
 from pyboinc.jobdir import JobDirectory
+from pyboinc.master.failure_advice import advice_prefix, suggested_settings
 from pyboinc.master.failures_text import Cause, describe_cause, group_by_cause
-from pyboinc.master.next_command import (
-    advice_prefix,
-    directory_suffix,
-    master_command,
-    suggested_settings,
-    with_settings,
-)
+from pyboinc.master.next_command import directory_suffix, master_command, with_settings
 from pyboinc.master.uncalled import withdraw_jobs
 
 MIN_FAILED_JOBS = 5

@@ -8,14 +8,12 @@ has no such line, so a phrase takes its place, and :func:`with_settings` extends
 from __future__ import annotations
 
 import os
-import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.app.program_modules import package_name_of
-from pyboinc.backends import Failure
 from pyboinc.config import flags_of_run, original_arguments, split_argv
 from pyboinc.config.limits import Limits
 from pyboinc.config.program_flags import scan_program_flags
@@ -30,7 +28,6 @@ from pyboinc.master.caller import (
     program_arguments,
     relative_program_name,
 )
-from pyboinc.master.files_to_include import patterns_to_include
 from pyboinc.master.program_runner import needs_public_names
 from pyboinc.printed import shell_quote
 
@@ -49,30 +46,22 @@ SERVING_SETTINGS = ("serve", "public_url", "tls_certificate", "tls_key", "boinc_
 _LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
 """The settings that determine where jobs run.  The next command must repeat them."""
 
-_LIMIT_ADVICE_PATTERN = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
-"""Matches advice such as "; give --memory 4GB", with which a host may end its error message."""
-
-
-def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> dict[str, object]:
-    """Return the settings that would prevent *failures*: higher limits, and files to include.
-
-    ``include`` also lists the earlier files, because a new value replaces the old one.
-    """
-    settings: dict[str, object] = {}
-    for cause in {failure.cause for failure in failures}:
-        for flag, value in re.findall(_LIMIT_ADVICE_PATTERN, cause):
-            setting = BY_NAME.get(flag.replace("-", "_"))
-            if setting is not None:
-                values = (value, settings.get(setting.name, value))
-                settings[setting.name] = max(values, key=setting.read)
-    if include := patterns_to_include(failures, directory):
-        settings["include"] = include
-    return settings
-
 
 def path_from_here(path: Path) -> str:
     """Return the shorter of *path* and its form relative to the user's working directory."""
     return min(os.path.relpath(path, _start_directory()), str(path), key=len)
+
+
+def _start_directory() -> str:
+    """Return the program's initial working directory, even if it has since called chdir.
+
+    At start-up, Python joined that directory and ``sys.argv[0]`` to form ``__main__.__file__``.
+    """
+    program = getattr(sys.modules["__main__"], "__file__", None) or ""
+    typed = os.sep + os.path.normpath(sys.argv[0])
+    if program.endswith(typed):
+        return program.removesuffix(typed) or os.sep
+    return os.getcwd()
 
 
 def master_command(directory: JobDirectory, program: Path | None = None) -> str:
@@ -85,7 +74,7 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
         return MASTERS_COMMAND
     file = absolute_path(directory.path / name)
     if not is_running_program(name):  # this process is a test runner, for example
-        return shell_quote(*words_to_run(file, (), package=""))
+        return shell_quote(*words_to_run(file, arguments=(), package=""))
     package = sys.modules["__main__"].__package__ or ""
     arguments = [*program_arguments(), *_typed_location_flags()]
     return shell_quote(*words_to_run(file, arguments, package))
@@ -93,7 +82,7 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
 
 def _typed_location_flags() -> list[str]:
     """Return the flags from the command line that determine where jobs run."""
-    words = [*flags_of_run, *original_arguments()]
+    words = [*flags_of_run, *original_arguments()]  # those of `pyboinc run`, and of the program
     typed = split_argv(words, not_ours=scan_program_flags().flags).flags
     is_served = any(setting.name in SERVING_SETTINGS for setting, _ in typed)
     # A project served to BOINC clients has local workers only on request.
@@ -121,29 +110,10 @@ def words_to_run(program: Path, arguments: Iterable[str], package: str | None = 
     return [*words, path_from_here(program), *arguments]
 
 
-def _start_directory() -> str:
-    """Return the program's initial working directory, even if it has since called chdir.
-
-    At start-up, Python joined that directory and ``sys.argv[0]`` to form ``__main__.__file__``.
-    """
-    program = getattr(sys.modules["__main__"], "__file__", None) or ""
-    typed = os.sep + os.path.normpath(sys.argv[0])
-    if program.endswith(typed):
-        return program.removesuffix(typed) or os.sep
-    return os.getcwd()
-
-
 def directory_suffix(directory: Path) -> str:
     """Return " DIRECTORY" to append to a pyboinc command, or "" for the current directory."""
     name = path_from_here(directory)
     return "" if name == os.curdir else f" {shell_quote(name)}"
-
-
-def advice_prefix(failures: Iterable[Failure]) -> str:
-    """Return the phrase that introduces the suggested command."""
-    if all(failure.cancelled for failure in failures):
-        return "To run them after all:"
-    return "Fix the cause, then:"
 
 
 def with_settings(command: str, settings: Mapping[str, object]) -> str:
@@ -174,7 +144,7 @@ def _settings_of_batch(record: RunRecord) -> dict[str, object]:
     }
     if record.max_output not in (0, BY_NAME["max_output"].default):
         settings["max_output"] = format_value(record.max_output)
-    for name in record.limits_in_program:
+    for name in record.limits_in_program:  # the program passes these itself
         settings.pop(name, None)
     if record.include:
         settings["include"] = record.include
@@ -189,17 +159,3 @@ def command_for_new_batch(command: str, record: RunRecord) -> str:
 def command_accepting_copy(command: str) -> str:
     """Return the command that resumes the batch in a copied directory."""
     return with_settings(command, {"accept_copy": True})
-
-
-def advice_after_failures(
-    command: str, failures: Sequence[Failure], directory: JobDirectory
-) -> str:
-    """Return the closing lines of a message about failed jobs: the commands to type next."""
-    settings = suggested_settings(failures, directory)
-    rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
-    if not settings:
-        return f"{advice_prefix(failures)} {rerun}"
-    # Including another file counts as changing the slave.
-    if "include" in settings and command != RUN_CELL_AGAIN:
-        settings["accept_changes"] = True
-    return f"To run them, first: {rerun}\nand then: {with_settings(command, settings)}"

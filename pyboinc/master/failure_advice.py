@@ -1,15 +1,25 @@
-"""Finds the files that failed slaves could not open, so that the next command can send them."""
+"""Works out which settings would let failed jobs succeed, and suggests the commands to type.
+
+A host reports a failure only as text.  If a higher limit or a missing file would help, that text
+ends with advice in a fixed form, which is parsed here.  Hosts are not trusted, so a suggested flag
+must be a known setting, and a suggested file must be one that may be sent.
+"""
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.backends import Failure
+from pyboinc.config.table import BY_NAME
 from pyboinc.jobdir import JobDirectory
+from pyboinc.master.next_command import RUN_CELL_AGAIN, directory_suffix, with_settings
+
+_LIMIT_ADVICE_PATTERN = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
+"""Matches advice such as "; give --memory 4GB", with which a host may end its error message."""
 
 _MISSING_FILE_PATTERN = re.compile(
     r'\(a slave has the files that are sent with it: include = \["([^"\n]+)"\]'
@@ -17,7 +27,42 @@ _MISSING_FILE_PATTERN = re.compile(
 """Matches the advice that a slave prints for a missing file, and captures the file's name."""
 
 
-def patterns_to_include(failures: Iterable[Failure], directory: JobDirectory) -> list[str]:
+def advice_after_failures(
+    command: str, failures: Sequence[Failure], directory: JobDirectory
+) -> str:
+    """Return the closing lines of a message about failed jobs: the commands to type next."""
+    settings = suggested_settings(failures, directory)
+    rerun = f"pyboinc rerun --failed{directory_suffix(directory.path)}"
+    if not settings:
+        return f"{advice_prefix(failures)} {rerun}"
+    # Including another file counts as changing the slave.
+    if "include" in settings and command != RUN_CELL_AGAIN:
+        settings["accept_changes"] = True
+    return f"To run them, first: {rerun}\nand then: {with_settings(command, settings)}"
+
+
+def advice_prefix(failures: Iterable[Failure]) -> str:
+    """Return the phrase that introduces the suggested command."""
+    if all(failure.cancelled for failure in failures):
+        return "To run them after all:"
+    return "Fix the cause, then:"
+
+
+def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> dict[str, object]:
+    """Return the settings that would prevent *failures*: higher limits, and files to include."""
+    settings: dict[str, object] = {}
+    for cause in {failure.cause for failure in failures}:
+        for flag, value in re.findall(_LIMIT_ADVICE_PATTERN, cause):
+            setting = BY_NAME.get(flag.replace("-", "_"))
+            if setting is not None:
+                values = (value, settings.get(setting.name, value))
+                settings[setting.name] = max(values, key=setting.read)
+    if include := _patterns_to_include(failures, directory):
+        settings["include"] = include
+    return settings
+
+
+def _patterns_to_include(failures: Iterable[Failure], directory: JobDirectory) -> list[str]:
     """Return a value for the ``include`` setting that supplies the files that slaves lacked.
 
     The result contains the previous value too, because it will replace that value.  It is empty if
