@@ -65,14 +65,12 @@ class _FileHandler(logging.Handler):
     def __init__(self, path: Path) -> None:
         super().__init__()
         self._path = os.fspath(path)
-        self._folder_identity: tuple[int, int] | None = None
+        self._directory_status: os.stat_result | None = None  # as of the first line
 
     def emit(self, record: logging.LogRecord) -> None:
         """Append a line in a single write, so that lines of several processes don't mix."""
-        identity = _identity_of(os.path.dirname(self._path))
-        self._folder_identity = self._folder_identity or identity
-        if identity is None or identity != self._folder_identity:
-            return  # the job directory was moved, and a different one may now have its path
+        if not self._is_same_directory():
+            return
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
             # Reopen for every line, because another process may have rotated the file.
@@ -86,14 +84,14 @@ class _FileHandler(logging.Handler):
         except OSError:
             pass
 
-
-def _identity_of(directory: str | Path) -> tuple[int, int] | None:
-    """Return device and inode of *directory*, or None if they can't be read."""
-    try:
-        status = os.stat(directory)
-    except OSError:
-        return None
-    return status.st_dev, status.st_ino
+    def _is_same_directory(self) -> bool:
+        """Return False once the job directory was moved: a different one may now have its path."""
+        try:
+            status = os.stat(os.path.dirname(self._path))
+        except OSError:
+            return False
+        self._directory_status = self._directory_status or status
+        return os.path.samestat(status, self._directory_status)
 
 
 class _StderrHandler(logging.Handler):
@@ -105,13 +103,13 @@ class _StderrHandler(logging.Handler):
             _print(self.format(record))
 
 
-def start_log(folder: Path, process_name: str, verbose: bool) -> None:
-    """Start logging to the file ``log`` in *folder*, tagging each line with *process_name*.
+def start_log(directory: Path, process_name: str, verbose: bool) -> None:
+    """Start logging to the file ``log`` in *directory*; each line names *process_name*.
 
     *verbose* enables debug messages, and copies the log to stderr.
     """
     line = f"%(asctime)s.%(msecs)03d {process_name}[{os.getpid()}] %(levelname)s %(message)s"
-    log.handlers[:] = [_FileHandler(folder / "log")]
+    log.handlers[:] = [_FileHandler(directory / "log")]
     if verbose:
         log.addHandler(_StderrHandler())
     for handler in log.handlers:

@@ -567,7 +567,7 @@ def test_a_program_that_works_elsewhere(place: Place, tmp_path: Path) -> None:
             "leave --master-crashes and --crash-at out",
         ),
         (["--quorum=21"], "a quorum of 21 needs as many hosts, and there are 20"),
-        (["--trace=/nowhere/at/all"], "--trace /nowhere/at/all can not be written"),
+        (["--trace=/nowhere/at/all"], "--trace /nowhere/at/all cannot be written"),
     ],
 )
 def test_flags_that_can_not_be(place: Place, flags: list[str], told: str) -> None:

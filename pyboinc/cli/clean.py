@@ -92,12 +92,10 @@ def _describe_files(job_directory: JobDirectory) -> None:
 def _cancel_jobs(batch: StoredBatch) -> None:
     """Cancel unfinished jobs, unless this directory is a copy and the original owns them."""
     journal = batch.directory.journal
-    has_unhandled_jobs = (
-        batch.record.batch is not None and len(journal.handled) < journal.call_count
-    )
-    if not has_unhandled_jobs or copies.original_of(batch.directory) is not None:
+    is_finished = len(journal.handled) >= journal.call_count
+    if batch.record.batch is None or is_finished or copies.original_of(batch.directory) is not None:
         return
-    batch.directory.abandon()  # if we are killed, no master must resume a half-cancelled batch
+    batch.directory.abandon()  # so that no master resumes the batch if we are killed halfway
     try:
         with closing(batch.backend) as backend:
             backend.begin_batch(batch.record.token)  # this attaches to the existing batch

@@ -25,8 +25,10 @@ from pyboinc.errors import PyboincError
 from pyboinc.jobdir import locks
 from pyboinc.printed import shell_quote
 
-NETWORK_FILE_SYSTEMS = ("nfs", "cifs", "smb", "afs", "9p", "fuse.sshfs")
-CLUSTER_FILE_SYSTEMS = ("lustre", "gluster", "ceph", "gpfs")
+NETWORK_FILE_SYSTEMS = (
+    *("nfs", "cifs", "smb", "afs", "9p", "fuse.sshfs"),
+    *("lustre", "gluster", "ceph", "gpfs"),
+)
 """Name prefixes of file systems that several computers may share."""
 
 SLOW_FSYNC_SECONDS = 0.05
@@ -99,7 +101,7 @@ def check_storage(path: Path) -> Iterator[Finding]:
     """Check the disk that holds *path*: free space, type, writability, locks and fsync."""
     yield check_free_space(path)
     kind = file_system_of(path)
-    if kind.startswith(NETWORK_FILE_SYSTEMS + CLUSTER_FILE_SYSTEMS):
+    if kind.startswith(NETWORK_FILE_SYSTEMS):
         yield Finding.note(
             f"a network file system ({kind})",
             "run masters of this directory on one computer only: its locks may not hold elsewhere",

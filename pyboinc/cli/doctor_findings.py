@@ -28,7 +28,6 @@ class Finding(NamedTuple):
 
     @classmethod
     def ok(cls, text: str) -> Finding:
-        """Return a finding for a check that passed."""
         return cls(Status.OK, text)
 
     @classmethod

@@ -98,10 +98,10 @@ def check_cron(project: InspectedProject) -> Iterator[Finding]:
 
 def check_kept_outputs(project: InspectedProject) -> Iterator[Finding]:
     """Report outputs that the assimilator could not put into their job directory."""
-    folder = project.pyboinc_folder / "kept"
-    if outputs := list(folder.glob("*/*")):
+    directory = project.pyboinc_folder / "kept"
+    if outputs := list(directory.glob("*/*")):
         yield Finding.note(
-            f"{len(outputs)} outputs are kept in {folder}",
+            f"{len(outputs)} outputs are kept in {directory}",
             "they could not be put into new/, and are taken from here when their master runs",
         )
 

@@ -114,13 +114,13 @@ def check_account(project: InspectedProject) -> Iterator[Finding]:
 
 def check_orphaned_batches(project: InspectedProject) -> Iterator[Finding]:
     """Report batches whose results no master will ever collect."""
-    folder = project.pyboinc_folder / "batches"
-    orphaned = [path.name for path in sorted(folder.glob("*")) if _is_orphaned(path)]
+    directory = project.pyboinc_folder / "batches"
+    orphaned = [path.name for path in sorted(directory.glob("*")) if _is_orphaned(path)]
     if orphaned:
         yield Finding.note(
             f"no master waits for the batches {shorten_list(orphaned, _MAX_NAMES_SHOWN)}",
             "their job directories are gone, or hold other batches; further outputs are kept in "
-            f"{project.pyboinc_folder / 'kept'}; to stop that, remove the files in {folder}",
+            f"{project.pyboinc_folder / 'kept'}; to stop that, remove the files in {directory}",
         )
 
 

@@ -68,9 +68,7 @@ def check_scheduler(project: InspectedProject) -> Iterator[Finding]:
         return
     url = unescape((link[1] or link[2]).strip())
     try:
-        reply = _send_request(url, _WORK_REQUEST)
-        if "<project_is_down/>" in reply or "<scheduler_reply>" not in reply:
-            raise _RequestFailed(_message_in(reply))
+        _send_request(url, _WORK_REQUEST, expect="<scheduler_reply>")
     except _RequestFailed as error:
         remedy = _remedy_for_scheduler(project, str(error))
         yield Finding.fault(f"the scheduler {url} gives no work: {error}", remedy)
@@ -93,9 +91,7 @@ def check_uploads(project: InspectedProject) -> Iterator[Finding]:
     """Check that clients can upload their results."""
     address = project.options.value("upload_url")
     try:
-        reply = _send_request(address, _UPLOAD_REQUEST)
-        if "<status>0</status>" not in reply:
-            raise _RequestFailed(_message_in(reply))
+        _send_request(address, _UPLOAD_REQUEST, expect="<status>0</status>")
     except _RequestFailed as error:
         remedy = _ADVICE_TO_READ_LOGS.format(program="file_upload_handler")
         yield Finding.fault(f"results cannot be uploaded to {address}: {error}", remedy)
@@ -103,23 +99,21 @@ def check_uploads(project: InspectedProject) -> Iterator[Finding]:
         yield Finding.ok("results can be uploaded")
 
 
-def _message_in(reply: str) -> str:
-    """Return the error message in a server's *reply*."""
-    message = re.search(r"<message[^>]*>(.*?)</message>", reply, re.DOTALL)
-    return message[1].strip() if message else "the reply is not from BOINC"
-
-
-def _send_request(address: str, data: bytes | None = None) -> str:
-    """Return the reply of the server at *address*, or raise :class:`_RequestFailed`."""
+def _send_request(address: str, data: bytes | None = None, expect: str = "") -> str:
+    """Return the reply from *address*; raise :class:`_RequestFailed` unless it has *expect*."""
     if not address.startswith(("http://", "https://")):
         raise _RequestFailed("that is not an HTTP address")
     # Bypass any proxy, which might be unable to reach the project on this computer.
     opener = build_opener(ProxyHandler({}))
     try:
         with opener.open(address, data, _TIMEOUT_SECONDS) as response:
-            return str(response.read(_MAX_ANSWER_BYTES), "utf-8", "replace")
+            reply = str(response.read(_MAX_ANSWER_BYTES), "utf-8", "replace")
     except (OSError, HTTPException, ValueError) as error:
         raise _RequestFailed(getattr(error, "reason", None) or error) from None
+    if expect not in reply or "<project_is_down/>" in reply:
+        message = re.search(r"<message[^>]*>(.*?)</message>", reply, re.DOTALL)
+        raise _RequestFailed(message[1].strip() if message else "the reply is not from BOINC")
+    return reply
 
 
 CHECKS = (check_scheduler, check_uploads)

@@ -208,4 +208,4 @@ def _write_report(path: Path, title: str, summaries: Sequence[Summary]) -> None:
     try:
         path.write_text(printable(render_report(title, command, summaries)), encoding="utf-8")
     except OSError as error:
-        raise ConfigurationError(f"--report {path} can not be written: {error.strerror}") from None
+        raise ConfigurationError(f"--report {path} cannot be written: {error.strerror}") from None

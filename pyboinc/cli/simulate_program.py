@@ -207,7 +207,7 @@ def _write_trace(path: Path, verdicts: Sequence[Verdict]) -> None:
     try:
         path.write_text("".join(f"{printable_line(line)}\n" for line in lines), "utf-8")
     except OSError as error:
-        raise ConfigurationError(f"--trace {path} can not be written: {error.strerror}") from None
+        raise ConfigurationError(f"--trace {path} cannot be written: {error.strerror}") from None
 
 
 @contextmanager

@@ -54,9 +54,8 @@ class Assigner:
             authenticators[self._real_project.url] = self._real_project.authenticator
             chosen = chosen or self._real_project.url
         wanted = {*request.projects, *self._listed_urls.get(request.identity, ()), chosen, fallback}
-        urls = self._listed_urls[request.identity] = [
-            url for url in authenticators if url in wanted
-        ]
+        urls = [url for url in authenticators if url in wanted]
+        self._listed_urls[request.identity] = urls
         accounts = []
         for url in urls:
             role = _role_of(url, request, chosen, fallback)

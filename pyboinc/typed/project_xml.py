@@ -34,9 +34,9 @@ def encode_text(text: str) -> bytes:
 
 
 def check_bytes(data: bytes, name: str) -> None:
-    """Raise if the file called *name* is in an encoding that can not be read byte by byte."""
+    """Raise if the file called *name* is in an encoding that cannot be read byte by byte."""
     if b"\x00" in data:
         raise ConfigurationError(
-            f"{name} is in UTF-16, an encoding that BOINC's own programs can not read; save it"
+            f"{name} is in UTF-16, an encoding that BOINC's own programs cannot read; save it"
             " again in UTF-8"
         )
