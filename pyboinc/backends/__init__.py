@@ -85,11 +85,20 @@ GIVEN_UP = " (given up)"
 """Suffix of an attempt's name in :attr:`Backend.first_errors` if its job has failed for good."""
 
 
-class CoreBackend(Protocol):
-    """What every backend must provide.  Each method may raise :class:`BackendError`."""
+class Backend(Protocol):
+    """Runs the jobs of a batch on hosts.  Each method may raise :class:`BackendError`.
+
+    The methods up to :meth:`close` are required.  The others default to "not supported".
+    """
 
     first_errors: list[str]
     """The first error of each kind, as "<attempt>: <cause>".  The master shows and removes them."""
+    judged: bool = False
+    """Whether outputs in new/ already passed the app's ``validate``; if not, the master runs it."""
+    seeds: Path | None = None
+    """The file in which slaves on this computer record the random seeds they use."""
+    variables: Path | None = None
+    """The file in which the first slave on this computer records the variables of its modules."""
 
     def begin_batch(self, token: str) -> str:
         """Return the ID of the batch with this random *token*; begin it if there is none."""
@@ -136,18 +145,7 @@ class CoreBackend(Protocol):
     def close(self) -> None:
         """Stop working and release all resources; the batch can be resumed later."""
 
-
-class Backend(CoreBackend, Protocol):
-    """A backend with all optional features.  The defaults here mean "not supported"."""
-
-    judged: bool = False
-    """Whether outputs in new/ already passed the app's ``validate``; if not, the master runs it."""
-    seeds: Path | None = None
-    """The file in which slaves on this computer record the random seeds they use."""
-    variables: Path | None = None
-    """The file in which the first slave on this computer records the variables of its modules."""
-
-    # Further steps in a run.
+    # Optional steps in a run.
 
     def check_settings(self) -> None:
         """Raise if a new batch would be refused; called before ``--fresh`` discards the old one."""
@@ -173,7 +171,7 @@ class Backend(CoreBackend, Protocol):
         """Called if earlier runs handled every outcome, so the batch may only need cleaning up."""
         return
 
-    # Details for progress reports and warnings.
+    # Optional details for progress reports and warnings.
 
     def last_trickle(self) -> tuple[str, float, str] | None:
         """Return the latest message from a running slave as (attempt's name, time in s, text)."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from types import MethodType
 
-from pyboinc.backends import Backend, CoreBackend
+from pyboinc.backends import Backend
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
@@ -74,12 +74,12 @@ def find_backend(name: str) -> Opener:
 def _open_third_party(opener: Opener, directory: JobDirectory, settings: Settings) -> Backend:
     """Open a backend, and give it the optional features that it lacks, with their defaults."""
     backend = opener(directory, settings)
+    stub = Backend.use_archives
+    if hasattr(backend, "use_program") and getattr(type(backend), "use_archives", stub) is stub:
+        vars(backend)["use_archives"] = partial(_call_use_program, backend.use_program, directory)
     for name, default in vars(Backend).items():
         if not name.startswith("_") and not hasattr(backend, name):
             setattr(backend, name, MethodType(default, backend) if callable(default) else default)
-    stub = CoreBackend.use_archives
-    if hasattr(backend, "use_program") and getattr(type(backend), "use_archives", stub) is stub:
-        vars(backend)["use_archives"] = partial(_call_use_program, backend.use_program, directory)
     return backend
 
 
