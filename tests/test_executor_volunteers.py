@@ -121,7 +121,7 @@ def test_a_signature_is_the_yes(project: StandIn, tmp_path: Path) -> None:
     place = BoincPlace(tmp_path / "job", project, {"fit.py": SIGNED})
     command = [sys.executable, "fit.py"]
     first = place.run(command=command, environ={"PYBOINC_SIGNING_KEY": ""})
-    assert first.code == 3 and "type pyboinc sign" in first.stderr, first
+    assert first.code == 3 and "run pyboinc sign" in first.stderr, first
     assert project.select("select count(*) from workunit") == [(0,)]
     shown = verb("sign", "--yes", "--key", project.key, place.path).output
     told = "scaled() takes this to volunteers' computers, where others can read it:"
