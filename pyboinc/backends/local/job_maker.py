@@ -86,9 +86,9 @@ def reconcile_job(emulator: Emulator, call: SpooledCall, stored: WorkunitDetails
     """
     if (call.slave, call.size, call.crc32) != (stored.slave, stored.size, stored.crc32):
         raise CheckpointMismatch(
-            f"job {emulator.batch}_{call.sequence} was made before, with another input or slave "
-            "than is called for now: this job directory, or a part of it, is older than the "
-            "project's state. Restore all of it from one backup, or start over with --fresh"
+            f"job {emulator.batch}_{call.sequence} already exists with another input or slave: "
+            "this job directory, or a part of it, is older than the project's state. Restore all "
+            "of it from one backup, or start over with --fresh"
         )
     # The call is authoritative: early versions of PyBOINC overwrote the job's archive digest.
     if (call.offset, call.bundle) != (stored.offset, stored.bundle):
