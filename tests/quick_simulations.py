@@ -14,7 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 import forks
-from pyboinc_simulator.campaign.master_process import Starter
+from pyboinc_simulator.campaign.master_process import ForkServer
 
 from pyboinc.worker import processes
 
@@ -22,7 +22,7 @@ START = processes.start_python
 """Starts each process by ``exec``, as for a user."""
 
 
-class _Kept(Starter):
+class _Kept(ForkServer):
     """A starter that stays when its campaign is over."""
 
     def close(self) -> None:
@@ -32,7 +32,7 @@ class _Kept(Starter):
 _starters: dict[Any, _Kept] = {}
 
 
-def _starter(number: int, preload: Sequence[str]) -> Starter:
+def _starter(number: int, preload: Sequence[str]) -> ForkServer:
     environment = {name: os.environ[name] for name in os.environ if "PYTEST" not in name}
     key = number, tuple(preload), tuple(sorted(environment.items()))
     return _starters.setdefault(key, _Kept(number, preload))
@@ -40,7 +40,7 @@ def _starter(number: int, preload: Sequence[str]) -> Starter:
 
 def _close() -> None:
     for starter in _starters.values():
-        Starter.close(starter)
+        ForkServer.close(starter)
     if forks.keepers is not None:
         forks.keepers.close(wait=True)
 
@@ -52,7 +52,7 @@ def quick_simulations() -> Iterator[None]:
         forks.fork_keepers()
         atexit.register(_close)
     with (
-        patch("pyboinc_simulator.campaign.campaign.Starter", _starter),
+        patch("pyboinc_simulator.campaign.campaign.ForkServer", _starter),
         patch.object(processes, "start_python", forks._starting(START)),
     ):
         yield

@@ -19,14 +19,19 @@ from typing import Any
 import pytest
 from cli_apps import verb
 from masters import MASTER, Place
-from pyboinc_simulator.campaign.campaign import Call, MasterExit, Run
 from pyboinc_simulator.campaign.check import summarise_run
-from pyboinc_simulator.campaign.crashes import MAX_DOWNTIME_SECONDS, StepCount, choose_kill_points
 from pyboinc_simulator.campaign.for_pytest import Simulations
-from pyboinc_simulator.campaign.master_process import Master, Starter
-from pyboinc_simulator.campaign.program_copy import Program, copy_program_files, link_if_large
+from pyboinc_simulator.campaign.kill_points import (
+    MAX_DOWNTIME_SECONDS,
+    StepCount,
+    choose_kill_points,
+)
+from pyboinc_simulator.campaign.master_process import ForkServer, Master
+from pyboinc_simulator.campaign.messages import StartRequest
+from pyboinc_simulator.campaign.program_copy import Program, copy_tree
+from pyboinc_simulator.campaign.run import Call, MasterExit, Run
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
-from pyboinc_simulator.campaign.write_watch import LARGE_FILE_BYTES
+from pyboinc_simulator.campaign.write_guard import LARGE_FILE_BYTES, link_if_large
 from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
 from pyboinc_simulator.volunteers.availability import DAY
 from quick_simulations import quick_simulations
@@ -191,22 +196,24 @@ def test_hosts_that_join_late_are_waited_for(tmp_path: Path) -> None:
 
 def test_a_starter_that_has_died() -> None:
     """Masters: a process that dies before it has become one is an error with a next step."""
-    starter = Starter(0, ())
-    starter.boot()
-    assert os.getsid(starter._process.pid) == starter._process.pid  # ^C does not reach it
-    os.kill(starter._process.pid, signal.SIGKILL)
-    starter._process.wait()
-    with pytest.raises(BackendError, match="was to become the master has died"):
-        starter.start({}, [0, 1, 2])
+    starter = ForkServer(0, ())
+    starter.connect()
+    assert starter._running is not None
+    process, _ = starter._running
+    assert os.getsid(process.pid) == process.pid  # ^C does not reach it
+    os.kill(process.pid, signal.SIGKILL)
+    process.wait()
+    with pytest.raises(BackendError, match="that starts masters has died"):
+        starter.start_master(StartRequest("app_master.py", (), (), ".", ".", None), [0, 1, 2])
     starter.close()
 
 
 def test_a_starter_that_can_not_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
     """Masters: too many processes, say, are an error that is told, and there is nothing to end."""
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
-    starter = Starter(0, ())
+    starter = ForkServer(0, ())
     with pytest.raises(BackendError, match="a master cannot be started: No such file"):
-        starter.boot()
+        starter.connect()
     starter.close()
 
 
@@ -219,11 +226,11 @@ def test_a_module_that_starts_threads_is_not_imported_ahead(
         "threading.Thread(target=time.sleep, args=(60,), daemon=True).start()\n"
     )
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    starter = Starter(1, ["with_threads"])
+    starter = ForkServer(1, ["with_threads"])
     program = "import sys; print('with_threads' in sys.modules, flush=True)"
     place = Place(tmp_path / "app", {"app_master.py": program})
     master = Master(Program(place / "app_master.py"), starter, place.path, (), None)
-    assert master.end() == (0, "False\n", "")
+    assert master.wait() == (0, "False\n", "")
     starter.close()
 
 
@@ -246,7 +253,7 @@ def test_a_slave_that_kills_its_worker(tmp_path: Path) -> None:
         path.write_bytes(packed.data)
         archives[name] = slaves.keep_archive(path)
     limits = (60.0, 5e8, 1e9)
-    failed = slaves.run(
+    failed = slaves.exit_of(
         DistinctJob(archives["app_slave.py"], "app_slave.py", b"no pickle", *limits)
     )
     assert failed.exit_status == 1
@@ -256,11 +263,11 @@ def test_a_slave_that_kills_its_worker(tmp_path: Path) -> None:
         for n in range(6)
     ]
     for work in (killer, *others):
-        slaves.start(work)
-    killed = slaves.run(killer)
+        slaves.submit(work)
+    killed = slaves.exit_of(killer)
     assert (killed.output_file, killed.exit_status) == (None, 1)
     assert "worker died" in killed.stderr
-    outputs = [slaves.read_output(slaves.run(other)) for other in others]
+    outputs = [slaves.read_output(slaves.exit_of(other)) for other in others]
     assert outputs == [other.input for other in others]
     slaves.close()
 
@@ -389,11 +396,11 @@ def test_points_are_of_the_seed(seed: int) -> None:
     """Kills: the same seed chooses the same points, each further on than the one before."""
     points = choose_kill_points(seed, 5, STEPS)
     assert points == choose_kill_points(seed, 5, STEPS) != choose_kill_points(seed + 1, 5, STEPS)
-    assert all(1 <= point["number"] <= 9 for point in points)
-    latest = [point["latest"] for point in points]
+    assert all(1 <= point.occurrence <= 9 for point in points)
+    latest = [point.fallback or 0 for point in points]
     assert latest == sorted(latest)
     # What handlers of this program never do, no later life is killed at.
-    later = {point["step"] for n in range(99) for point in choose_kill_points(n, 5, STEPS)[1:]}
+    later = {point.step for n in range(99) for point in choose_kill_points(n, 5, STEPS)[1:]}
     assert later == {"lock", "make jobs", "handle", "handled"}
 
 
@@ -482,7 +489,7 @@ def test_large_data_is_not_copied_for_each_run(tmp_path: Path) -> None:
     assert Program(program).size() == LARGE_FILE_BYTES + 1 + len("pass\n")
     first, second = tmp_path / "first", tmp_path / "second"
     Program(program).copy_directory(first)
-    copy_program_files(first, second, link_if_large)
+    copy_tree(first, second, link_if_large)
     assert sorted(os.listdir(second)) == ["app_master.py", "data"]
     same = [os.path.samefile(first / name, second / name) for name in ("app_master.py", "data")]
     assert same == [False, True]

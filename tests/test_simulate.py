@@ -349,7 +349,7 @@ def test_an_answer_that_depends_on_the_order_of_results(place: Place) -> None:
     text = (place / "app_master.py").read_text()
     (place / "app_master.py").write_text(text.replace("Input(number)", "Input(number), quorum=1"))
     result = simulate(place, "--fault=wrong=0.9", "--seed=11", "--quorum=2")
-    assert "give --quorum 2 or more" in result.stdout
+    assert "use --quorum 2 or more" in result.stdout
     assert "depend on which" not in result.stdout
 
 
@@ -358,7 +358,7 @@ def test_a_clock_read_by_make_calls(place: Place) -> None:
     program(place, before="import time\n", call="time.time_ns()")
     result = simulate(place, "--seed=1")
     assert result.exit_code == 1
-    assert "call 0 is another than without faults: input.number was" in result.stdout
+    assert "call 0 has changed since the run without faults: input.number was" in result.stdout
     assert "make_calls must make the same calls in every run" in result.stdout
     assert "even without faults it does something else each time" in result.stdout
 
@@ -452,7 +452,7 @@ def test_jobs_that_fail_for_good(place: Place) -> None:
     (place / "app_slave.py").write_text(FEARFUL)
     result = simulate(place, "--seed=1")
     assert result.exit_code == 1
-    assert "without faults it ends with exit code 1: mend that first" in result.output
+    assert "without faults it ends with exit code 1: fix that first" in result.output
     assert "1 x json.decoder.JSONDecodeError" in result.output
     for command in ("pyboinc replay", "pyboinc rerun"):  # they need a job directory that is gone
         assert command not in result.output
@@ -465,7 +465,7 @@ def test_a_program_that_can_not_run(place: Place) -> None:
     (place / "app_master.py").write_text(text)
     result = simulate(place, "--seed=1")
     assert result.exit_code == 1
-    assert "without faults it ends with exit code 2: mend that first" in result.output
+    assert "without faults it ends with exit code 2: fix that first" in result.output
     assert "app_slab.py" in result.output
 
 
@@ -550,7 +550,7 @@ def test_a_program_that_works_elsewhere(place: Place, tmp_path: Path) -> None:
         f"pyboinc_master(make_calls, handle_result, directory={str(elsewhere)!r})",
     )
     (place / "app_master.py").write_text(text)
-    stops(simulate(place), 2, "works in another job directory than its own")
+    stops(simulate(place), 2, "uses a job directory outside its own")
     assert os.listdir(elsewhere) == []
 
 
@@ -581,7 +581,7 @@ def test_a_worker_that_was_left_closes_nothing_twice(
     """Many runs: a fork that forgets its parent's workers keeps what it has opened since."""
     monkeypatch.setattr(processes, "start_python", START)
     slaves = Slaves(tmp_path / "ours", 1, "fork", 1_000_000)
-    slaves.boot([])
+    slaves.prepare_workers([])
     (worker,) = slaves._workers
     number = worker.fileno()
 

@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 from cli_apps import verb
 from masters import MASTER, Place
-from pyboinc_simulator.campaign.campaign import MasterExit, Run
 from pyboinc_simulator.campaign.compare_runs import VARIES_WITHOUT_FAULTS, Comparison, compare
 from pyboinc_simulator.campaign.files_written import (
     MAX_STORED_BYTES,
@@ -23,8 +22,11 @@ from pyboinc_simulator.campaign.files_written import (
     files_written,
     read_stamps,
 )
-from pyboinc_simulator.campaign.write_watch import LARGE_FILE_BYTES
+from pyboinc_simulator.campaign.run import MasterExit, Run
+from pyboinc_simulator.campaign.write_guard import LARGE_FILE_BYTES, WriteGuard
 from quick_simulations import quick_simulations
+
+from pyboinc.errors import ConfigurationError
 
 pytestmark = pytest.mark.unmeasured
 
@@ -74,9 +76,9 @@ def test_a_handler_that_appends(simulated: Callable[..., Any]) -> None:
     run = simulated(APPEND.replace('f"', 'f"{time.time_ns()},'))
     assert not run["same"]
     told = "\n".join(run["differences"])
-    assert "the file table.csv is another one" in told
+    assert "the file table.csv differs" in told
     assert "+...,0,0" in told
-    assert "what handlers append to a file is there twice" in told
+    assert "whatever a handler appends to a file" in told
 
 
 SUM = """
@@ -89,7 +91,7 @@ print(held + output.value, file=open("sum.txt", "w"))
 def test_a_handler_that_keeps_a_sum_in_a_file(simulated: Callable[..., Any], end: str) -> None:
     """Files: a sum that a restarted master doubles is put down to that, and not to the order."""
     told = simulated(SUM, end)["differences"]
-    assert "what they add to a sum in one" in told[-1], told
+    assert "adds to a sum in a file" in told[-1], told
 
 
 def test_a_file_that_depends_on_the_order(simulated: Callable[..., Any]) -> None:
@@ -161,6 +163,16 @@ def test_the_users_own_file_by_its_full_name(tmp_path: Path) -> None:
     assert (place / "table.csv").read_text() == "mine"
 
 
+@pytest.mark.parametrize("event", ["os.remove", "os.truncate", "os.rename", "shutil.rmtree"])
+def test_the_users_own_file_is_not_removed(tmp_path: Path, event: str) -> None:
+    """Files: nor does it remove, empty or move what is there; in the copy it may."""
+    copy, original = tmp_path / "run" / "app", tmp_path / "app"
+    guard = WriteGuard(str(copy), str(original))
+    guard.on_audit_event(event, (copy / "table.csv", copy / "moved"))
+    with pytest.raises(ConfigurationError, match="must leave yours alone"):
+        guard.on_audit_event(event, (original / "table.csv", copy / "moved"))
+
+
 def test_a_link_out_of_the_directory(simulated: Callable[..., Any], tmp_path: Path) -> None:
     """Files: links lead where they did, and those within the directory to the copy."""
     (tmp_path / "data").write_text("42")
@@ -223,7 +235,7 @@ def test_differences(tmp_path: Path, contents: tuple[str, ...], told: list[str])
     """Difference: what two fault-free runs share and one with faults has not is shown."""
     found = compared(tmp_path, *contents)
     shown = "\n".join(found.differences)
-    assert "the file table.csv is another one" in shown
+    assert "the file table.csv differs" in shown
     assert all(text in shown for text in told), shown
 
 
@@ -263,8 +275,8 @@ def test_names_of_files(tmp_path: Path) -> None:
     again = left(tmp_path / "2", {"a-1900.csv": "1", "b.txt": "1"})
     found = compare(fault_free, run, lambda: again)
     assert found.differences == [
-        "there is no file b.txt, without faults there is one",
-        "there is a file c.txt, without faults there is none",
+        "the file b.txt exists only without faults",
+        "the file c.txt exists only with faults",
     ]
     assert list(found.not_compared) == ["a-1700.csv", "a-1800.csv"]
 
@@ -284,11 +296,12 @@ def test_what_is_printed(tmp_path: Path) -> None:
     found = printing("sum 5\n2.1 s", "sum 6\n2.2 s", "sum 5\n2.3 s")
     assert found.differences[1:4] == ["    @@ -1,2 +1,2 @@", "    -sum 5", "    +sum 6"]
     assert found.is_unexplained
-    assert found.differences[-1].startswith('where "..." stands')
+    assert found.differences[-1].startswith('"..." marks words')
     assert printing("sum 1", "sum 2", "sum 3").differences[-1] == VARIES_WITHOUT_FAULTS
     hint = "only the last digits differ"
     assert hint in printing("mean 0.1", "mean 0.10000000000000002", "mean 0.1").differences[-1]
     assert hint not in printing("n 10000000001", "n 10000000002", "n 10000000001").differences[-1]
+    assert hint not in printing("-10000000001", "-10000000002", "-10000000001").differences[-1]
 
 
 # ---------------------------------------------------------------- what is in files
@@ -338,7 +351,7 @@ def test_what_is_in_a_file_counts(tmp_path: Path, make: Callable[[Path, int], by
 def test_what_only_looks_like_one(tmp_path: Path, start: bytes) -> None:
     """Contents: a file that is none of these after all is compared as it is."""
     found = compared(tmp_path, start + b"\xff1", start + b"\xff22", start + b"\xff1", name="t")
-    assert found.differences[0].startswith("the file t is another one: ")
+    assert found.differences[0].startswith("the file t differs: ")
 
 
 def test_large_files(tmp_path: Path) -> None:

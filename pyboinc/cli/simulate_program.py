@@ -110,14 +110,14 @@ def _read_options(program: Path, arguments: Sequence[str], flags: dict[str, Any]
 
 def _run_and_print(check: Check, as_json: bool, trace: Path | None) -> bool:
     """Perform all runs and print the results; return whether all matched the fault-free run."""
-    fault_free = check.fault_free_run()
+    fault_free = check.fault_free
     if not as_json:
         exit_code = fault_free.last_exit.exit_code
         echo(f"without faults: exit code {exit_code}, {summarise_run(fault_free)}")
     cases = check.cases()
     with _show_progress(sum(case.master_starts for case in cases)) as on_progress:
         verdicts = list(check.verdicts(cases, on_progress))
-    verdicts.sort(key=lambda verdict: (verdict.case.seed, verdict.case.kill_steps))
+    verdicts.sort(key=lambda verdict: (verdict.case.seed, verdict.case.crash_at))
     if trace is not None:
         _write_trace(trace, verdicts)
     differing = [verdict for verdict in verdicts if verdict.differences]
@@ -162,7 +162,7 @@ def _print_conclusion(verdicts: Sequence[Verdict], compared: list[str]) -> None:
         if wrong:
             outputs = pluralize(wrong, "wrong output was", "wrong outputs were")
             echo(f"pyboinc: {outputs} accepted; none changed what was compared", err=True)
-        elif not any(verdict.run.retries or verdict.run.killed_before for verdict in verdicts):
+        elif not any(verdict.run.retries or verdict.run.kill_steps for verdict in verdicts):
             echo(_NOTHING_FAILED, err=True)
     else:
         echo(
@@ -179,7 +179,7 @@ def _print_duration(check: Check, verdicts: Sequence[Verdict]) -> None:
         return
     days = median(verdict.run.time for verdict in verdicts) / DAY
     alone = describe_time_alone((sum(job_gflops), max(job_gflops)))
-    echo(f"{days_text(days)} on {pluralize(check.volunteers, 'volunteer')}; {alone}")
+    echo(f"{days_text(days)} on {pluralize(check.host_count, 'volunteer')}; {alone}")
 
 
 def _print_not_compared(comparisons: Sequence[Comparison]) -> None:

@@ -2,7 +2,6 @@
 
 ``check.py`` chooses the runs and ``compare_runs.py`` compares them.  ``campaign.py`` performs a
 run: it starts the program (``master_process.py``) in a copy of its directory (``program_copy.py``)
-and restarts it after each kill (``crashes.py``).  The program submits jobs to
-``simulated_project.py``. ``slaves.py`` computes their outputs and ``instance_ends.py`` injects
-faults.
+and restarts it after each kill (``kill_points.py``).  The program submits jobs to
+``simulated_project.py``; ``slaves.py`` computes their outputs and ``instance_ends.py`` adds faults.
 """

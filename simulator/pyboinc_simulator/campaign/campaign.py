@@ -11,86 +11,29 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, format_faults
 from pyboinc.worker.worker import Isolation
-from pyboinc_simulator.campaign.crashes import KillPoint, StepCount, downtime
+from pyboinc_simulator.campaign.changed_calls import describe_changed_call
 from pyboinc_simulator.campaign.files_written import WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.master_process import Master, Starter
-from pyboinc_simulator.campaign.program_copy import Program, copy_program_files, link_if_large
+from pyboinc_simulator.campaign.kill_points import KillPoint, StepCount, downtime
+from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, Master
+from pyboinc_simulator.campaign.program_copy import Program, copy_tree
+from pyboinc_simulator.campaign.program_job import JobState
+from pyboinc_simulator.campaign.run import Call, MasterExit, Run
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.slaves import Slaves
+from pyboinc_simulator.campaign.temporary_modules import temporary_modules
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
+from pyboinc_simulator.campaign.write_guard import link_if_large
 
 MAX_KILLS = 1_000
 """The most times that the fault ``master_killed`` may occur in one run."""
-
-
-@dataclass(frozen=True)
-class Call:
-    """One job submission: the *slave* (the script to run), its limits and its encoded input."""
-
-    slave: str
-    limits: Mapping[str, Any]
-    input: bytes
-
-
-@dataclass(frozen=True)
-class MasterExit:
-    """How one master process ended: its exit code (-N for signal N) and its output.
-
-    ``steps`` counts the points it passed at which it could have been killed, and ``killed_before``
-    names the one at which it was, if any.  ``files_outside`` lists the files it opened for writing
-    outside its directory.
-    """
-
-    exit_code: int
-    stdout: str
-    stderr: str
-    killed_before: str = ""
-    steps: tuple[StepCount, ...] = ()
-    files_outside: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True)
-class Run:
-    """The result of one run.  All master processes except the last were killed.
-
-    ``time`` is in virtual seconds.  ``wrong`` counts the jobs whose accepted output is wrong.
-    ``has_asked_project`` is true if the master ever contacted the project.  ``changed_call``
-    describes the first call that differs from the fault-free run.  ``trace`` logs one line per
-    event.  ``files`` holds the files that the program wrote.
-    """
-
-    master_exits: tuple[MasterExit, ...]
-    time: float
-    calls: tuple[Call, ...]
-    retries: int
-    failed: int
-    wrong: int = 0
-    has_asked_project: bool = True
-    changed_call: str | None = None
-    trace: tuple[str, ...] = ()
-    files: Mapping[str, WrittenFile] = field(default_factory=dict)
-
-    @property
-    def last_exit(self) -> MasterExit:
-        """The exit of the final master process."""
-        return self.master_exits[-1]
-
-    @property
-    def killed_before(self) -> list[str]:
-        """The step at which each earlier master process was killed."""
-        return [master_exit.killed_before for master_exit in self.master_exits[:-1]]
 
 
 class Campaign:
@@ -106,40 +49,40 @@ class Campaign:
         self._scratch_directory = ScratchDirectory(program.size())
         self._directory = self._scratch_directory.path  # each fork gets its own
         self._pristine_copy = self._directory / "program"
-        preload = program.preload() if isolation == "fork" else ()
-        self._starters = [Starter(number, preload) for number in range(2)]
+        preload = program.modules_to_preload() if isolation == "fork" else ()
+        self._fork_servers = [ForkServer(hash_seed, preload) for hash_seed in HASH_SEEDS]
         self._slaves = Slaves(self._directory / "slaves", workers, isolation, max_output)
         try:
-            for starter in self._starters:
-                starter.boot()
+            for server in self._fork_servers:
+                server.connect()
             self._program_in_copy = program.copy_with_dependencies(self._pristine_copy)
         except BaseException:  # also ^C: a large copy takes a while
             self.close()
             raise
 
     def fault_free_run(self, seed: int) -> Run:
-        """Return the fault-free run, performing it on first use."""
+        """Return the fault-free run.  It is performed once, with the first *seed* given."""
         if self._fault_free is None:
-            self._fault_free = self.run(OneFastComputer(), FaultPlan(seed=seed), first_starter=0)
+            self._fault_free = self.run(OneFastComputer(), FaultPlan(seed=seed), first_server=0)
         return self._fault_free
 
     def repeat_fault_free_run(self, seed: int) -> Run:
         """Repeat the fault-free run with a different hash seed."""
-        return self.run(OneFastComputer(), FaultPlan(seed=seed), first_starter=1)
+        return self.run(OneFastComputer(), FaultPlan(seed=seed))
 
     def run(
         self,
         volunteers: Volunteers,
         faults: FaultPlan,
         kill_points: Sequence[KillPoint] = (),
-        first_starter: int = 1,
+        first_server: int = 1,
         on_start: Callable[[int], object] = lambda starts: None,
     ) -> Run:
         """Run the program against *volunteers*, killing the master once at each of *kill_points*.
 
-        Masters are forked alternately from two :class:`Starter` processes with different hash
-        seeds, beginning with *first_starter*.  *on_start* receives each master's number as it
-        starts.
+        Masters are forked alternately from two servers with different hash seeds.  The fault-free
+        run begins with server 0, so other runs begin with server 1 unless *first_server* is given.
+        *on_start* receives each master's number as it starts.
         """
         project = Project(self._slaves, faults, volunteers, self._max_output)
         with self._copied_program() as directory:
@@ -151,18 +94,16 @@ class Campaign:
                     project.pass_time(downtime(faults.seed, kills - 1))
                 if kills > len(kill_points) + MAX_KILLS:
                     raise ConfigurationError(
-                        f"the master was killed {kills} times and has not come to an end; "
+                        f"the master was killed {kills} times and has still not finished; "
                         "give master_killed a lower probability"
                     )
                 on_start(kills + 1)
                 kill_point = kill_points[kills] if kills < len(kill_points) else None
-                starter = self._starters[(first_starter + kills) % 2]
-                master = Master(
-                    self._program, starter, directory, _master_flags(faults), kill_point
-                )
+                server = self._fork_servers[(first_server + kills) % 2]
+                master = Master(self._program, server, directory, _master_flags(faults), kill_point)
                 master_exits.append(_run_master(master, project))
-            if project.refusal is not None:
-                raise project.refusal
+            if project.last_error is not None:
+                raise project.last_error
             return self._summarise(project, master_exits, files_written(directory, stamps_before))
 
     def _summarise(
@@ -172,15 +113,21 @@ class Campaign:
         calls = tuple(
             Call(job.call.slave, job.call.limits, job.distinct_job.input) for job in project.jobs
         )
+        changed_call = None
+        # The order of an executor's calls, and their grouping into jobs, may vary.
+        if self._fault_free is not None and calls and not project.uses_executor:
+            changed_call = describe_changed_call(
+                self._fault_free.calls, calls, project.jobs_at_first_wait, project.classes
+            )
         return Run(
             master_exits=tuple(master_exits),
             time=project.world.now,
             calls=calls,
             retries=project.retries,
-            failed=project.failed,
-            wrong=project.wrong,
-            has_asked_project=project.has_been_asked,
-            changed_call=_describe_changed_call(project, self._fault_free, calls),
+            failed=project.count_jobs(JobState.FAILED),
+            wrong=sum(job.is_wrong and job.state is JobState.DONE for job in project.jobs),
+            contacted_project=project.was_contacted,
+            changed_call=changed_call,
             trace=tuple(project.trace),
             files=files,
         )
@@ -191,30 +138,30 @@ class Campaign:
         self._run_count += 1
         new_copy = self._directory / f"run-{self._run_count}"
         try:
-            copy_program_files(self._pristine_copy, new_copy, link_if_large)
+            copy_tree(self._pristine_copy, new_copy, link_if_large)
             program_directory = new_copy / self._program_in_copy
-            with _temporary_modules(program_directory):
+            with temporary_modules(program_directory):
                 yield program_directory
         finally:
             shutil.rmtree(new_copy, ignore_errors=True)
 
     @contextmanager
     def in_a_fork(self) -> Iterator[None]:
-        """Give a forked child its own directory and helper processes within the context."""
+        """Give a forked child its own directory for good, and helper processes until exit."""
         self._directory = self._directory / str(os.getpid())
         self._directory.mkdir()
         self._slaves.after_fork(self._directory)
-        for starter in self._starters:
-            starter.after_fork()
+        for server in self._fork_servers:
+            server.after_fork()
         try:
             yield
         finally:
             self._end_processes()
 
     def _end_processes(self) -> None:
-        """Stop the starters and workers that this process started."""
-        for starter in self._starters:
-            starter.close()
+        """Stop the fork servers and workers that this process started."""
+        for server in self._fork_servers:
+            server.close()
         self._slaves.close()
 
     def close(self) -> None:
@@ -228,7 +175,7 @@ def _run_master(master: Master, project: Project) -> MasterExit:
     project.add_to_trace("master started")
     try:
         last_message = project.serve(master.channel)
-        code, stdout, stderr = master.end()
+        code, stdout, stderr = master.wait()
     except BaseException:
         master.kill()
         raise
@@ -256,71 +203,3 @@ def _master_flags(faults: FaultPlan) -> list[str]:
         "--failure-rate=0",
         f"--fault={format_faults(master_faults)}",
     ]
-
-
-def _describe_changed_call(
-    project: Project, fault_free: Run | None, calls: Sequence[Call]
-) -> str | None:
-    """Describe the first call that differs from the fault-free run; None if none does.
-
-    Executor calls are not compared: their order and their grouping into jobs may vary.
-    """
-    if fault_free is None or project.has_functions:
-        return None
-    for number, (expected, call) in enumerate(zip(fault_free.calls, calls, strict=False)):
-        difference = _describe_difference(project, expected, call)
-        if difference is None:
-            continue
-        if number < project.jobs_at_first_wait:
-            advice = (
-                "make_calls must make the same calls in every run: does it read the clock, random "
-                "numbers or the order of a set?"
-            )
-        else:
-            advice = "calls that handle_result makes may depend on results, not on their order"
-        return f"call {number} is another than without faults: {difference}. {advice}"
-    return None
-
-
-def _describe_difference(project: Project, expected: Call, call: Call) -> str | None:
-    """Describe how a call differs from that of the fault-free run, if it does."""
-    if (expected.slave, expected.limits) != (call.slave, call.limits):
-        return f"it called {expected.slave} {dict(expected.limits) or ''} there"
-    if expected.input == call.input:
-        return None
-    difference = project.difference(expected.input, call.input)
-    if difference is None:
-        return None
-    return difference.replace(" then, and is ", " there, and is ").replace(" now", " here")
-
-
-@contextmanager
-def _temporary_modules(directory: Path) -> Iterator[None]:
-    """Isolate imports of the modules in *directory*, which are needed to decode outputs.
-
-    They are unloaded on exit, because another program or test in this process may use the same
-    module names.
-    """
-    names = {path.stem for path in directory.iterdir() if path.suffix == ".py" or path.is_dir()}
-    names -= {"pyboinc", "pyboinc_simulator", *sys.stdlib_module_names}
-    original_path = list(sys.path)
-    original_modules = _remove_modules(names)
-    try:
-        yield
-    finally:
-        _remove_modules(names)
-        sys.modules.update(original_modules)
-        sys.path[:] = original_path
-
-
-def _remove_modules(names: Set[str]) -> dict[str, ModuleType]:
-    """Remove and return these modules from ``sys.modules``, except for installed packages."""
-    removed = {}
-    for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] in names and not _is_installed(module):
-            removed[name] = sys.modules.pop(name)
-    return removed
-
-
-def _is_installed(module: ModuleType) -> bool:
-    return "-packages" in str(module.__spec__)  # site-packages or dist-packages

@@ -22,15 +22,16 @@ from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.master.program_runner import read_source
 from pyboinc.printed import excerpt, pluralize, shell_quote
-from pyboinc_simulator.campaign.campaign import Campaign, Run
+from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.compare_runs import (
-    HANDLED_TWICE,
+    REPLAY_ADVICE,
     Comparison,
     compare,
     end_of_stderr,
 )
-from pyboinc_simulator.campaign.crashes import KillPoint, choose_kill_points
+from pyboinc_simulator.campaign.kill_points import KillPoint, choose_kill_points
 from pyboinc_simulator.campaign.program_copy import Program
+from pyboinc_simulator.campaign.run import Run
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
 from pyboinc_simulator.volunteers.availability import DAY
@@ -42,24 +43,24 @@ SIMULATION_SETTINGS = (*MASTER_SETTINGS, "failure_rate", "fault", "workers", "is
 """The settings that have an effect in a simulation."""
 
 _QUORUM_ADVICE = (
-    "with a quorum of 1 wrong outputs (--fault wrong) are taken for right ones; give --quorum 2 "
-    "or more, and no smaller one with a call"
+    "with a quorum of 1, wrong outputs (--fault wrong) are accepted as right; use --quorum 2 or "
+    "more, and do not lower it for single calls"
 )
 
 _ORDER_ADVICE = (
-    "results arrive in another order in each run: does the answer depend on which come first, or "
-    "last?"
+    "results arrive in a different order in each run: does the answer depend on which come first, "
+    "or last?"
 )
 
 _ADVICE_FOR_ERRORS = {
     "FileNotFoundError": (
-        "A simulation runs the program in a copy of its directory: the files that it reads must "
-        "lie there, and be opened as from there, or by Path(__file__).with_name(...); others are "
-        "found if their names are in its text or among its arguments"
+        "A simulation runs the program in a copy of its directory. Put the files that it reads "
+        "there, and open them by a relative path or with Path(__file__).with_name(...); other "
+        "files are copied only if its source or its arguments name them"
     ),
     "ModuleNotFoundError": (
-        "Modules are found beside the program, and where sys.path and PYTHONPATH lead; for others "
-        "type: PYTHONPATH=DIRECTORY pyboinc simulate ..."
+        "Modules are found beside the program, and through sys.path and PYTHONPATH; for others "
+        "run: PYTHONPATH=DIRECTORY pyboinc simulate ..."
     ),
 }
 """Advice for a program that crashed, keyed by the name of the exception."""
@@ -70,24 +71,24 @@ PYBOINC_EXIT_CODES = range(1, 5)
 
 @dataclass(frozen=True)
 class Case:
-    """The specification of a run: a seed, plus a number of random kills or explicit kill steps."""
+    """A run: its seed, the number of random kills, and the step numbers of deliberate ones."""
 
     seed: int
-    kills: int = 0
-    kill_steps: tuple[int, ...] = ()
+    master_crashes: int = 0
+    crash_at: tuple[int, ...] = ()
 
     def flags(self) -> list[str]:
         flags = ["--seed", str(self.seed)]
-        if self.kills:
-            flags += ["--master-crashes", str(self.kills)]
-        for step in self.kill_steps:
+        if self.master_crashes:
+            flags += ["--master-crashes", str(self.master_crashes)]
+        for step in self.crash_at:
             flags += ["--crash-at", str(step)]
         return flags
 
     @property
     def master_starts(self) -> int:
         """How often the master is started."""
-        return 1 + self.kills + len(self.kill_steps)
+        return 1 + self.master_crashes + len(self.crash_at)
 
 
 @dataclass(frozen=True)
@@ -103,7 +104,7 @@ class Verdict:
         """Return the seed and the requested steps at which the master was killed."""
         kills = [
             "at its end" if step == "end" else f"at step {number}"  # the run may be shorter
-            for number, step in zip(self.case.kill_steps, self.run.killed_before, strict=False)
+            for number, step in zip(self.case.crash_at, self.run.kill_steps, strict=False)
         ]
         killed = f", killed {', '.join(kills)}" if kills else ""
         return f"seed {self.case.seed}{killed}"
@@ -114,7 +115,7 @@ class Verdict:
 
     def explain(self) -> list[str]:
         """Return lines that say what differs, where the master was killed, and how to repeat it."""
-        kills = [f"the master was killed before {step}" for step in self.run.killed_before]
+        kills = [f"the master was killed before {step}" for step in self.run.kill_steps]
         return [*self.differences, *kills, f"repeat:  {self.repeat_command}"]
 
     def as_dict(self) -> dict[str, Any]:
@@ -129,7 +130,7 @@ class Verdict:
             "failed": run.failed,
             "retries": run.retries,
             "wrong_accepted": run.wrong,
-            "killed_before": run.killed_before,
+            "killed_before": run.kill_steps,
             "differences": self.differences,
             "compared": self.comparison.compared,
             "not_compared": self.comparison.not_compared,
@@ -162,7 +163,7 @@ class Options:
         if FaultKind.DISK_FULL in faults.kinds:
             raise ConfigurationError(
                 "disk_full has no meaning in virtual time: a master whose disk is full ends with "
-                "exit code 2 until a person has made room; try that on the local emulator: python "
+                "exit code 2 until someone frees space; try that on the local emulator: python "
                 f"{self.program.name} --fault disk_full=..."
             )
 
@@ -197,49 +198,19 @@ def make_campaign(options: Options) -> Campaign:
 class Check:
     """Performs the runs that *options* request, using *campaign*, and judges each of them."""
 
-    _fault_free: Run
-    """Set by :meth:`fault_free_run`, which must be called first."""
-
     def __init__(self, options: Options, campaign: Campaign) -> None:
+        """Perform the fault-free run; raise if the program fails or submits no jobs."""
         self._options = options
         self._campaign = campaign
         self._volunteers = Volunteers(options.hosts)
-
-    @property
-    def volunteers(self) -> int:
-        """The number of volunteer hosts."""
-        return self._volunteers.number
+        self.host_count = self._volunteers.number
+        self.fault_free = campaign.fault_free_run(options.seed)
+        _require_success(options.program, self.fault_free)
 
     def job_sizes(self) -> list[float]:
         """Return the size (FLOP) that the user has given for each job."""
         default = self._options.settings.fpops
-        return [call.limits.get("fpops", default) for call in self._fault_free.calls]
-
-    def fault_free_run(self) -> Run:
-        """Return the fault-free run; raise if the program fails or submits no jobs."""
-        self._fault_free = run = self._campaign.fault_free_run(self._options.seed)
-        name, exit_code = self._options.program, run.last_exit.exit_code
-        stderr_text = _describe_stderr(run.last_exit.stderr)
-        if not run.has_asked_project and exit_code in PYBOINC_EXIT_CODES:
-            raise ConfigurationError(
-                f"{name} ended with exit code {exit_code} before it called pyboinc_master, so "
-                f"there is nothing to simulate; {stderr_text}"
-            )
-        if not run.has_asked_project:
-            raise ConfigurationError(
-                f"{name} ended with exit code {exit_code} and never called pyboinc_master (or "
-                f"asks for another backend itself), so there is nothing to simulate; {stderr_text}"
-            )
-        if exit_code in PYBOINC_EXIT_CODES or exit_code < 0:
-            raise PyboincError(
-                f"without faults it ends with exit code {exit_code}: mend that first; {stderr_text}"
-            )
-        if not run.calls:
-            raise ConfigurationError(
-                f"{name} made no job, so there is nothing to simulate. If it skips what lies in "
-                f"its directory already, simulate it in a copy without these results; {stderr_text}"
-            )
-        return run
+        return [call.limits.get("fpops", default) for call in self.fault_free.calls]
 
     def cases(self) -> list[Case]:
         """Return every run that was asked for."""
@@ -249,7 +220,7 @@ class Check:
         if not options.every_crash_point:
             return cases
         return [
-            replace(case, kill_steps=(number,))
+            replace(case, crash_at=(number,))
             for case in cases
             for number in range(1, self._count_steps(case) + 1)
         ]
@@ -276,18 +247,24 @@ class Check:
     def _verdict(self, case: Case, on_start: OnProgress) -> Verdict:
         run = self._run(case, on_start)
         comparison = self._compare(run)
+        if advice := self._find_advice(case, run, comparison):
+            comparison.differences.append(advice)
+        return Verdict(case, replace(run, files={}), comparison, self._options.repeat_command(case))
+
+    def _find_advice(self, case: Case, run: Run, comparison: Comparison) -> str | None:
+        """Return a likely cause of the differences that the comparison alone cannot see."""
         settings = self._options.settings
         quorums = [call.limits.get("quorum", settings.quorum) for call in run.calls]
         if comparison.differences and FaultKind.WRONG in settings.fault and 1 in quorums:
-            comparison.differences.append(_QUORUM_ADVICE)
-        elif comparison.is_unexplained:
-            kills_matter = run.killed_before and self._is_same_without_kills(case)
-            comparison.differences.append(HANDLED_TWICE if kills_matter else _ORDER_ADVICE)
-        return Verdict(case, replace(run, files={}), comparison, self._options.repeat_command(case))
+            return _QUORUM_ADVICE
+        if not comparison.is_unexplained:
+            return None
+        kills_matter = run.kill_steps and self._is_same_without_kills(case)
+        return REPLAY_ADVICE if kills_matter else _ORDER_ADVICE
 
     def _compare(self, run: Run) -> Comparison:
         repeat_fault_free = partial(self._campaign.repeat_fault_free_run, self._options.seed)
-        return compare(self._fault_free, run, repeat_fault_free)
+        return compare(self.fault_free, run, repeat_fault_free)
 
     def _is_same_without_kills(self, case: Case) -> bool:
         """Rerun *case* without killing the master; return whether it matches the fault-free run."""
@@ -298,9 +275,34 @@ class Check:
 
     def _run(self, case: Case, on_start: OnProgress = lambda starts: None) -> Run:
         faults: FaultPlan = self._options.settings.fault_plan(case.seed)
-        kill_points: list[KillPoint] = [{"number": number} for number in case.kill_steps]
-        kill_points += choose_kill_points(case.seed, case.kills, self._fault_free.last_exit.steps)
+        kill_points = [KillPoint(number) for number in case.crash_at]
+        kill_points += choose_kill_points(
+            case.seed, case.master_crashes, self.fault_free.last_exit.steps
+        )
         return self._campaign.run(self._volunteers, faults, kill_points, on_start=on_start)
+
+
+def _require_success(program: Path, fault_free: Run) -> None:
+    """Raise unless the *fault_free* run is something to compare other runs with."""
+    exit_code = fault_free.last_exit.exit_code
+    stderr_text = _describe_stderr(fault_free.last_exit.stderr)
+    if not fault_free.contacted_project:
+        how = "before it called pyboinc_master"
+        if exit_code not in PYBOINC_EXIT_CODES:
+            how = "and never called pyboinc_master (or asks for another backend itself)"
+        raise ConfigurationError(
+            f"{program} ended with exit code {exit_code} {how}, so there is nothing to simulate; "
+            f"{stderr_text}"
+        )
+    if exit_code in PYBOINC_EXIT_CODES or exit_code < 0:
+        raise PyboincError(
+            f"without faults it ends with exit code {exit_code}: fix that first; {stderr_text}"
+        )
+    if not fault_free.calls:
+        raise ConfigurationError(
+            f"{program} made no job, so there is nothing to simulate. If it skips work whose "
+            f"results are in its directory, simulate it in a copy without them; {stderr_text}"
+        )
 
 
 def _describe_stderr(stderr: str) -> str:
@@ -325,7 +327,7 @@ def summarise_run(run: Run) -> str:
     phrases.append(pluralize(run.retries, "retry", "retries"))
     days = format_value(round(run.time / DAY, 1))
     phrases.append("1 day" if days == "1" else f"{days} days")
-    kills = len(run.killed_before)
+    kills = len(run.kill_steps)
     if kills:
         phrases.append("killed once" if kills == 1 else f"killed {kills} times")
     return ", ".join(phrases)

@@ -15,21 +15,21 @@ import math
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from mimetypes import guess_type
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.printed import excerpt, excerpt_line
 from pyboinc.slave.files_left import LOG_FILE_NAME
-from pyboinc_simulator.campaign.campaign import Run
 from pyboinc_simulator.campaign.files_written import REMOVED, WrittenFile
-from pyboinc_simulator.campaign.varying import LEFT_OUT, VaryingWords, is_left_out_entirely
+from pyboinc_simulator.campaign.run import MasterExit, Run
+from pyboinc_simulator.campaign.varying import MASK, VaryingWords, is_fully_masked
+
+Files = Mapping[str, WrittenFile]
 
 MAX_LINES_SHOWN = 12
-
 STDERR_LINES_SHOWN = 40
 
 VARIES_WITHOUT_FAULTS = (
@@ -37,28 +37,23 @@ VARIES_WITHOUT_FAULTS = (
     "seed, the order of a set?)"
 )
 
-_VARIES_REASON = "another thing in each run, also without faults (times, random numbers?)"
-
-HANDLED_TWICE = (
-    "a master that was killed is given all results again when it goes on, so what handlers append "
-    "to a file is there twice, and so is what they add to a sum in one; write the file anew in "
-    "each run, or when all is handled"
+REPLAY_ADVICE = (
+    "a restarted master handles all results again, so whatever a handler appends to a file, or "
+    "adds to a sum in a file, is there twice; rewrite the file in each run, or write it once all "
+    "results are handled"
 )
 
-_ORDER_REASON = "results arrive in another order in each run; sort them if it matters"
-
-_LEFT_OUT_NOTE = (
-    f'where "{LEFT_OUT}" stands, it prints something else each time, also without faults'
+_ROUNDING_ADVICE = (
+    "only the last digits differ: a sum of fractions depends on the order in which results arrive; "
+    "sort them before you add them up, or round what you print or write"
 )
+
+_VARIES_REASON = "differs from run to run even without faults (times, random numbers?)"
+_ORDER_REASON = "results arrive in a different order in each run; sort them if it matters"
 
 _PRINTED_OUTPUT = "what it printed"
 
 _NUMBER_PATTERN = re.compile(r"[-+]?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?", re.IGNORECASE)
-
-_ROUNDING_NOTE = (
-    "only the last digits differ: a sum of fractions depends on the order in which results arrive; "
-    "sort them before you add them up, or round what you print or write"
-)
 
 _USELESS_ADVICE_PATTERN = re.compile(
     r"^  replay: .*\n"
@@ -73,17 +68,28 @@ _PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
 
 @dataclass
 class Comparison:
-    """What was compared, what differs, and what was not compared, with the reasons.
-
-    ``has_grown_file`` is true if a file has extra content, a sign that results were handled twice.
-    ``is_unexplained`` is true if a printed or written value differs and no cause was identified.
-    """
+    """What was compared, and what was not, with the reasons."""
 
     differences: list[str] = field(default_factory=list)
+    """The lines to show the user: each difference, an excerpt of it, and advice."""
     compared: list[str] = field(default_factory=list)
     not_compared: dict[str, str] = field(default_factory=dict)
     has_grown_file: bool = False
-    is_unexplained: bool = False
+    """Whether a file has extra content, a sign that results were handled twice."""
+    has_changed_value: bool = False
+    """Whether something has kept its length but changed its content, other than by rounding."""
+    has_other_exit: bool = False
+
+    @property
+    def is_unexplained(self) -> bool:
+        return self.has_changed_value and not (self.has_grown_file or self.has_other_exit)
+
+    def include(self, other: Comparison) -> None:
+        self.differences += other.differences
+        self.compared += other.compared
+        self.not_compared |= other.not_compared
+        self.has_grown_file |= other.has_grown_file
+        self.has_changed_value |= other.has_changed_value
 
 
 def compare(fault_free: Run, run: Run, repeat_fault_free: Callable[[], Run]) -> Comparison:
@@ -91,64 +97,65 @@ def compare(fault_free: Run, run: Run, repeat_fault_free: Callable[[], Run]) -> 
 
     *repeat_fault_free* performs a second fault-free run; it is called only if the output differs.
     """
-    comparison = Comparison()
     expected, actual = fault_free.last_exit, run.last_exit
-    if expected.exit_code != actual.exit_code:
-        comparison.differences.append(
-            f"it ended with {_exit_text(actual.exit_code)}, without faults with "
-            f"{_exit_text(expected.exit_code)}; the end of its stderr:"
-        )
-        comparison.differences += _indented(excerpt(end_of_stderr(actual.stderr)).splitlines())
     is_same = expected.stdout == actual.stdout and fault_free.files == run.files
     repeated = fault_free if is_same else repeat_fault_free()
-    _compare_files(comparison, fault_free, run, repeated)
-    _compare_printed(comparison, expected.stdout, actual.stdout, repeated.last_exit.stdout)
+    comparison = _compare_exits(expected, actual)
+    for name in sorted({*fault_free.files, *run.files}):
+        comparison.include(_compare_file(name, fault_free.files, run.files, repeated.files))
+    if expected.stdout != actual.stdout:
+        has_evidence = bool(comparison.compared or comparison.differences)
+        texts = expected.stdout, actual.stdout, repeated.last_exit.stdout
+        comparison.include(_compare_printed(*texts, has_other_evidence=has_evidence))
+    if expected.stdout or actual.stdout:
+        comparison.compared.insert(0, _PRINTED_OUTPUT)
     for name in _files_outside(run):
-        comparison.not_compared[name] = (
-            "not in the program's directory: each run writes this very file"
-        )
-    if comparison.has_grown_file and len(run.master_exits) > 1:
-        comparison.differences.append(HANDLED_TWICE)
+        comparison.not_compared[name] = "not in the program's directory, so all runs share it"
+    if comparison.has_grown_file and run.kill_steps:
+        comparison.differences.append(REPLAY_ADVICE)
     if comparison.differences and run.changed_call:
         comparison.differences.append(run.changed_call)
-    if comparison.has_grown_file or expected.exit_code != actual.exit_code:
-        comparison.is_unexplained = False
     return comparison
+
+
+def _compare_exits(expected: MasterExit, actual: MasterExit) -> Comparison:
+    if expected.exit_code == actual.exit_code:
+        return Comparison()
+    summary = (
+        f"it ended with {_exit_text(actual.exit_code)}, without faults with "
+        f"{_exit_text(expected.exit_code)}; the end of its stderr:"
+    )
+    stderr_lines = excerpt(end_of_stderr(actual.stderr)).splitlines()
+    return Comparison([summary, *_indented(stderr_lines)], has_other_exit=True)
 
 
 # ---------------------------------------------------------------- standard output
 
 
-def _compare_printed(comparison: Comparison, expected: str, actual: str, repeated: str) -> None:
-    if expected == actual:
-        if expected:
-            comparison.compared.insert(0, _PRINTED_OUTPUT)
-        return
+def _compare_printed(
+    expected: str, actual: str, repeated: str, has_other_evidence: bool
+) -> Comparison:
     expected_lines, actual_lines = expected.splitlines(), actual.splitlines()
     varying = VaryingWords(expected_lines, repeated.splitlines(), ordered=True)
-    expected_masked = varying.leave_out(expected_lines)
-    actual_masked = varying.leave_out(actual_lines)
-    # A match proves nothing if every line had words masked and no file was compared either.
-    has_whole_line = any(line.strip() and LEFT_OUT not in line for line in expected_masked)
-    is_conclusive = has_whole_line or bool(comparison.compared or comparison.differences)
-    comparison.compared.insert(0, _PRINTED_OUTPUT)
-    if is_conclusive and expected_masked == actual_masked:
-        comparison.not_compared.update(_words_left_out(_PRINTED_OUTPUT, expected_masked))
-        return
-    differences = comparison.differences
-    differences.append("it printed something else (- without faults, + with them):")
+    expected_masked, actual_masked = varying.mask(expected_lines), varying.mask(actual_lines)
+    heading = "it printed something else (- without faults, + with them):"
     if expected_masked == actual_masked:
-        differences += [*_indented(_diff(expected_lines, actual_lines)), VARIES_WITHOUT_FAULTS]
-        return
-    differences += _indented(_diff(expected_masked, actual_masked))
+        # A match proves nothing if every line had words masked and nothing else was compared.
+        has_whole_line = any(line.strip() and MASK not in line for line in expected_masked)
+        if has_whole_line or has_other_evidence:
+            return Comparison(not_compared=_masked_words(_PRINTED_OUTPUT, expected_masked))
+        diff = _indented(_diff(expected_lines, actual_lines))
+        return Comparison([heading, *diff, VARIES_WITHOUT_FAULTS])
+    comparison = Comparison([heading, *_indented(_diff(expected_masked, actual_masked))])
     if Counter(expected_masked) == Counter(actual_masked):
-        differences.append(f"the same lines in another order: {_ORDER_REASON}")
+        comparison.differences.append(f"the same lines in another order: {_ORDER_REASON}")
     elif _differ_in_last_digits(expected_masked, actual_masked):
-        differences.append(_ROUNDING_NOTE)
-    elif expected.count("\n") == actual.count("\n"):
-        comparison.is_unexplained = True
+        comparison.differences.append(_ROUNDING_ADVICE)
+    else:
+        comparison.has_changed_value = expected.count("\n") == actual.count("\n")
     if expected != repeated:
-        differences.append(_LEFT_OUT_NOTE)
+        comparison.differences.append(f'"{MASK}" marks words that vary even without faults')
+    return comparison
 
 
 def _differ_in_last_digits(expected_lines: list[str], actual_lines: list[str]) -> bool:
@@ -162,16 +169,17 @@ def _differ_in_last_digits(expected_lines: list[str], actual_lines: list[str]) -
 
 def _is_close(first: str, second: str) -> bool:
     """Return whether two numbers are equal up to rounding.  Two integers never qualify."""
-    if first.isdigit() and second.isdigit():
+    if first.lstrip("+-").isdigit() and second.lstrip("+-").isdigit():
         return False
     return math.isclose(float(first), float(second), rel_tol=1e-9, abs_tol=1e-12)
 
 
-def _words_left_out(where: str, lines: Iterable[str]) -> Iterator[tuple[str, str]]:
-    """Yield a ``not_compared`` entry for the masked words in *lines*, if there are any."""
-    example = next((line for line in lines if LEFT_OUT in line), None)
-    if example is not None:
-        yield f'"{LEFT_OUT}" in {where}, as in "{excerpt_line(example)}"', _VARIES_REASON
+def _masked_words(where: str, lines: Iterable[str]) -> dict[str, str]:
+    """Return a ``not_compared`` entry for the masked words in *lines*, if there are any."""
+    example = next((line for line in lines if MASK in line), None)
+    if example is None:
+        return {}
+    return {f'"{MASK}" in {where}, as in "{excerpt_line(example)}"': _VARIES_REASON}
 
 
 def _diff(expected: list[str], actual: list[str]) -> Iterator[str]:
@@ -187,106 +195,78 @@ def _diff(expected: list[str], actual: list[str]) -> Iterator[str]:
 # ---------------------------------------------------------------- written files
 
 
-def _compare_files(comparison: Comparison, fault_free: Run, run: Run, repeated: Run) -> None:
-    names_in_one_run_only = fault_free.files.keys() ^ repeated.files.keys()
-    varying_names = {_folder_and_suffix(name) for name in names_in_one_run_only}
-    for name in sorted({*fault_free.files, *run.files}):
-        shown_name = excerpt_line(name)
-        expected, actual = fault_free.files.get(name, REMOVED), run.files.get(name, REMOVED)
-        if expected == actual:
-            comparison.compared.append(shown_name)
-        elif reason := _why_it_may_differ(name):
-            comparison.not_compared[shown_name] = reason
-        elif REMOVED not in (expected, actual):
-            versions = _FileVersions(expected, actual, repeated.files.get(name, REMOVED))
-            _compare_contents(comparison, shown_name, versions)
-        elif _folder_and_suffix(name) in varying_names:
-            comparison.not_compared[shown_name] = (
-                "a name that is another one in each run, also without faults"
-            )
-        else:
-            comparison.compared.append(shown_name)
-            if expected == REMOVED:
-                difference = f"there is a file {shown_name}, without faults there is none"
-            else:
-                difference = f"there is no file {shown_name}, without faults there is one"
-            comparison.differences.append(difference)
+def _compare_file(path: str, expected: Files, actual: Files, repeated: Files) -> Comparison:
+    """Compare the file *path* among the files that three runs have written."""
+    name = excerpt_line(path)
+    versions = [files.get(path, REMOVED) for files in (expected, actual, repeated)]
+    expected_file, actual_file, _ = versions
+    if expected_file == actual_file:
+        return Comparison(compared=[name])
+    if reason := _why_it_may_differ(path):
+        return Comparison(not_compared={name: reason})
+    if REMOVED not in (expected_file, actual_file):
+        texts = [lines for lines in map(_lines_of_text, versions) if lines is not None]
+        is_text = len(texts) == len(versions)
+        return _compare_lines(name, *texts) if is_text else _compare_bytes(name, *versions)
+    # Names such as out/1700000000.csv are generated; their directory and suffix give them away.
+    if _kind_of_name(path) in map(_kind_of_name, expected.keys() ^ repeated.keys()):
+        return Comparison(not_compared={name: "its name varies even without faults"})
+    if expected_file == REMOVED:
+        return Comparison([f"the file {name} exists only with faults"], [name])
+    return Comparison([f"the file {name} exists only without faults"], [name])
 
 
-def _folder_and_suffix(name: str) -> tuple[str, str]:
-    """Return the folder and suffix, by which files with generated names are recognised."""
-    return os.path.dirname(name), Path(name).suffix
+def _kind_of_name(path: str) -> tuple[str, str]:
+    return os.path.dirname(path), Path(path).suffix
 
 
-def _why_it_may_differ(name: str) -> str | None:
+def _why_it_may_differ(path: str) -> str | None:
     """Return why this kind of file may differ between runs, or None if it should match."""
-    if LOG_FILE_NAME.search(name):
-        return "a log tells what happened, and that is another thing in each run"
-    if (guess_type(name)[0] or "").startswith(_PICTURE_TYPES):
-        return "not the same picture as without faults; see yourself whether it shows the same"
+    if LOG_FILE_NAME.search(path):
+        return "a log records what happened, which differs from run to run"
+    if (guess_type(path)[0] or "").startswith(_PICTURE_TYPES):
+        return "the picture's bytes differ from the fault-free one; check whether it looks the same"
     return None
 
 
-class _FileVersions(NamedTuple):
-    expected: WrittenFile
-    actual: WrittenFile
-    repeated: WrittenFile
-
-
-def _compare_contents(comparison: Comparison, name: str, versions: _FileVersions) -> None:
-    """Compare the differing versions of a file: by line if they are text, otherwise as bytes."""
-    expected_lines, actual_lines, repeated_lines = map(_lines_of_text, versions)
-    if expected_lines is None or actual_lines is None or repeated_lines is None:
-        _compare_bytes(comparison, name, versions)
-        return
-    varying = VaryingWords(expected_lines, repeated_lines, ordered=False)
-    expected_lines = varying.leave_out(expected_lines)
-    actual_lines = varying.leave_out(actual_lines)
-    missing = Counter(expected_lines) - Counter(actual_lines)
-    added = Counter(actual_lines) - Counter(expected_lines)
-    if missing or added:
-        _add_line_differences(comparison, name, missing, added)
-    elif all(map(is_left_out_entirely, expected_lines)):
-        comparison.not_compared[name] = _VARIES_REASON
-    else:
-        comparison.compared.append(name)
-        comparison.not_compared.update(_words_left_out(name, expected_lines))
-        if expected_lines != actual_lines:
-            comparison.not_compared[f"the order of lines in {name}"] = _ORDER_REASON
-
-
-def _add_line_differences(
-    comparison: Comparison, name: str, missing: Counter[str], added: Counter[str]
-) -> None:
-    comparison.compared.append(name)
-    comparison.differences.append(
-        f"the file {name} is another one (- without faults, + with them):"
-    )
-    comparison.differences += _indented([*_sample_lines("-", missing), *_sample_lines("+", added)])
+def _compare_lines(
+    name: str, expected: list[str], actual: list[str], repeated: list[str]
+) -> Comparison:
+    """Compare the versions of a text file, whose lines may be in any order."""
+    varying = VaryingWords(expected, repeated, ordered=False)
+    expected, actual = varying.mask(expected), varying.mask(actual)
+    missing, added = Counter(expected) - Counter(actual), Counter(actual) - Counter(expected)
+    if not missing and not added:
+        if all(map(is_fully_masked, expected)):
+            return Comparison(not_compared={name: _VARIES_REASON})
+        not_compared = _masked_words(name, expected)
+        if expected != actual:
+            not_compared[f"the order of lines in {name}"] = _ORDER_REASON
+        return Comparison(compared=[name], not_compared=not_compared)
+    heading = f"the file {name} differs (- without faults, + with them):"
+    sample = _indented([*_sample_lines("-", missing), *_sample_lines("+", added)])
+    comparison = Comparison([heading, *sample], [name], has_grown_file=not missing)
     if _differ_in_last_digits(sorted(missing.elements()), sorted(added.elements())):
-        comparison.differences.append(_ROUNDING_NOTE)
-    elif missing.total() == added.total():
-        comparison.is_unexplained = True
-    if not missing:
-        comparison.has_grown_file = True
+        comparison.differences.append(_ROUNDING_ADVICE)
+    else:
+        comparison.has_changed_value = missing.total() == added.total()
+    return comparison
 
 
-def _compare_bytes(comparison: Comparison, name: str, versions: _FileVersions) -> None:
-    expected, actual, repeated = versions
+def _compare_bytes(
+    name: str, expected: WrittenFile, actual: WrittenFile, repeated: WrittenFile
+) -> Comparison:
     if expected != repeated:
-        comparison.not_compared[name] = _VARIES_REASON
-        return
+        return Comparison(not_compared={name: _VARIES_REASON})
+    # The records of a binary file are unknown, but reordering them keeps the count of each byte.
     if expected.content and actual.content and Counter(expected.content) == Counter(actual.content):
-        comparison.not_compared[name] = f"the same bytes in another order: {_ORDER_REASON}"
-        return
-    comparison.compared.append(name)
-    comparison.differences.append(
-        f"the file {name} is another one: {actual.size:,} bytes, without faults {expected.size:,}"
+        return Comparison(not_compared={name: f"the same bytes in another order: {_ORDER_REASON}"})
+    return Comparison(
+        [f"the file {name} differs: {actual.size:,} bytes, without faults {expected.size:,}"],
+        compared=[name],
+        has_grown_file=actual.size > expected.size,
+        has_changed_value=actual.size == expected.size,
     )
-    if actual.size == expected.size:
-        comparison.is_unexplained = True
-    if actual.size > expected.size:
-        comparison.has_grown_file = True
 
 
 def _lines_of_text(file: WrittenFile) -> list[str] | None:

@@ -54,10 +54,7 @@ REMOVED = WrittenFile("", 0)
 
 
 def files_written(directory: Path, stamps_before: Stamps) -> dict[str, WrittenFile]:
-    """Return the files in and beside *directory* that were changed since *stamps_before*.
-
-    Their names are relative to *directory*.
-    """
+    """Return the files that have changed since :func:`read_stamps` gave *stamps_before*."""
     stamps_now = read_stamps(directory)
     written_files = {name: REMOVED for name in stamps_before if name not in stamps_now}
     for name, stamp in stamps_now.items():
@@ -67,7 +64,10 @@ def files_written(directory: Path, stamps_before: Stamps) -> dict[str, WrittenFi
 
 
 def read_stamps(directory: Path) -> dict[str, tuple[int, int]]:
-    """Return the stamps of all files in and beside *directory*, except PyBOINC's own."""
+    """Return the stamps of the program's files, by their names relative to *directory*.
+
+    The whole parent of *directory* is searched, because the program may write to ``../results``.
+    """
     sizes_and_times = {}
     for path in _find_files(directory):
         status = path.lstat()
@@ -76,15 +76,16 @@ def read_stamps(directory: Path) -> dict[str, tuple[int, int]]:
 
 
 def _find_files(directory: Path) -> Iterator[Path]:
-    own_files = {directory.parent / name for name in ("stdout", "stderr")}
+    """Yield all files but PyBOINC's, which include the captured output of the master."""
+    pyboinc_files = {directory.parent / name for name in ("stdout", "stderr")}
     for folder, subfolders, names in os.walk(directory.parent):
-        if ".pyboinc" in subfolders:  # the job directory of the program, or of a pool
-            own_files.update(_outcome_files(Path(folder)))
+        if ".pyboinc" in subfolders:  # the job directory of the program, or of an executor
+            pyboinc_files.update(_outcome_files(Path(folder)))
         subfolders[:] = [name for name in subfolders if name not in RESERVED_NAMES]
         for name in names:
             path = Path(folder, name)
-            is_own = name in RESERVED_NAMES or path in own_files
-            if not is_own and not _is_sqlite_sidecar(path):
+            is_pyboincs = name in RESERVED_NAMES or path in pyboinc_files
+            if not is_pyboincs and not _is_sqlite_sidecar(path):
                 yield path
 
 

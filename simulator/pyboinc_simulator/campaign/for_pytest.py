@@ -34,7 +34,8 @@ class Simulated:
 
     ``stdout`` and ``exit_code`` are the program's.  ``days`` is virtual time.  ``jobs``, ``failed``
     and ``retries`` are counts.  ``killed_before`` lists the steps at which the program was killed.
-    ``not_compared`` maps each item excluded from the comparison to the reason.
+    ``not_compared`` maps each item excluded from the comparison to the reason.  ``repeat`` is the
+    command that reproduces the run.
     """
 
     stdout: str
@@ -71,16 +72,16 @@ class Simulations:
         arguments: str | Sequence[object] = (),
         **settings: Any,
     ) -> Simulated:
-        """Run ``pyboinc simulate``, with keywords in place of flags, and return the last run.
+        """Run ``pyboinc simulate``, with keyflags in place of flags, and return the last run.
 
         Raises :class:`SimulationMismatch` if a run differs from the fault-free run.
         """
-        words = config.as_argv(_read_settings(settings))
+        flags = config.as_argv(_read_settings(settings))
         options = Options(
             program=program,
-            settings=settings_for(program, words),
+            settings=settings_for(program, flags),
             hosts=[str(group) for group in _as_list(hosts) or [DEFAULT_HOSTS]],
-            flags=words,
+            flags=flags,
             arguments=tuple(str(word) for word in _as_list(arguments)),
             seed=_read("seed", BY_NAME["seed"].read, seed),
             master_crashes=_read("master_crashes", whole_number(0, MAX_COUNT), master_crashes),
@@ -90,8 +91,7 @@ class Simulations:
             every_crash_point=every_crash_point,
         )
         check = Check(options, self._campaign_for(options))
-        check.fault_free_run()
-        for verdict in check.verdicts(check.cases()):
+        for verdict in check.verdicts(check.cases()):  # there is at least one
             if verdict.differences:
                 raise SimulationMismatch("\n".join([f"{verdict}:", *verdict.explain()]))
         return _summarise_verdict(verdict)
@@ -124,7 +124,7 @@ def _summarise_verdict(verdict: Verdict) -> Simulated:
         jobs=len(run.calls),
         failed=run.failed,
         retries=run.retries,
-        killed_before=tuple(run.killed_before),
+        killed_before=tuple(run.kill_steps),
         repeat=verdict.repeat_command,
         not_compared=verdict.comparison.not_compared,
     )
@@ -135,7 +135,7 @@ def _read_settings(settings: dict[str, Any]) -> dict[str, Any]:
         if name not in SIMULATION_SETTINGS:
             possible = [*SIMULATION_SETTINGS, *_OTHER_KEYWORDS]
             raise ConfigurationError(
-                f"there is no {name!r} to simulate; {suggest_name(name, possible)}"
+                f"{name!r} is not a setting of a simulation; {suggest_name(name, possible)}"
             )
     given = {name: value for name, value in settings.items() if value is not None}
     return {name: _read(name, BY_NAME[name].read, value) for name, value in given.items()}

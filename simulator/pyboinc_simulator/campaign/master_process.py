@@ -1,9 +1,9 @@
 """Starts the *masters* of a simulation: child processes that run the user's program.
 
 Each master runs in a copy of the user's directory, with the user's environment minus PyBOINC's
-settings.  To make restarts fast, masters are forked from a *starter* process that has already
-imported the program's dependencies.  Forks share their parent's hash seed, which would hide a
-dependence on set order, so two starters with different (but fixed) hash seeds take turns.
+settings.  To make restarts fast, masters are forked from a *fork server* that has already imported
+the program's dependencies.  Forks share their parent's hash seed, which would hide a dependence on
+set order, so a simulation uses two servers with different hash seeds.
 """
 
 from __future__ import annotations
@@ -13,91 +13,86 @@ import signal
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any
+from subprocess import Popen
+from typing import IO
 
 from pyboinc.config.table import BY_VARIABLE
 from pyboinc.errors import BackendError
-from pyboinc.faults.draws import words
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc_simulator.campaign.crashes import KillPoint
+from pyboinc_simulator.campaign.kill_points import KillPoint
+from pyboinc_simulator.campaign.messages import StartRequest
 from pyboinc_simulator.campaign.program_copy import Program
 
+HASH_SEEDS = 1606055788, 3734457297
+"""Two arbitrary values of PYTHONHASHSEED; they are fixed, so that runs can be repeated."""
 
-class Starter:
-    """A process that starts masters, one at a time.
 
-    *number* determines its hash seed.  It imports the modules in *preload* at startup.
-    """
+class ForkServer:
+    """A handle on a ``fork_server.py`` process, which imports *preload* and then starts masters."""
 
-    def __init__(self, number: int, preload: Sequence[str]) -> None:
-        self._number = number
+    def __init__(self, hash_seed: int, preload: Sequence[str]) -> None:
+        self._hash_seed = hash_seed
         self._preload = preload
-        self._channel: Channel | None = None  # None until the process is needed
+        self._running: tuple[Popen[bytes], Channel] | None = None
 
-    def boot(self) -> Channel:
-        """Start the process if there is none, and return the channel to it.
-
-        Returns immediately, without waiting for the imports to finish.
-        """
-        if self._channel is None:
-            module = "pyboinc_simulator.campaign.simulated_master"
+    def connect(self) -> Channel:
+        """Return the channel to the server, which is launched in the background if necessary."""
+        if self._running is None:
             channel, child_channel = open_channel()
             try:
                 with child_channel:
                     # It gets its own session: ^C reaches only this process, which then stops it.
-                    self._process = processes.start_python(
+                    process = processes.start_python(
                         "a master",
-                        *("-m", module, *self._preload),
+                        *("-m", "pyboinc_simulator.campaign.fork_server", *self._preload),
                         stdin=child_channel,
-                        env=_environment(self._number),
+                        env=_environment(self._hash_seed),
                     )
             except BackendError:
                 channel.close()
                 raise
-            self._channel = channel
-        return self._channel
+            self._running = process, channel
+        return self._running[1]
 
-    def start(self, order: dict[str, Any], descriptors: Sequence[int]) -> int:
+    def start_master(self, request: StartRequest, descriptors: Sequence[int]) -> int:
         """Start a master with *descriptors* as its stdout, stderr and channel; return its PID."""
-        self.boot().send(order, descriptors=descriptors)
+        self.connect().send(tuple(request), descriptors=descriptors)
         return self._receive_number()
 
-    def wait(self) -> int:
+    def wait_for_master(self) -> int:
         """Wait for the master to end and return its exit code (-N for signal N)."""
         return self._receive_number()
 
     def _receive_number(self) -> int:
-        answer = self.boot().wait_for_message()
+        answer = self.connect().wait_for_message()
         if answer is None:
             raise BackendError(
-                "a process that was to become the master has died (too little memory?); what it "
-                "said stands above; run the same command again"
+                "the process that starts masters has died (too little memory?); see its output "
+                "above, and run the same command again"
             )
         return int(answer)
 
     def after_fork(self) -> None:
-        """Drop the inherited starter after a fork, so that the child boots its own."""
-        if self._channel is not None:
-            self._channel.close()
-            self._process.returncode = 0  # not this process's child, and not to be waited for
-            self._channel = None
+        """Drop the inherited server after a fork, so that the child launches its own."""
+        if self._running is not None:
+            (process, channel), self._running = self._running, None
+            channel.close()
+            process.returncode = 0  # not this process's child, and not to be waited for
 
     def close(self) -> None:
-        """Stop the starter.  A running master exits too, once its requests go unanswered."""
-        if self._channel is not None:
-            self._channel.end()
-            self._process.wait()
-            self._channel = None
+        """Stop the server.  A running master exits too, once its requests go unanswered."""
+        if self._running is not None:
+            (process, channel), self._running = self._running, None
+            channel.end()
+            process.wait()
 
 
-def _environment(number: int) -> dict[str, str]:
+def _environment(hash_seed: int) -> dict[str, str]:
     """Return the user's environment without PyBOINC's settings, which are given as flags."""
     variables = processes.environment()
     environment = {name: value for name, value in variables.items() if name not in BY_VARIABLE}
-    hash_seed = words(0, "hash seed", number)[0] % 2**32
-    environment["PYTHONHASHSEED"] = str(hash_seed)
-    return environment
+    return {**environment, "PYTHONHASHSEED": str(hash_seed)}
 
 
 class Master:
@@ -109,35 +104,35 @@ class Master:
     def __init__(
         self,
         program: Program,
-        starter: Starter,
+        server: ForkServer,
         directory: Path,
         flags: Sequence[str],
         kill_point: KillPoint | None,
     ) -> None:
-        self._starter = starter
+        self._server = server
         self._copy, self._original = str(directory), str(program.path.parent)
-        # The files are closed in end() or kill().
+        # The files are closed in wait() or kill().
         self._files = [(directory.parent / name).open("w+b") for name in ("stdout", "stderr")]
-        order = {
-            "program": program.path.name,
-            "arguments": program.arguments,
-            "flags": [*program.flags, *flags],
-            "point": kill_point,
-            "directory": self._copy,
-            "original": self._original,
-        }
+        request = StartRequest(
+            program=program.path.name,
+            arguments=program.arguments,
+            flags=[*program.flags, *flags],
+            directory=self._copy,
+            original=self._original,
+            kill_point=tuple(kill_point) if kill_point else None,
+        )
         self.channel, child_channel = open_channel()
         with child_channel:
             descriptors = [*(file.fileno() for file in self._files), child_channel.fileno()]
-            self._process_id = starter.start(order, descriptors)
+            self._process_id = server.start_master(request, descriptors)
         self._has_ended = False
 
-    def end(self) -> tuple[int, str, str]:
+    def wait(self) -> tuple[int, str, str]:
         """Wait for the process to end; return its exit code (-N for signal N), stdout and stderr.
 
         Paths into the temporary copy are rewritten to point to the user's directory.
         """
-        code = self._starter.wait()
+        code = self._server.wait_for_master()
         self._has_ended = True
         self.channel.end()
         stdout, stderr = map(_read_text, self._files)
@@ -145,13 +140,13 @@ class Master:
         return code, stdout.replace(copy, original), stderr.replace(copy, original)
 
     def kill(self) -> None:
-        """Kill the process, unless :meth:`end` has already reaped it."""
+        """Kill the process, unless :meth:`wait` has already reaped it."""
         if not self._has_ended:
             with suppress(ProcessLookupError):
                 os.kill(self._process_id, signal.SIGKILL)
             self.channel.end()
             with suppress(BackendError):
-                self._starter.wait()
+                self._server.wait_for_master()
         for file in self._files:
             file.close()
 

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import ast
 import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyboinc.app.data_files import DataFiles
 from pyboinc.app.program_modules import ProgramModules
 from pyboinc.app.root_package import package_name_at
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, known_batches, names_of_outcomes
-from pyboinc.users_files import is_shared_folder
-from pyboinc_simulator.campaign.write_watch import LARGE_FILE_BYTES
+from pyboinc_simulator.campaign.program_data import (
+    data_in_current_directory,
+    data_in_parent_directory,
+)
 
 _NEVER_COPIED = frozenset(
     {".pyboinc", "pyboinc_checkpoint", ".git", ".tox", ".venv", "__pycache__", "node_modules"}
@@ -31,7 +30,7 @@ class Program:
     arguments: tuple[str, ...] = ()
     flags: tuple[str, ...] = ()
 
-    def preload(self) -> list[str]:
+    def modules_to_preload(self) -> list[str]:
         """Return the installed modules that the program imports at its start."""
         try:
             return ProgramModules(self.path.parent, self.path.name).external.preload
@@ -40,12 +39,12 @@ class Program:
 
     def files(self) -> Iterator[tuple[str, os.stat_result]]:
         """Yield the path and ``stat`` result of each file to copy from the program's directory."""
-        for folder, subfolders, names in os.walk(self.path.parent):
-            not_copied = _names_not_copied(folder, [*subfolders, *names])
-            subfolders[:] = [name for name in subfolders if name not in not_copied]
+        for parent, subdirectories, names in os.walk(self.path.parent):
+            not_copied = _names_not_copied(parent, [*subdirectories, *names])
+            subdirectories[:] = [name for name in subdirectories if name not in not_copied]
             for name in names:
                 if name not in not_copied:
-                    path = os.path.join(folder, name)
+                    path = os.path.join(parent, name)
                     yield path, os.stat(path)
 
     def size(self) -> int:
@@ -55,78 +54,41 @@ class Program:
     def copy_with_dependencies(self, target: Path) -> Path:
         """Copy the program's directory into *target*; return the copy's path relative to it.
 
-        Also copies the ``__init__.py`` of each enclosing package, and data files that the program
-        refers to in the parent directory.
+        Also copies the data files that the program names in the parent directory, and the
+        ``__init__.py`` of each enclosing package.  For the directory of the package ``lab.fits``,
+        the copy is ``lab/fits``, with ``lab/__init__.py`` beside it.
         """
         directory = self.path.parent.resolve()
         # Strip the directory's own name before splitting: it may contain dots, as in study-1.2.
-        packages_around = package_name_at(directory).removesuffix(directory.name).split(".")[:-1]
-        parent = target.joinpath(*packages_around)
+        packages = package_name_at(directory).removesuffix(directory.name).split(".")[:-1]
+        parent = target.joinpath(*packages)
         self.copy_directory(parent / directory.name)
-        files_above = self._data_above()
-        for levels_up in range(len(packages_around)):
-            name = "../" * levels_up + "__init__.py"
-            files_above[name] = directory.parent / name
-        _copy_files(files_above, parent)
+        _add_files(data_in_parent_directory(self.path), parent)
+        for package, copy in zip(
+            directory.parents[: len(packages)], (parent, *parent.parents), strict=False
+        ):
+            shutil.copy2(package / "__init__.py", copy)
         return (parent / directory.name).relative_to(target)
-
-    def _find_data_files(self, start: Path) -> DataFiles:
-        """Find the data files named in the program's source, resolving paths against *start*."""
-        data = DataFiles(start, [start])
-        with suppress(SyntaxError, ValueError):  # running the program reports the error
-            data.add_module(ast.parse(self.path.read_bytes()), self.path)
-        return data
-
-    def _data_in_current_directory(self) -> dict[str, Path]:
-        """Return the files that the program reads from the current directory, by relative name.
-
-        The names come from its source and its arguments.  This supports the common layout in which
-        users run ``python scripts/fit.py`` from the parent of ``scripts`` and ``data``.
-        """
-        current, original = Path.cwd(), self.path.parent.resolve()
-        if current == original:
-            return {}
-        files = {}
-        for argument in self.arguments:
-            name = os.path.normpath(argument.rpartition("=")[2])  # also finds --data=NAME
-            if not name.startswith((os.sep, os.pardir)) and (current / name).is_file():
-                files[name] = current / name
-        if not is_shared_folder(str(current)):
-            for name, path in self._find_data_files(current).files_read().items():
-                if not path.is_relative_to(original):
-                    files[name] = path
-        return {name: path for name, path in files.items() if not (original / name).exists()}
-
-    def _data_above(self) -> dict[str, Path]:
-        """Return the files in the parent folder that the program names, such as ``../data.csv``."""
-        files = {}
-        for name, path in self._find_data_files(self.path.parent).files_read_outside().items():
-            first_part, _, rest = os.path.normpath(name).partition(os.sep)
-            if first_part == os.pardir and rest and not rest.startswith(os.pardir + os.sep):
-                files[rest] = path
-        return files
 
     def copy_directory(self, target: Path) -> None:
         """Copy the program's directory to *target*, excluding PyBOINC's own files.
 
         The copy is writable even if the original is read-only, as a CI checkout may be.
         """
-        copy_program_files(self.path.parent, target, shutil.copy2)
+        copy_tree(self.path.parent, target, shutil.copy2)
         _make_writable(target)
-        _copy_files(self._data_in_current_directory(), target)
+        _add_files(data_in_current_directory(self.path, self.arguments), target)
         _redirect_links(self.path.parent, target)
 
 
-def _copy_files(files: Mapping[str, Path], target: Path) -> None:
+def _add_files(files: Mapping[str, Path], target: Path) -> None:
     """Copy *files*, which maps destination names to source paths, into *target*."""
     for name, file in files.items():
         (target / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(file, target / name)
 
 
-def copy_program_files(
-    directory: Path, target: Path, copy_file: Callable[[str, str], object]
-) -> None:
+def copy_tree(directory: Path, target: Path, copy_file: Callable[[str, str], object]) -> None:
     """Copy a program's *directory* to *target*, skipping files made by PyBOINC, Python or git."""
     try:
         shutil.copytree(
@@ -134,8 +96,8 @@ def copy_program_files(
         )
     except (OSError, shutil.Error) as error:
         raise ConfigurationError(
-            f"{directory} can not be copied to {target}, where the program would be run: "
-            f"{error}; mend that, or set TMPDIR to a place with more room"
+            f"{directory} cannot be copied to {target} to run the program there: "
+            f"{error}; fix that, or set TMPDIR to a directory with more room"
         ) from None
 
 
@@ -161,18 +123,10 @@ def _redirect_links(original: Path, copy: Path) -> None:
 
 
 def _paths_below(directory: Path) -> Iterator[Path]:
-    """Yield everything in *directory*, each folder before its contents; links are not followed."""
-    for folder, subfolders, names in os.walk(directory):
-        for name in (*subfolders, *names):
-            yield Path(folder, name)
-
-
-def link_if_large(source: str, target: str) -> None:
-    """Copy a file, or hard-link it if large; ``write_watch.py`` copies links before a write."""
-    if os.path.getsize(source) > LARGE_FILE_BYTES:
-        os.link(source, target)
-    else:
-        shutil.copy2(source, target)
+    """Yield everything in *directory*, parents first, without following links."""
+    for parent, subdirectories, names in os.walk(directory):
+        for name in (*subdirectories, *names):
+            yield Path(parent, name)
 
 
 def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
@@ -182,15 +136,15 @@ def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
     return [
         name
         for name, path in paths.items()
-        if name in left_out or not _is_file_or_folder(path) or _has_only_outcomes(path)
+        if name in left_out or not (path.is_file() or path.is_dir()) or _has_only_outcomes(path)
     ]
 
 
-def _find_outcomes(folder: Path) -> set[str]:
-    """Return the names of job result files in *folder*, if it is ``new/`` or ``old/``."""
-    if folder.name not in OUTCOME_DIRECTORIES:
+def _find_outcomes(directory: Path) -> set[str]:
+    """Return the names of job result files in *directory*, if it is ``new/`` or ``old/``."""
+    if directory.name not in OUTCOME_DIRECTORIES:
         return set()
-    return set(names_of_outcomes(folder, known_batches(folder.parent)))
+    return set(names_of_outcomes(directory, known_batches(directory.parent)))
 
 
 def _has_only_outcomes(path: Path) -> bool:
@@ -199,7 +153,3 @@ def _has_only_outcomes(path: Path) -> bool:
         and path.is_dir()
         and _find_outcomes(path) == set(os.listdir(path))
     )
-
-
-def _is_file_or_folder(path: Path) -> bool:
-    return path.is_file() or path.is_dir()

@@ -26,7 +26,7 @@ MIN_FREE_MEMORY_BYTES = 1 << 30
 _COPIES_THAT_MUST_FIT_IN_MEMORY = 50
 
 _NAME_PREFIX = "pyboinc-simulate-"
-_UNLOCKED_NAME_PREFIX = "pyboinc-simulate."
+_UNLOCKED_NAME_PREFIX = "pyboinc-simulate."  # with a dot, so remove_abandoned() skips it
 _LOCK_NAME = "lock"
 
 
@@ -48,7 +48,7 @@ class ScratchDirectory:
 
     def close(self) -> None:
         # Rename it first, so that a process that is still exiting can't write to it.
-        renamed_path = self.path.with_name(f"{self.path.name}.over")
+        renamed_path = self.path.with_name(f"{self.path.name}.removing")
         with suppress(OSError):
             self.path.rename(renamed_path)
             removal.remove(str(renamed_path))

@@ -11,9 +11,10 @@ import os
 import select
 import shutil
 import time
-from collections import Counter, deque
-from collections.abc import Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,20 +26,21 @@ from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Isolation, Worker
 
-_MAX_SLAVES_PER_WORKER = 8
-"""The most slaves assigned to one worker process at a time.  It runs them sequentially."""
+_MAX_JOBS_PER_WORKER = 8
+"""The most jobs assigned to one worker process at a time.  It runs them sequentially."""
 
 _BUSY_SECONDS_BEFORE_NEW_WORKER = 0.3
 """How long all workers must have been busy before another one is started."""
 
-_MAX_RETRIES = 3
-"""How often a slave is rerun after its worker died, before it counts as failed."""
+_MAX_DEATHS_PER_SLAVE = 3
+"""How many workers may die under one script before its jobs count as failed."""
 
 
 class DistinctJob(NamedTuple):
     """One distinct job: a slave, its input and its limits.
 
-    The fields are as in :class:`~pyboinc.worker.run_request.RunRequest`.
+    *archive* is the path of the zipped code, and *slave* the script's name in it.  *fault* names a
+    fault to inject into the process, and *salt* varies its effect.
     """
 
     archive: str
@@ -66,8 +68,8 @@ class SlaveExit:
     stderr: str = ""
 
 
-class _RunningSlave(NamedTuple):
-    """A slave that has been assigned to a worker."""
+class _Assignment(NamedTuple):
+    """A job that has been assigned to a worker."""
 
     job: DistinctJob
     request: RunRequest
@@ -85,17 +87,13 @@ class Slaves:
         self._isolation: Isolation = isolation
         self._max_output = max_output
         self._exits: dict[DistinctJob, SlaveExit] = {}
-        self.refusals: dict[DistinctJob, str | None] = {}
-        """Why the validator refuses the output of a job; None if it accepts the output."""
-        self._queue: deque[DistinctJob] = deque()
-        self._unfinished: dict[DistinctJob, None] = {}
-        """The jobs that are queued or running; a dict, to keep their order."""
-        self._running: dict[str, _RunningSlave] = {}  # by the name of the request
+        self._refusals: dict[DistinctJob, str | None] = {}
+        self._queue: OrderedDict[DistinctJob, None] = OrderedDict()  # an ordered set
+        self._running: dict[str, _Assignment] = {}  # by the name of its slot (working directory)
         self._worker_deaths: Counter[str] = Counter()  # by the slave that the worker ran
         self._workers: list[Worker] = []
         self._next_worker_at = 0.0
         self._preload: list[str] = []
-        self._free_slots: list[int] = []
         self._archives = directory / "archives"
         self._archives.mkdir(parents=True, exist_ok=True)
         self._make_directories()
@@ -104,7 +102,7 @@ class Slaves:
         for name in ("slots", "outputs"):
             (self._directory / name).mkdir(parents=True, exist_ok=True)
 
-    def boot(self, preload: Sequence[str]) -> None:
+    def prepare_workers(self, preload: Sequence[str]) -> None:
         """Ensure that a worker exists, preloading the modules in *preload*.  Does not block."""
         missing = [name for name in preload if name not in self._preload]
         self._preload = [*self._preload, *missing]
@@ -127,16 +125,15 @@ class Slaves:
             partial_copy.rename(shared_path)
         return str(shared_path)
 
-    def start(self, job: DistinctJob) -> None:
+    def submit(self, job: DistinctJob) -> None:
         """Queue *job* unless it is already queued, running or cached.  Does not block."""
-        if job not in self._exits and job not in self._unfinished:
-            self._unfinished[job] = None
-            self._queue.append(job)
+        if job not in self._exits and all(job != sent.job for sent in self._running.values()):
+            self._queue[job] = None
             self._send_queued()
 
-    def run(self, job: DistinctJob) -> SlaveExit:
+    def exit_of(self, job: DistinctJob) -> SlaveExit:
         """Return how *job* ended, running it first if the result is not cached."""
-        self.start(job)
+        self.submit(job)
         while job not in self._exits:
             self._collect_reports()
         return self._exits[job]
@@ -146,22 +143,28 @@ class Slaves:
         assert slave_exit.output_file is not None
         return disk.read_bounded(slave_exit.output_file, self._max_output)
 
+    def check_output(self, job: DistinctJob, check: Callable[[bytes], str | None]) -> str | None:
+        """Return why *check* refuses the output of *job*, if it does.  The answer is cached."""
+        if job not in self._refusals:
+            self._refusals[job] = check(self.read_output(self.exit_of(job)))
+        return self._refusals[job]
+
     def _send_queued(self) -> None:
         """Assign queued jobs to workers until all workers are at capacity."""
-        self.boot(())
+        self.prepare_workers(())
         if not self._running:
             self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
         while self._queue:
             worker = self._free_worker()
             if worker is None:
                 return
-            self._send(worker, self._queue.popleft())
+            self._send(worker, self._queue.popitem(last=False)[0])
 
     def _free_worker(self) -> Worker | None:
         """Return a worker with spare capacity, starting one if allowed; None if there is none."""
-        slaves_sent = Counter(id(running.worker) for running in self._running.values())
-        worker = min(self._workers, key=lambda worker: slaves_sent[id(worker)])
-        if slaves_sent[id(worker)] < _MAX_SLAVES_PER_WORKER:
+        jobs_sent = Counter(id(running.worker) for running in self._running.values())
+        worker = min(self._workers, key=lambda worker: jobs_sent[id(worker)])
+        if jobs_sent[id(worker)] < _MAX_JOBS_PER_WORKER:
             return worker
         if len(self._workers) == self._max_workers or time.monotonic() < self._next_worker_at:
             return None
@@ -169,11 +172,10 @@ class Slaves:
         return self._workers[-1]
 
     def _send(self, worker: Worker, job: DistinctJob) -> None:
-        # With no free slot, slots 0 to n-1 are all in use, so n is the next number.
-        slot = self._free_slots.pop() if self._free_slots else len(self._running)
-        directory = str(self._directory / "slots" / str(slot))
-        request = RunRequest(str(slot), directory, max_output=self._max_output, **job._asdict())
-        self._running[request.name] = _RunningSlave(job, request, worker)
+        slot = next(name for name in map(str, count()) if name not in self._running)
+        directory = str(self._directory / "slots" / slot)
+        request = RunRequest(slot, directory, max_output=self._max_output, **job._asdict())
+        self._running[request.name] = _Assignment(job, request, worker)
         worker.start(request)
 
     def _collect_reports(self) -> None:
@@ -194,14 +196,16 @@ class Slaves:
     def _handle_report(self, report: EndedInstance) -> None:
         """Cache a slave's exit, or requeue the job if it must run again."""
         job, request, _ = self._running.pop(report.name)
-        self._free_slots.append(int(report.name))
         if report.reason == "worker died":
             self._worker_deaths[job.slave] += 1
         if self._must_run_again(job, report):
-            self._queue.appendleft(job)
+            self._requeue(job)
         else:
-            del self._unfinished[job]
             self._exits[job] = self._slave_exit(request, report)
+
+    def _requeue(self, job: DistinctJob) -> None:
+        self._queue[job] = None
+        self._queue.move_to_end(job, last=False)
 
     def _must_run_again(self, job: DistinctJob, report: EndedInstance) -> bool:
         """Return whether a job needs a rerun because it never started or its worker died.
@@ -210,12 +214,12 @@ class Slaves:
         """
         if report.reason != "worker died":
             return report.reason == "taken back"
-        if self._worker_deaths[job.slave] <= _MAX_RETRIES:
+        if self._worker_deaths[job.slave] <= _MAX_DEATHS_PER_SLAVE:
             return True
         if not self._exits:
             raise BackendError(
-                "slaves can not be started here: the worker processes end at once; pyboinc doctor "
-                "looks for the cause, --isolation spawn may help"
+                "slaves cannot be started here, because the worker processes exit at once; run "
+                "pyboinc doctor to find the cause, or try --isolation spawn"
             )
         return False
 
@@ -223,7 +227,7 @@ class Slaves:
         disk.check_space(self._directory)
         reason = report.reason
         if reason is not None and reason.startswith("no slot"):
-            raise BackendError(f"slaves have no place to work in: {reason}; mend that")
+            raise BackendError(f"cannot create a working directory for slaves: {reason}")
         stderr = stderr_to_store(request, report)
         if reason == "output too big":
             return SlaveExit(None, 0, output_too_big=True, stderr=stderr)
@@ -248,8 +252,9 @@ class Slaves:
         """Drop the inherited workers after a fork; the child starts its own in *directory*."""
         for worker in self._workers:
             worker.release_in_fork()
-        self._workers, self._running, self._free_slots = [], {}, []
-        self._queue = deque(self._unfinished)
+        for assignment in reversed(self._running.values()):
+            self._requeue(assignment.job)
+        self._workers, self._running = [], {}
         self._directory = directory
         self._make_directories()
 

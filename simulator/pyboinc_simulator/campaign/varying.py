@@ -1,8 +1,9 @@
 """Finds words that differ between runs even without faults, such as times and random numbers.
 
 Such words are masked before texts are compared, and are located by comparing two fault-free runs.
-In standard output, a word is identified by its line number and position.  In a file, it is
-identified by its column, because lines may be written in any order.
+In standard output, a word is identified by its line number and position.  The lines of a file may
+come in any order, so there a position applies to all lines of the same shape: if "took 3 s" becomes
+"took 4 s", then "took 17 s" is masked to "took ... s" too, but "sum 17" is not.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import re
 from collections.abc import Hashable, Sequence
 from itertools import count, zip_longest
 
-LEFT_OUT = "..."
+MASK = "..."
 """The replacement for a masked word."""
 
 Lines = Sequence[str]
@@ -37,21 +38,20 @@ class VaryingWords:
     def _line_key(self, number: int, line: str) -> Hashable:
         return number if self._ordered else _row_pattern(line)
 
-    def leave_out(self, lines: Lines) -> list[str]:
-        """Return *lines* with the word at each varying position replaced by :data:`LEFT_OUT`."""
+    def mask(self, lines: Lines) -> list[str]:
+        """Return *lines* with the word at each varying position replaced by :data:`MASK`."""
         if not self._positions:
             return list(lines)
         return [
-            self._leave_out_of_line(self._line_key(number, line), line)
-            for number, line in enumerate(lines)
+            self._mask_line(self._line_key(number, line), line) for number, line in enumerate(lines)
         ]
 
-    def _leave_out_of_line(self, line_key: Hashable, line: str) -> str:
+    def _mask_line(self, line_key: Hashable, line: str) -> str:
         positions = count()
 
         def mask_if_varying(word: re.Match[str]) -> str:
             is_varying = (line_key, next(positions)) in self._positions
-            return LEFT_OUT if is_varying else word.group()
+            return MASK if is_varying else word.group()
 
         return _WORD_PATTERN.sub(mask_if_varying, line)
 
@@ -67,6 +67,6 @@ def _row_pattern(line: str) -> Hashable:
     return tuple(0 if any(map(str.isdigit, word)) else word for word in words)
 
 
-def is_left_out_entirely(line: str) -> bool:
+def is_fully_masked(line: str) -> bool:
     """Return whether every word of *line* is masked."""
-    return all(word == LEFT_OUT for word in _WORD_PATTERN.findall(line))
+    return all(word == MASK for word in _WORD_PATTERN.findall(line))

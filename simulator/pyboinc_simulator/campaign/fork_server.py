@@ -1,0 +1,100 @@
+"""A fork server that starts the user's program (the *master*) quickly, again and again.
+
+    python -m pyboinc_simulator.campaign.fork_server MODULE ...
+
+It imports the modules, then forks one master for each ``StartRequest`` on its standard input, a
+socket.  A request carries three descriptors: stdout, stderr and the channel to the simulated
+project.  The server replies with the master's PID, and later with its exit code.
+"""
+
+from __future__ import annotations
+
+import gc
+import importlib
+import os
+import socket
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+
+from pyboinc.backends.simulated import SOCKET_VARIABLE
+from pyboinc.errors import PyboincError
+from pyboinc.log import say
+from pyboinc.worker import processes
+from pyboinc.worker.channel import Channel, channel_to_parent
+from pyboinc_simulator.campaign.messages import StartRequest
+from pyboinc_simulator.campaign.simulated_master import run_master
+
+_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+"""Setting these to 1 stops numerical libraries from starting threads on import."""
+
+
+def _preload(modules: Sequence[str]) -> None:
+    """Import the modules that masters need, so that every fork inherits them."""
+    added = [name for name in _THREAD_VARIABLES if name not in os.environ]
+    os.environ.update(dict.fromkeys(added, "1"))
+    for name in ("pyboinc.master.functions", "pyboinc.backends.simulated", *modules):
+        with suppress(Exception):  # the program's own import will report the error
+            importlib.import_module(name)
+    for name in added:  # restore the user's environment
+        del os.environ[name]
+
+
+def _serve(requests: Channel) -> tuple[StartRequest, list[int]] | None:
+    """Fork a master for each request, until there are no more.
+
+    Like ``fork``, this returns in both processes: the request and its descriptors in each master,
+    and finally None in the server.
+    """
+    while True:
+        message, descriptors = requests.wait_for_message_with(3)
+        if message is None:
+            return None
+        pid = os.fork()
+        if pid == 0:
+            requests.close()
+            return StartRequest(*message), descriptors
+        for descriptor in descriptors:
+            os.close(descriptor)
+        requests.send(pid)
+        _, wait_status = os.waitpid(pid, 0)
+        requests.send(os.waitstatus_to_exitcode(wait_status))
+
+
+def _become_master(request: StartRequest, descriptors: list[int]) -> Channel:
+    """Set up this fork's standard streams, directory and environment; return its channel."""
+    stdout, stderr, channel = descriptors
+    gc.enable()
+    for descriptor, standard in ((stdout, 1), (stderr, 2)):
+        os.dup2(descriptor, standard)
+        os.close(descriptor)
+    os.chdir(request.directory)
+    os.environ["PWD"] = request.directory
+    os.environ[SOCKET_VARIABLE] = str(channel)
+    if "numpy.random" in sys.modules:
+        sys.modules["numpy.random"].seed()  # reseed, as Python does for `random` after a fork
+    return Channel(socket.socket(fileno=os.dup(channel)))
+
+
+def main(modules: Sequence[str]) -> None:
+    """Run the fork server and, in each forked child, the program."""
+    requests = channel_to_parent()
+    gc.disable()
+    _preload(modules)
+    if modules and processes.count_threads() > 1:
+        # Forking is unsafe with threads: start over without the modules, on the same socket.
+        os.dup2(requests.fileno(), 0)
+        os.execv(sys.executable, sys.orig_argv[: -len(modules)])
+    gc.freeze()  # otherwise garbage collection in a fork would touch, and so copy, every page
+    sys.dont_write_bytecode = True  # the user's modules are in a copy that will be removed
+    if forked := _serve(requests):
+        request, descriptors = forked
+        run_master(request, _become_master(request, descriptors))
+
+
+if __name__ == "__main__":
+    try:
+        main(sys.argv[1:])
+    except PyboincError as error:
+        say(f"pyboinc: {error}")
+        sys.exit(error.exit_code)

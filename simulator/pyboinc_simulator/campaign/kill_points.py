@@ -1,0 +1,100 @@
+"""Chooses, from a seed, where a simulation kills the *master* (the user's program).
+
+A *step* is a point at which the master can be killed, such as a disk write or a job submission.  It
+has a name and a subject, as in ("fsync", ".pyboinc/spool"); ``disk.crash_point()`` announces it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pyboinc.faults.draws import uniforms
+
+
+class StepCount(NamedTuple):
+    """A kind of step, its subject (such as a file name), and how often the master reached it."""
+
+    step: str
+    subject: str
+    times: int
+
+
+class KillPoint(NamedTuple):
+    """The step before which a master is killed.
+
+    That is the *occurrence*-th step to match the glob patterns *step* and *subject*, or the
+    *fallback*-th step of any kind if that comes first.
+    """
+
+    occurrence: int
+    step: str = "*"
+    subject: str = "*"
+    fallback: int | None = None
+
+
+END_STEP = "end"
+"""The final step, taken after the program finishes and before its process exits."""
+
+MAX_DOWNTIME_SECONDS = 86_400.0
+"""The longest time that a killed master stays down."""
+
+_STEPS_TO_START_UP = 20
+"""The approximate number of steps that a master takes to start up."""
+
+_STEPS_NOT_REPEATED = ("remove", "make directory", "make calls")
+"""The steps that only the first master of a run takes."""
+
+
+class _KillDraws(NamedTuple):
+    """The random numbers in [0, 1) that decide one kill."""
+
+    kind: float
+    occurrence: float
+    has_downtime: float
+    downtime: float
+    fallback: float
+
+
+def _draw(seed: int, kill_index: int) -> _KillDraws:
+    return _KillDraws(*uniforms(seed, "crash", kill_index)[: len(_KillDraws._fields)])
+
+
+def choose_kill_points(seed: int, kills: int, steps: Sequence[StepCount]) -> list[KillPoint]:
+    """Choose one kill point for each of *kills* successive masters, given a run's *steps*.
+
+    The kind of step is drawn first, so that rare kinds (commits) are hit as often as common ones
+    (result handling).  A restarted master replays the steps of its predecessors, so the run is cut
+    into *kills* equal parts: the n-th master is killed in the n-th part, or at the latest in the
+    part after it.
+    """
+    step_count = sum(step.times for step in steps)
+    steps = [count for count in steps if count.step != END_STEP]
+    points = []
+    for part in range(kills):
+        draws = _draw(seed, part)
+        kinds = steps if part == 0 else _steps_after_restart(steps)
+        step, subject, times = kinds[int(draws.kind * len(kinds))]
+        occurrence = 1 + int(times * (part + draws.occurrence) / kills)
+        fallback = _STEPS_TO_START_UP + int(step_count * (part + 1 + draws.fallback) / kills)
+        points.append(KillPoint(occurrence, step, subject, fallback))
+    return points
+
+
+def _steps_after_restart(steps: Sequence[StepCount]) -> list[StepCount]:
+    """Return the kinds of steps that a master probably takes after a restart."""
+    handlers_submit_jobs = any(count.step == "make jobs" and count.times > 1 for count in steps)
+    repeated_steps = []
+    for count in steps:
+        stores_code = "bundles" in count.subject  # the directory of code archives
+        records_call = count.step == "call" or count.subject == ".pyboinc/spool"
+        is_done_once = count.step in _STEPS_NOT_REPEATED or stores_code
+        if not is_done_once and (handlers_submit_jobs or not records_call):
+            repeated_steps.append(count)
+    return repeated_steps
+
+
+def downtime(seed: int, kill_index: int) -> float:
+    """Return the seconds until a killed master restarts: 0 in a quarter of cases, mostly few."""
+    draws = _draw(seed, kill_index)
+    return 0.0 if draws.has_downtime < 0.25 else MAX_DOWNTIME_SECONDS * draws.downtime**3

@@ -1,0 +1,121 @@
+"""The simulated project's records of a user's jobs and of the batches that they belong to.
+
+A job is computed as one or more *instances*.  The simulation engine knows it as a *workunit*, and
+keeps only its state; the details that a user can ask about are kept here.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from pyboinc.backends import Counts
+from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION
+from pyboinc.backends.local.records import Execution, StoredJob, WorkunitDetails
+from pyboinc.config.limits import Limits
+from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.project import NEVER, Outcome, Result
+from pyboinc_simulator.campaign.instance_ends import InstanceEnd
+from pyboinc_simulator.campaign.slaves import DistinctJob
+from pyboinc_simulator.world.jobs import Job
+
+
+class JobState(Enum):
+    UNFINISHED = auto()
+    DONE = auto()
+    FAILED = auto()
+    REPLACED = auto()  # by a job with other limits
+
+
+@dataclass(slots=True)
+class SentInstance:
+    """An instance that was sent to a host.  ``reported_at`` is infinite until it is reported."""
+
+    host: str
+    end: InstanceEnd
+    sent_at: float
+    reported_at: float = math.inf
+
+
+@dataclass
+class Batch:
+    """The jobs that one run of ``pyboinc_master`` has submitted, by their number in the batch."""
+
+    number: int
+    jobs: dict[int, ProgramJob] = field(default_factory=dict)
+    states: Counter[JobState] = field(default_factory=Counter)
+    """How many jobs are in each state."""
+    retries: int = 0
+
+    def add(self, job: ProgramJob) -> None:
+        self.jobs[job.call.sequence] = job
+        self.states[job.state] += 1
+
+    def counts(self) -> Counts:
+        return Counts(
+            total=len(self.jobs),
+            queued=self.states[JobState.UNFINISHED],
+            done=self.states[JobState.DONE],
+            failed=self.states[JobState.FAILED],
+            retries=self.retries,
+        )
+
+
+@dataclass(slots=True, eq=False)
+class ProgramJob:
+    """The job for one *call* of the user's program, and what has happened to it so far."""
+
+    batch: Batch
+    call: SpooledCall
+    distinct_job: DistinctJob
+    limits: Limits
+    workunit: Job
+    state: JobState = JobState.UNFINISHED
+    is_wrong: bool = False
+    """Whether the output that the program received is incorrect."""
+    sent_instances: dict[int, SentInstance] = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        return f"{self.batch.number}_{self.call.sequence}"
+
+    def set_state(self, state: JobState) -> None:
+        self.batch.states[self.state] -= 1
+        self.batch.states[state] += 1
+        self.state = state
+
+    def database_rows(self) -> StoredJob:
+        """Return the job's current state as rows of the local emulator's database."""
+        workunit, state = self.workunit, self.workunit.state
+        row = state.workunit.copy()
+        row.id, row.name, row.priority = workunit.sequence, self.name, workunit.template.priority
+        results = tuple(map(self._database_row, state.results))
+        details = WorkunitDetails.from_call(self.call, self.limits)
+        executions = {}
+        for instance, sent in self.sent_instances.items():
+            execution = Execution(python=PYTHON_VERSION, platform=PLATFORM_NAME)
+            execution.signal, execution.stderr = int(sent.end.by_signal), sent.end.stderr
+            if results[instance].received_time is not None:
+                execution.elapsed = sent.reported_at - sent.sent_at
+            executions[instance] = execution
+        return StoredJob(row, results, details, executions)
+
+    def _database_row(self, result_without_times: Result) -> Result:
+        """Return a copy of an instance's row with the times and host that the simulator omits."""
+        row = result_without_times.copy()
+        row.workunit, row.workunit_name = self.workunit.sequence, self.name
+        sent = self.sent_instances.get(row.instance)
+        if sent is None:
+            row.report_deadline = NEVER
+            return row
+        row.host, row.sent_time = sent.host, sent.sent_at
+        row.report_deadline = sent.sent_at + self.limits.delay_bound
+        if row.received_time is not None:
+            row.received_time = sent.reported_at
+        if row.outcome == Outcome.CLIENT_ERROR:
+            row.exit_status = sent.end.exit_status
+        if row.output is not None:
+            row.output = sent.end.label
+        return row
