@@ -108,7 +108,7 @@ def test_what_failing_tests_say(tmp_path: Path) -> None:
         "seed 11\nrepeat:  pytest 'tests/test_app.py::test_the_order' --pyboinc-seed 11",
         "repeat:  pytest 'tests/test_app.py::test_of_its_own[seed12]' --pyboinc-seed 11",
         "simulated:  pyboinc simulate",
-        "there is no 'failure_rat' to simulate; did you mean failure_rate?",
+        "'failure_rat' is not a setting of a simulation; did you mean failure_rate?",
         f"there is no program {tests}/app_mister.py; ",
         "pyboinc_seeds needs a test that uses pyboinc_simulate",
         "write pyboinc_seeds(20)",

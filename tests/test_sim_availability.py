@@ -11,6 +11,7 @@ from statistics import fmean, stdev
 
 import pytest
 from formulas import mean
+from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
     DAY,
     HOUR,
@@ -22,7 +23,7 @@ from pyboinc_simulator.volunteers.availability import (
     RandomUpTimes,
 )
 from pyboinc_simulator.volunteers.draws import UP, stream
-from pyboinc_simulator.volunteers.hosts_flag import presets, read_availability
+from pyboinc_simulator.volunteers.host_values import parse_availability
 from pyboinc_simulator.volunteers.traces import read_traces
 
 from pyboinc.errors import ConfigurationError
@@ -160,7 +161,7 @@ def test_the_long_run_share_of_presets(name: str, share: float) -> None:
 @pytest.mark.parametrize("name", ["seti-cluster-x", "bce-onoff", "einstein-2010", "0.9", "office"])
 def test_hosts_come_to_the_long_run_share(name: str, seed: int) -> None:
     """Availability: over a long time hosts are up for the share that their model tells."""
-    model = read_availability(name)
+    model = parse_availability(name)
     shares, few = [], name == "bce-onoff"  # its cycles are short, and many
     for host in range(20 if few else 60):
         availability = Availability(model, stream(seed, host, UP))
@@ -310,9 +311,9 @@ def test_a_trace_with_other_columns_and_a_period(tmp_path: Path) -> None:
         ("", "line 1: it should name the columns host,start,stop, not ''"),
         ("host,from,to\na,1,2\n", "line 1: it should name the columns"),
         ("host,start,stop\n", "there is no up-time in it"),
-        ("host,start,stop\na,1,2\na,x,4\n", "line 3: 'a,x,4' has no two numbers"),
-        ("host,start,stop\na,1\n", "line 2: it has 2 columns, too few"),
-        ("host,start,stop\na,5,2\n", "line 2: an up-time from 5 to 2 can not be"),
+        ("host,start,stop\na,1,2\na,x,4\n", "line 3: 'x' is neither a number nor a date"),
+        ("host,start,stop\na,1\n", "line 2: it has 2 columns, fewer than the header"),
+        ("host,start,stop\na,5,2\n", "line 2: an up-time from 5 to 2 is impossible"),
         ("host,start,stop\na,-5,2\n", "line 2: an up-time from -5 to 2"),
         ("host,start,stop\na,nan,2\n", "line 2: an up-time from nan"),
         ("host,start,stop\na,1,1e300\n", "line 2: an up-time from 1 to 1e300"),
@@ -320,10 +321,10 @@ def test_a_trace_with_other_columns_and_a_period(tmp_path: Path) -> None:
         ('host,start,stop\na,"1,2\n', "not a CSV file"),
         ("host,start,stop\na,0,1,10,5\n", "line 2: it has 5 columns, .* put semicolons"),
         ("host,start,stop\na,0,1\n,2,3\n", "line 3: it names no host"),
-        ("host;start;stop\na;0;36.000\n", "line 2: .*: '36.000' can be 36 or 36000; write"),
+        ("host;start;stop\na;0;36.000\n", "line 2: '36.000' can be 36 or 36000; write"),
         ("host,start,stop\na,01/02/2024,02/02/2024\n", "can be two dates; write it as 2024-01-31"),
         ("host,start,stop\na,45322.625,45323.39\n", "may be the dates of a spreadsheet"),
-        ("host,start,stop\na,2024-13-01,2025-01-01\n", "'2024-13-01' is no date and time"),
+        ("host,start,stop\na,2024-13-01,2025-01-01\n", "'2024-13-01' is not a valid date and time"),
     ],
 )
 def test_a_bad_line_of_a_trace_is_named(tmp_path: Path, text: str, says: str) -> None:
@@ -374,7 +375,7 @@ def test_a_trace_that_is_no_text_or_not_there(tmp_path: Path) -> None:
     file.write_bytes(b"PK\x03\x04\x14\x00\x06\x00\xff\xfe" + 200 * b"\xe9")
     with pytest.raises(ConfigurationError, match="trace.csv.*it should name the columns"):
         read_traces(file)
-    with pytest.raises(ConfigurationError, match="none.csv can not be read: No such file"):
+    with pytest.raises(ConfigurationError, match="none.csv cannot be read: No such file"):
         read_traces(tmp_path / "none.csv")
 
 

@@ -475,7 +475,7 @@ def test_a_program_that_can_not_be_read_is_no_obstacle(tmp_path: Path) -> None:
     """Programs: what would be imported ahead of one that is no Python is nothing."""
     (tmp_path / "app_master.py").write_text("def (")
     program = Program(tmp_path / "app_master.py")
-    assert program.preload() == []
+    assert program.modules_to_preload() == []
 
 
 def test_large_data_is_not_copied_for_each_run(tmp_path: Path) -> None:
@@ -493,5 +493,5 @@ def test_large_data_is_not_copied_for_each_run(tmp_path: Path) -> None:
     assert sorted(os.listdir(second)) == ["app_master.py", "data"]
     same = [os.path.samefile(first / name, second / name) for name in ("app_master.py", "data")]
     assert same == [False, True]
-    with pytest.raises(ConfigurationError, match="set TMPDIR to a place with more room"):
+    with pytest.raises(ConfigurationError, match="set TMPDIR to a directory with more room"):
         Program(program).copy_directory(first)

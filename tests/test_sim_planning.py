@@ -15,24 +15,22 @@ from pathlib import Path
 
 import pytest
 from pyboinc_simulator.fork_pool import run_in_forks
-from pyboinc_simulator.plan.figures import (
-    FIGURES,
+from pyboinc_simulator.plan.conditions import Condition, find_failures
+from pyboinc_simulator.plan.metrics import (
     HOST_ON,
+    METRICS,
     WASTE_CAUSES,
-    Condition,
     Run,
     Summary,
-    find_failures,
+    SweepValues,
 )
 from pyboinc_simulator.plan.plan import (
     Plan,
-    SweepValues,
     check_hosts,
     describe_plan,
-    plans_of_sweeps,
-    read_sweep,
 )
 from pyboinc_simulator.plan.simulation import MAX_RECORDED_HOSTS, MAX_SAMPLES, Progress, simulate
+from pyboinc_simulator.plan.sweeps import plans_of_sweeps, read_sweep
 
 from pyboinc.errors import BackendError, ConfigurationError
 
@@ -50,8 +48,8 @@ def run() -> Run:
 
 def test_every_job_ends_and_the_figures_agree(run: Run) -> None:
     """Planning: all jobs are done or failed, and the figures are those of one another."""
-    figures = run.figures
-    assert set(figures) == set(FIGURES)
+    figures = run.metrics
+    assert set(figures) == set(METRICS)
     assert set(run.waste) == set(WASTE_CAUSES)
     assert figures["done"] + figures["failed"] == SMALL.jobs and figures["unfinished"] == 0
     assert figures["results"] >= 2 * figures["done"]
@@ -85,7 +83,7 @@ def test_lives_are_those_of_the_hosts(run: Run) -> None:
     }
     for number, spans in run.host_activities.items():
         for span in spans:
-            assert 0 <= span.start <= span.end <= run.figures["days"] * 86_400
+            assert 0 <= span.start <= span.end <= run.metrics["days"] * 86_400
             if span.kind == HOST_ON:
                 assert (
                     span.description == f"on ({population.flops[number] / 1e9:.3g} GFLOPS a core)"
@@ -100,7 +98,7 @@ def test_being_watched_changes_nothing(run: Run, monkeypatch: pytest.MonkeyPatch
     told: list[Progress] = []
     monkeypatch.setattr("pyboinc_simulator.plan.simulation.PROGRESS_SECONDS", 0.0)
     plain = simulate(SMALL, 7, told.append)
-    assert (plain.figures, plain.samples, plain.events) == (run.figures, run.samples, run.events)
+    assert (plain.metrics, plain.samples, plain.events) == (run.metrics, run.samples, run.events)
     assert told == sorted(told) and len(told) > 100
     assert told[-1].share == 1 and told[-1].events == run.events
 
@@ -115,8 +113,8 @@ def test_long_runs_keep_few_samples() -> None:
 def test_an_unfinished_batch_says_so() -> None:
     """Planning: when the days are over the rest is left, and no finish is made up."""
     run = simulate(replace(SMALL, jobs=1000, days=0.5), 7)
-    assert run.figures["unfinished"] > 0
-    assert run.figures["days"] == run.figures["tail_days"] == math.inf
+    assert run.metrics["unfinished"] > 0
+    assert run.metrics["days"] == run.metrics["tail_days"] == math.inf
     assert run.samples[-1].time == 43_200
 
 
@@ -125,8 +123,8 @@ def test_hosts_that_have_all_left_end_a_run() -> None:
     hosts = "[[hosts]]\ncount = 3\npreset = 'reference'\nlifetime_days = 0.2\n"
     plan = Plan((_file(hosts),), jobs=500, days=3000)
     run = simulate(plan, 1)
-    assert 0 < run.figures["done"] < 500
-    assert run.figures["unfinished"] == 500 - run.figures["done"] - run.figures["failed"]
+    assert 0 < run.metrics["done"] < 500
+    assert run.metrics["unfinished"] == 500 - run.metrics["done"] - run.metrics["failed"]
 
 
 def _file(text: str) -> str:
@@ -147,10 +145,10 @@ def test_reliable_hosts_are_as_quick_as_arithmetic() -> None:
     the last round, in which not all are busy.
     """
     run = simulate(Plan(("reference:10",), jobs=2_400, days=30), 1)
-    assert 2.0 <= run.figures["days"] <= 2.0 + (3_600 + 10 * 720) / 86_400
-    assert run.figures["results_per_job"] == 1
-    assert run.figures["results_per_day"] == run.figures["jobs_per_day"]
-    assert run.figures["wasted"] == pytest.approx(0, abs=1e-9)
+    assert 2.0 <= run.metrics["days"] <= 2.0 + (3_600 + 10 * 720) / 86_400
+    assert run.metrics["results_per_job"] == 1
+    assert run.metrics["results_per_day"] == run.metrics["jobs_per_day"]
+    assert run.metrics["wasted"] == pytest.approx(0, abs=1e-9)
 
 
 def test_errors_cost_what_they_must() -> None:
@@ -162,20 +160,20 @@ def test_errors_cost_what_they_must() -> None:
     plan = Plan((_file(hosts),), jobs=2_000, quorum=2, max_errors=1_000)
     run = simulate(plan, 3)
     error = math.sqrt(2 * 0.2) / 0.8 / math.sqrt(2_000)
-    assert run.figures["results_per_job"] == pytest.approx(2 / 0.8, abs=4.5 * error)
+    assert run.metrics["results_per_job"] == pytest.approx(2 / 0.8, abs=4.5 * error)
 
 
 def test_wrong_outputs_are_accepted_without_a_quorum_alone() -> None:
     """Wrong outputs: a quorum of 1 accepts about one in a hundred, a quorum of 2 none."""
     alone = simulate(Plan(("seti-2016-all/always:50",), jobs=1_000), 1)
-    assert 1 <= alone.figures["wrong"] <= 30
-    assert simulate(Plan(("seti-2016-all/always:50",), jobs=300, quorum=2), 1).figures["wrong"] == 0
+    assert 1 <= alone.metrics["wrong"] <= 30
+    assert simulate(Plan(("seti-2016-all/always:50",), jobs=300, quorum=2), 1).metrics["wrong"] == 0
 
 
 def test_a_late_result_replaces_the_failure_of_its_job() -> None:
     """Planning: a job that has failed and is done by a late result all the same is counted once."""
     plan = Plan(("seti-2016-all:40",), jobs=300, delay_bound_days=0.5, max_errors=1, days=60)
-    figures = simulate(plan, 2).figures
+    figures = simulate(plan, 2).metrics
     assert figures["done"] + figures["failed"] == 300 and figures["unfinished"] == 0
     assert figures["days"] < 60
 
@@ -190,7 +188,7 @@ def test_a_seed_gives_the_same_run_in_any_process(run: Run) -> None:
     runs = dict(run_in_forks(tasks, 2, on_progress=told.__setitem__))
     assert runs[0] == run
     assert runs[1] == simulate(SMALL, 8)
-    assert runs[1].figures != run.figures
+    assert runs[1].metrics != run.metrics
     assert [told[0].share, told[1].share] == [1.0, 1.0]
 
 
@@ -209,13 +207,13 @@ def test_what_stops_the_parent_stops_its_processes() -> None:
 
 
 def test_a_process_that_is_killed_is_told() -> None:
-    """Many runs: if a process is killed (for want of memory) the command says so and ends."""
+    """Many runs: if a process is killed (for lack of memory) the command says so and ends."""
 
     def kill_one(*_: object) -> None:
         for child in multiprocessing.active_children()[:1]:
             child.kill()
 
-    with pytest.raises(BackendError, match="was killed, perhaps for want of memory"):
+    with pytest.raises(BackendError, match="was killed, perhaps for lack of memory"):
         list(run_in_forks(LARGE, 2, on_progress=kill_one))
     assert multiprocessing.active_children() == []
 
@@ -252,7 +250,7 @@ def made(**figures: Sequence[float]) -> Summary:
         Run(
             seed=i,
             hosts=1,
-            figures={**dict.fromkeys(FIGURES, 0.0), **{k: v[i] for k, v in figures.items()}},
+            metrics={**dict.fromkeys(METRICS, 0.0), **{k: v[i] for k, v in figures.items()}},
             waste=dict.fromkeys(WASTE_CAUSES, 0.0),
             samples=(),
         )
@@ -322,13 +320,13 @@ def test_a_condition_that_holds_is_told_with_its_value() -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("days", "can not be read; write for example"),
-        ("days>soon", "can not be read"),
-        ("days=3", "can not be read"),
-        ("p95_dys>7", "no figure 'dys'; did you mean days"),
+        ("days", "cannot be read; write for example"),
+        ("days>soon", "cannot be read"),
+        ("days=3", "cannot be read"),
+        ("p95_dys>7", "no metric 'dys'; did you mean days"),
         ("p0_days>7", "above p0 and at most p100"),
         ("p101_days>7", "above p0 and at most p100"),
-        ("days>nan", "can not be read"),
+        ("days>nan", "cannot be read"),
     ],
 )
 def test_a_condition_that_can_not_be_is_refused(text: str, says: str) -> None:
@@ -358,10 +356,10 @@ def test_policies_and_hosts_can_be_swept() -> None:
     """--sweep: names of policies and of hosts too, each of its own type."""
     points = plans_of_sweeps(SMALL, ["adaptive_target=0,2", "hosts=5,lhc-2016:3", "buffer_min=60"])
     assert [plan.hosts for _, plan in points[:2]] == [("5",), ("lhc-2016:3",)]
-    rules = points[-1][1].all_policies()
+    rules = points[-1][1].server_policies()
     assert (rules.adaptive_target, rules.buffer_min) == (2, 60.0)
     assert type(rules.adaptive_target) is int
-    assert SMALL.with_value("deadline_check", "0").all_policies().deadline_check is False
+    assert SMALL.with_value("deadline_check", "0").server_policies().deadline_check is False
 
 
 MANY = "{}=" + ",".join(map(str, range(1, 61)))
@@ -376,13 +374,13 @@ MANY = "{}=" + ",".join(map(str, range(1, 61)))
         (["jobs=1,000,2,000"], "write thousands without them, as in jobs=1000,2000"),
         (["quorum=1,1"], "different values"),
         (["quorum=1", "quorum=2"], "quorum is given twice"),
-        (["quorm=1,2"], "nothing named 'quorm'; did you mean quorum"),
-        (["quorum=0"], "quorum: 0 can not be; give a whole number from 1"),
-        (["quorum=1.5"], "quorum: 1.5 can not be"),
+        (["quorm=1,2"], "no plan field or policy 'quorm'; did you mean quorum"),
+        (["quorum=0"], "quorum: 0 is not allowed; give a whole number from 1"),
+        (["quorum=1.5"], "quorum: 1.5 is not allowed"),
         (["quorum=two"], "quorum: 'two' is not a number"),
         (["days=nan"], "'nan' is not a number"),
-        (["jobs=5e8"], "jobs: 500000000 can not be; give a whole number from 1 to 10000000"),
-        (["jobs=1e99"], "jobs: 1e\\+99 can not be"),
+        (["jobs=5e8"], "jobs: 500000000 is not allowed; give a whole number from 1 to 10000000"),
+        (["jobs=1e99"], "jobs: 1e\\+99 is not allowed"),
         (["feeder_slots=0"], "no job is ever sent"),
         (["feeder_slots=1.5"], "1.5 is not a whole number"),
         (["buffer_min=-1"], "below 0"),
@@ -419,13 +417,13 @@ def checked(plan: Plan) -> str | None:
 def test_what_can_never_end_is_refused() -> None:
     """Bad input: too few hosts for the quorum, or none quick enough for the delay bound."""
     assert checked(SMALL) is None
-    with pytest.raises(ConfigurationError, match="needs as many hosts.* there are 30; take more"):
+    with pytest.raises(ConfigurationError, match="needs as many hosts.* the plan has 30; use more"):
         checked(replace(SMALL, quorum=31))
-    with pytest.raises(ConfigurationError, match="a quorum of 2 .* there is 1; take more"):
+    with pytest.raises(ConfigurationError, match="a quorum of 2 .* the plan has 1; use more"):
         checked(replace(SMALL, hosts=("1",)))
-    with pytest.raises(ConfigurationError, match="none of 30 hosts can do a job .* the quickest"):
+    with pytest.raises(ConfigurationError, match="none of 30 hosts can do a job .* The fastest"):
         checked(replace(SMALL, job_gflop=1e9))
-    with pytest.raises(ConfigurationError, match="within 1 min 0 s and .* needs 12 min 0 s, alw"):
+    with pytest.raises(ConfigurationError, match="within 1 min 0 s and .* needs 12 min 0 s if it"):
         checked(replace(SMALL, hosts=("reference:5",), delay_bound_days=1 / 1440))
     lonely = replace(SMALL, hosts=("reference:20", "lhc-2016:1"), job_gflop=5 * 86400 * 8)
     with pytest.raises(ConfigurationError, match="1 of 21 hosts can do a job"):
@@ -441,14 +439,14 @@ def test_few_hosts_are_enough_for_many_instances() -> None:
 def test_hosts_that_leave_too_soon_can_not_do_a_job() -> None:
     """Bad input: hosts that are gone before a job could be done do not count."""
     hosts = "[[hosts]]\ncount = 3\npreset = 'reference'\nlifetime_days = 0.001\n"
-    with pytest.raises(ConfigurationError, match="before it leaves"):
+    with pytest.raises(ConfigurationError, match="before leaving"):
         checked(Plan((_file(hosts),)))
 
 
 def test_slow_hosts_are_warned_of() -> None:
     """Planning: when more than one host in twenty is too slow one is told."""
     slow = replace(SMALL, hosts=("seti-2016-all:200",), job_gflop=1_000_000)
-    assert "of 200 hosts can not do a job of 1,000,000 GFLOP within 7 days" in checked(slow)
+    assert "of 200 hosts cannot do a job of 1,000,000 GFLOP within 7 days" in checked(slow)
 
 
 def test_a_plan_is_described_in_one_line() -> None:

@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 from pyboinc_simulator.volunteers import draws, presets
 from pyboinc_simulator.volunteers.availability import DAY, AlwaysUp, DailyWindow, RandomUpTimes
-from pyboinc_simulator.volunteers.hosts_flag import read_file, read_hosts
+from pyboinc_simulator.volunteers.hosts_file import read_file
+from pyboinc_simulator.volunteers.hosts_flag import read_hosts
 from pyboinc_simulator.volunteers.population import HostGroup, Population
 
 from pyboinc.errors import ConfigurationError
@@ -213,12 +214,12 @@ def test_down_times_can_be_cut_short() -> None:
         ("", "no preset of hosts ''"),
         ("seti-boss:5+", "no preset of hosts ''"),
         ("seti-boss/seti-all-idd:5", "no availability 'seti-all-idd'; did you mean seti-all-iid"),
-        ("seti-boss/1.5:5", "availability 1.5: a share of time up is above 0 and at most 1"),
-        ("seti-boss/0:5", "a share of time up is above 0"),
-        ("seti-boss/seti-all-iid@24:5", "@24: this is not the longest down-time; write"),
-        ("seti-boss/seti-all-iid@-1h:5", "@-1h: this is not the longest down-time"),
-        ("seti-boss/daily@24h:5", "only random down-times can be cut short"),
-        ("nowhere.toml", "nowhere.toml: this file can not be read: No such file"),
+        ("seti-boss/1.5:5", "availability 1.5: the share of time up must be above 0 and at most 1"),
+        ("seti-boss/0:5", "the share of time up must be above 0"),
+        ("seti-boss/seti-all-iid@24:5", "@24: give the longest down-time with a unit"),
+        ("seti-boss/seti-all-iid@-1h:5", "@-1h: give the longest down-time"),
+        ("seti-boss/daily@24h:5", "only random down-times can be limited"),
+        ("nowhere.toml", "nowhere.toml: this file cannot be read: No such file"),
     ],
 )
 def test_a_text_that_describes_no_hosts_is_refused(text: str, says: str) -> None:
@@ -327,27 +328,36 @@ def test_the_longest_down_time_goes_with_the_preset_too(tmp_path: Path) -> None:
         ("count = 5\nsped_gflops = 3", "no key 'sped_gflops'; did you mean speed_gflops"),
         ("count = 5\npreset = 'seti-bos'", "no preset of hosts 'seti-bos'; did you mean"),
         ("count = 5\npreset = ['a']", "no preset of hosts"),
-        ("count = 5\nspeed_gflops = -1", "speed_gflops = -1 can not be; give 1e-06 to"),
-        ("count = 5\nspeed_gflops = 'normal:1,9'", "speed_gflops = 'normal:1,9' can not be"),
+        ("count = 5\nspeed_gflops = -1", "speed_gflops = -1 is out of range; give 1e-06 to"),
+        ("count = 5\nspeed_gflops = 'normal:1,9'", "speed_gflops = 'normal:1,9' is out of range"),
         ("count = 5\nspeed_gflops = 'fast'", "'fast' is not a number"),
-        ("count = 5\nspeed_gflops = [1]", "neither a number nor a distribution"),
-        ("count = 5\nerror_rate = 1.5", "error_rate = 1.5 can not be; give 0 to 1, a probability"),
-        ("count = 5\nlifetime_days = nan", "neither a number nor"),
-        ("count = 5\ncores = {}", "cores = {} can not be; write for example"),
-        ("count = 5\ncores = {four = 1}", "can not be; write for example"),
+        ("count = 5\nspeed_gflops = [1]", "must be a number, or a distribution"),
+        (
+            "count = 5\nerror_rate = 1.5",
+            "error_rate = 1.5 is out of range; give 0 to 1, a probability",
+        ),
+        ("count = 5\nlifetime_days = nan", "must be a number"),
+        ("count = 5\ncores = {}", "cores = {} is invalid; write for example"),
+        ("count = 5\ncores = {four = 1}", "is invalid; write for example"),
         ("count = 5\ncores = {4 = '1,000'}", "'1,000' can be 1 or 1000"),
-        ("count = 5\ncores = 0.2", "cores = 0.2 can not be; give 1 to 4096"),
-        ("count = 5\nup_hours = 3", "up_hours needs down_hours"),
-        ("count = 5\nup_hours = 0\ndown_hours = 0", "up_hours = 0 can not be; give more than 0"),
-        ("count = 5\ndown_hours = 3", "down_hours goes with up_hours alone"),
-        ("count = 5\nup_hours = 3\ndown_hours = 2\ntrace = 'a'", "there are up_hours and trace"),
+        ("count = 5\ncores = 0.2", "cores = 0.2 is out of range; give 1 to 4096"),
+        ("count = 5\nup_hours = 3", "up_hours requires down_hours"),
+        (
+            "count = 5\nup_hours = 0\ndown_hours = 0",
+            "up_hours = 0 is out of range; give more than 0",
+        ),
+        ("count = 5\ndown_hours = 3", "down_hours requires up_hours"),
+        (
+            "count = 5\nup_hours = 3\ndown_hours = 2\ntrace = 'a'",
+            "up_hours and trace exclude each other",
+        ),
         ("count = 5\navailability = 'never'", "no availability 'never'"),
         ("count = 5\navailability = true", "no availability 'True'"),
-        ("count = 5\ndaily_hours = 25", "daily_hours = 25 can not be"),
-        ("count = 5\ndaily_hours = 8\ndays_a_week = 'x'", "days_a_week = 'x' can not be"),
-        ("count = 5\ntrace = 'none.csv'", "none.csv can not be read"),
-        ("count = 5\ntrace_period_days = 1", "trace_period_days goes with trace alone"),
-        ("count = 5\nlongest_down_hours = -1", "longest_down_hours = -1 can not be"),
+        ("count = 5\ndaily_hours = 25", "daily_hours = 25 is out of range"),
+        ("count = 5\ndaily_hours = 8\ndays_a_week = 'x'", "days_a_week = 'x' is out of range"),
+        ("count = 5\ntrace = 'none.csv'", "none.csv cannot be read"),
+        ("count = 5\ntrace_period_days = 1", "trace_period_days requires trace"),
+        ("count = 5\nlongest_down_hours = -1", "longest_down_hours = -1 is out of range"),
         ("count = 5\navailability='daily'\nlongest_down_hours = 1", "only random down-times"),
     ],
 )

@@ -17,10 +17,11 @@ from click.testing import CliRunner, Result
 from hypothesis import given
 from hypothesis import strategies as st
 from pyboinc_simulator.plan import charts
-from pyboinc_simulator.plan.figures import FIGURES, WASTE_CAUSES, Summary
-from pyboinc_simulator.plan.plan import Plan, plans_of_sweeps
+from pyboinc_simulator.plan.metrics import METRICS, WASTE_CAUSES, Summary
+from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate
+from pyboinc_simulator.plan.sweeps import plans_of_sweeps
 from pyboinc_simulator.plan.this_computer import measure_gflops
 from pyboinc_simulator.volunteers import presets
 from source import ROOT
@@ -31,7 +32,7 @@ from pyboinc.cli.simulate import BATCH_FLAGS
 
 DOCUMENT = ROOT / "docs" / "simulate.md"
 PLAN = Plan(("seti-2016-all:20",), jobs=60, quorum=2, days=60)
-SECTIONS = ["Throughput", "Jobs by state", "When it is finished", "Wasted computing", "Some hosts"]
+SECTIONS = ["Throughput", "Jobs by state", "Time to finish", "Wasted computing", "Some hosts"]
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +110,7 @@ def test_the_page_tells_every_figure(page: str, summary: Summary) -> None:
         assert f"<h2>{section}</h2>" in page
     assert f"{summary.percentile('days', 90):.3g} days" in page
     assert "<code>pyboinc simulate --jobs 60</code>" in page
-    for name, says in {**FIGURES, **WASTE_CAUSES}.items():
+    for name, says in {**METRICS, **WASTE_CAUSES}.items():
         assert f"<b>{name}</b>: {escape(says)}" in page
     for number in summary.runs[0].host_activities:
         assert f"host {number}<" in page
@@ -138,7 +139,7 @@ def test_a_batch_that_was_not_finished_has_a_page_too() -> None:
     """Report: without a finish there is no finish chart, and nothing is made up."""
     run = simulate(replace(PLAN, days=0.01), 1)
     page = render_report("unfinished", "pyboinc", [Summary((run,))])
-    assert "0 of 1 seeds were finished in time" in page
+    assert "0 of 1 seeds finished in time" in page
     assert "not in time" in page
     assert re.search(r"\binf\b|\bnan\b", page) is None
 
@@ -189,10 +190,10 @@ def test_charts_of_nothing_are_charts() -> None:
         charts.draw_lines([], ("x", "y"), "t"),
         charts.draw_lines([charts.Series("a", [(1, 0)])], ("x", "y"), "t"),
         charts.draw_stacked_areas([charts.Series("a", [(0, 0)])], ("x", "y"), "t"),
-        charts.draw_steps([5.0], [("P50", 5.0), ("P90", math.inf)], ("x", "y"), "t"),
+        charts.draw_cdf([5.0], [("P50", 5.0), ("P90", math.inf)], ("x", "y"), "t"),
         charts.draw_bars([], "t"),
         charts.draw_bars([("a", 0.0)], "t"),
-        charts.draw_points([("a", (math.inf, 1))], ("x", "y"), "t"),
+        charts.draw_scatter([("a", (math.inf, 1))], ("x", "y"), "t"),
         charts.draw_timeline({}, {}, 1.0, "t"),
     ):
         ElementTree.fromstring(chart)
@@ -250,7 +251,7 @@ def test_every_flag_has_its_effect(tmp_path: Path) -> None:
     assert [run["seed"] for run in idle["runs"]] == [5, 6]
     assert idle["hosts"] == 6
     figures = idle["runs"][0]
-    assert set(FIGURES) < set(figures)
+    assert set(METRICS) < set(figures)
     assert figures["results"] == 36, "12 jobs of 3 instances each"
     assert 1 <= figures["days"] < 1.25, "each host does 6 of them, or one does a seventh"
     assert figures["data_load"] == 0 < loaded["runs"][0]["data_load"]
@@ -297,7 +298,7 @@ def test_a_page_that_can_not_be_written_is_told() -> None:
         (["--hosts", "5", "--quorum", "9"], "needs as many hosts"),
         (["--hosts", "5", "--sweep", "quorum=2,9"], "quorum=9: a quorum of 9 needs"),
         (["--job-gflop", "1e9"], "none of 200 hosts can do a job"),
-        (["--jobs", "-4"], "jobs: -4 can not be"),
+        (["--jobs", "-4"], "jobs: -4 is not allowed"),
         (["--job-minutes", "soon"], "--job-minutes soon: give a number above 0, as in 90 or 1.5h"),
         (["--job-minutes", "0"], "give a number above 0"),
         (["--job-minutes", "9", "--fpops", "1e9"], "--fpops both say how large a job is"),
@@ -311,7 +312,7 @@ def test_a_page_that_can_not_be_written_is_told() -> None:
         ),
         (["--policy", "request_cost=inf"], "request_cost: infinity is not allowed; give a number"),
         (["--policy", "servers=1e300"], "servers: too many; give at most 1000000"),
-        (["--fail-if", "days"], "can not be read"),
+        (["--fail-if", "days"], "cannot be read"),
         (["--report", "/nowhere/x.html"], "a file name in an existing directory"),
     ],
 )

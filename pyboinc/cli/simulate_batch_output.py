@@ -1,7 +1,7 @@
 """Prints the results of ``pyboinc simulate`` for a planned batch, as text or as JSON.
 
 A :class:`Summary` holds the runs of one plan, each with another seed.  A run's *figures* are named
-numbers, such as "days" and "wasted"; :mod:`pyboinc_simulator.plan.figures` defines them.
+numbers, such as "days" and "wasted"; :mod:`pyboinc_simulator.plan.metrics` defines them.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import math
 from collections.abc import Sequence
 from typing import Any
 
-from pyboinc_simulator.plan.figures import (
+from pyboinc_simulator.plan.metrics import (
     Summary,
 )
 from pyboinc_simulator.plan.plan import Plan, days_text
@@ -78,7 +78,7 @@ def _instances_text(summary: Summary) -> str:
 def _waste_text(summary: Summary) -> str:
     shares = [
         f"{cause} {format_percent(share)}"
-        for cause, share in summary.waste().items()
+        for cause, share in summary.mean_waste().items()
         if share >= _MIN_SHARE_SHOWN
     ]
     total = f"{format_percent(summary.mean('wasted'))} of the computing"
@@ -101,7 +101,7 @@ def _runs_in_time_text(summary: Summary, plan: Plan) -> str:
 
 def _percentiles_text(summary: Summary, name: str) -> str:
     if len(summary.runs) == 1:
-        return f"{_two_decimals(summary.runs[0].figures[name])} days"
+        return f"{_two_decimals(summary.runs[0].metrics[name])} days"
     parts = [
         f"{label} {_two_decimals(value)}" for label, value in summary.percentiles(name).items()
     ]
@@ -149,13 +149,13 @@ def _summary_as_data(summary: Summary) -> dict[str, Any]:
     days = {f"p{rank}": _number_or_null(summary.percentile("days", rank)) for rank in (50, 90, 99)}
     runs = []
     for run in summary.runs:
-        figures = {name: _number_or_null(value) for name, value in run.figures.items()}
+        figures = {name: _number_or_null(value) for name, value in run.metrics.items()}
         runs.append({"seed": run.seed, "events": run.events, **figures})
     return {
         "values": dict(summary.sweep_values),
         "hosts": summary.runs[0].hosts,
         "days": days,
-        "waste": summary.waste(),
+        "waste": summary.mean_waste(),
         "runs": runs,
     }
 

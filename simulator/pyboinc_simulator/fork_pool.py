@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import multiprocessing
-import multiprocessing.connection
 import signal
 import traceback
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
+from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
+from multiprocessing.sharedctypes import Synchronized
 from typing import Any, TypeVar
 
 from pyboinc.errors import BackendError, PyboincError
 
 T = TypeVar("T")
+
+_FORKING = multiprocessing.get_context("fork")  # the tasks can't be pickled
 
 _END_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
@@ -26,7 +30,7 @@ def run_in_forks(
     tasks: Sequence[Callable[[OnProgress], T]],
     processes: int,
     make_context: Callable[[], AbstractContextManager[object]] = nullcontext,
-    on_progress: Callable[[int, Any], object] = lambda number, progress: None,
+    on_progress: Callable[[int, Any], object] = lambda index, progress: None,
 ) -> Iterator[tuple[int, T]]:
     """Yield ``(index, result)`` for each task as it finishes; raise if a task fails.
 
@@ -35,50 +39,53 @@ def run_in_forks(
     only one process or one task, nothing is forked.
     """
     if min(processes, len(tasks)) <= 1:
-        yield from (
-            (number, task(partial(on_progress, number))) for number, task in enumerate(tasks)
-        )
+        yield from ((index, task(partial(on_progress, index))) for index, task in enumerate(tasks))
         return
-    context = multiprocessing.get_context("fork")  # the tasks can't be pickled
-    next_task = context.Value("q", 0)
-    forks: dict[Any, Any] = {}  # keyed by the pipe from each fork
-    receiver: Any
+    next_task = _FORKING.Value("q", 0)  # the index of the first unclaimed task
+    forks: dict[Connection, BaseProcess] = {}  # keyed by the pipe from each fork
     try:
         for _ in range(min(processes, len(tasks))):
-            receiver, sender = context.Pipe(duplex=False)
+            receiver, sender = _FORKING.Pipe(duplex=False)
             arguments = tasks, next_task, sender, [*forks, receiver], make_context
-            fork = context.Process(target=_do_tasks, args=arguments)
-            with warnings.catch_warnings():
-                # Python warns about forking with threads.  They are numpy's, and forks never use
-                # them.
-                warnings.simplefilter("ignore", DeprecationWarning)
-                with _signals_delayed():
-                    fork.start()
-                    forks[receiver] = fork
+            fork = _FORKING.Process(target=_do_tasks, args=arguments)
+            # Python warns about forking with threads.  They are numpy's, and forks never use them.
+            with (
+                warnings.catch_warnings(action="ignore", category=DeprecationWarning),
+                _signals_delayed(),
+            ):
+                fork.start()
+                forks[receiver] = fork
             sender.close()
-        working_forks = set(forks)
-        while working_forks:
-            for receiver in multiprocessing.connection.wait(working_forks):
-                try:
-                    kind, content = receiver.recv()
-                except EOFError:
-                    raise BackendError(
-                        "a process of the simulation was killed, perhaps for want of memory; take"
-                        " --processes 1, or fewer hosts or jobs"
-                    ) from None
-                if kind == "progress":
-                    on_progress(*content)
-                elif kind == "result":
-                    yield content
-                elif kind == "error":
-                    raise content
-                else:  # "over"
-                    working_forks.remove(receiver)
+        yield from _receive_results(set(forks), on_progress)
     finally:
-        for receiver, fork in forks.items():
+        for receiver, process in forks.items():
             receiver.close()
-            fork.kill()
-            fork.join()
+            process.kill()
+            process.join()
+
+
+def _receive_results(
+    pipes: set[Connection], on_progress: Callable[[int, Any], object]
+) -> Iterator[tuple[int, Any]]:
+    """Yield the results that arrive on *pipes*, until every fork has said that it is done."""
+    while pipes:
+        for pipe in pipes & {*wait(pipes)}:
+            try:
+                message = pipe.recv()
+            except EOFError:
+                raise BackendError(
+                    "a process of the simulation was killed, perhaps for lack of memory; use"
+                    " --processes 1, or fewer hosts or jobs"
+                ) from None
+            match message:
+                case "progress", index, progress:
+                    on_progress(index, progress)
+                case "result", index, result:
+                    yield index, result
+                case "error", error:
+                    raise error
+                case "done":
+                    pipes.remove(pipe)
 
 
 @contextmanager
@@ -93,28 +100,25 @@ def _signals_delayed() -> Iterator[None]:
 
 def _do_tasks(
     tasks: Sequence[Callable[[OnProgress], T]],
-    next_task: Any,
-    sender: Any,
-    inherited_pipes: Sequence[Any],
+    next_task: Synchronized[int],
+    sender: Connection,
+    inherited_pipes: Sequence[Connection],
     make_context: Callable[[], AbstractContextManager[object]],
 ) -> None:
-    """Run tasks in a fork until none is left, sending progress, results and errors to *sender*.
-
-    *next_task* is a shared counter holding the index of the first unclaimed task.
-    """
+    """Run tasks in a fork until none is left, sending progress, results and errors to *sender*."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _END_SIGNALS)
 
-    def send_progress(number: int, progress: object) -> None:
-        sender.send(("progress", (number, progress)))
+    def send_progress(index: int, progress: object) -> None:
+        sender.send(("progress", index, progress))
 
     for pipe in inherited_pipes:
         pipe.close()  # an open read end would hide the parent's death from the forks
     try:
         with make_context():
-            while (number := _take_number(next_task)) < len(tasks):
-                result = tasks[number](partial(send_progress, number))
-                sender.send(("result", (number, result)))
-        sender.send(("over", None))
+            while (index := _claim_task(next_task)) < len(tasks):
+                result = tasks[index](partial(send_progress, index))
+                sender.send(("result", index, result))
+        sender.send("done")
     except PyboincError as error:
         sender.send(("error", error))
     except (KeyboardInterrupt, BrokenPipeError):
@@ -124,9 +128,9 @@ def _do_tasks(
         sender.send(("error", task_error))
 
 
-def _take_number(next_task: Any) -> int:
+def _claim_task(next_task: Synchronized[int]) -> int:
     """Atomically claim the next task and return its index."""
     with next_task:
-        number = int(next_task.value)
+        index = next_task.value
         next_task.value += 1
-        return number
+        return index

@@ -154,7 +154,7 @@ def _compare_printed(
     else:
         comparison.has_changed_value = expected.count("\n") == actual.count("\n")
     if expected != repeated:
-        comparison.differences.append(f'"{MASK}" marks words that vary even without faults')
+        comparison.differences.append(f'"{MASK}" marks words that vary between fault-free runs too')
     return comparison
 
 

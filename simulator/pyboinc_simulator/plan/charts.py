@@ -1,4 +1,4 @@
-"""Draws SVG charts: lines, stacked areas, steps, bars, scatter plots and host timelines.
+"""Draws SVG charts: lines, stacked areas, distributions, bars, scatter plots and host timelines.
 
 Every ``draw_`` function returns a self-contained ``<svg>`` element as a string.  Names and values
 go into ``<title>`` elements, which browsers show as tooltips.
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from html import escape
 from itertools import pairwise
 
-from pyboinc_simulator.plan.figures import HOST_ON, HostActivity
+from pyboinc_simulator.plan.metrics import HOST_ON, HostActivity
 from pyboinc_simulator.volunteers.availability import DAY
 
 # Okabe and Ito's colour-blind-safe palette.
@@ -22,11 +22,15 @@ COLOURS = (BLUE, ORANGE, GREEN, RED, PURPLE, SKY, GREY)
 
 WIDTH, HEIGHT = 760, 280
 _LEFT, _RIGHT, _TOP, _BOTTOM = 88, 16, 26, 44  # margins around the plot area
+_Y_LABEL_X = _LEFT - 7  # where the labels of the y axis end
+_LINE_HEIGHT = 17
+_HEADROOM = 1.06  # the top of the y axis, relative to the highest value
 
 _EPSILON = 1e-9
 """Absorbs floating-point errors before a number is rounded to an integer."""
 
 Point = tuple[float, float]
+AxisLabels = tuple[str, str]  # for x and y
 
 
 @dataclass(frozen=True)
@@ -82,7 +86,7 @@ class _Axes:
         self,
         x_range: tuple[float, float],
         y_range: tuple[float, float],
-        labels: tuple[str, str],
+        labels: AxisLabels,
         height: int = HEIGHT,
     ) -> None:
         self.x_min, self.x_max = _widen_if_empty(*x_range)
@@ -108,9 +112,9 @@ class _Axes:
         for value, label in _label_ticks(y_ticks):
             y = self.y(value)
             parts.append(_horizontal_line(y, LIGHT_GREY))
-            parts.append(_text(_LEFT - 7, y + 4, label, "end"))
+            parts.append(_text(_Y_LABEL_X, y + 4, label, "end"))
         for value, label in _label_ticks(choose_ticks(self.x_min, self.x_max, 8)):
-            parts.append(_text(self.x(value), bottom + 17, label, "middle"))
+            parts.append(_text(self.x(value), bottom + _LINE_HEIGHT, label, "middle"))
         parts.append(_horizontal_line(bottom, "#555"))
         parts.append(_text((_LEFT + right) / 2, self.height - 8, self.x_label, "middle", "label"))
         middle = (_TOP + bottom) / 2
@@ -160,14 +164,21 @@ def _x_range(all_points: Iterable[Point]) -> tuple[float, float]:
     return (min(values), max(values)) if values else (0.0, 1.0)
 
 
+def _padded_range(values: Sequence[float]) -> tuple[float, float]:
+    """Return the range of *values* with a tenth more on either side, but not below 0."""
+    low, high = min(values, default=0.0), max(values, default=1.0)
+    margin = (high - low or high or 1.0) / 10
+    return max(0.0, low - margin), high + margin
+
+
 def _y_range(points: Iterable[Point]) -> tuple[float, float]:
     """Return a range from 0 to a little above the highest point."""
     highest = max((y for _, y in points), default=0.0)
-    return 0.0, (highest * 1.06 if highest > 0 else 1.0)
+    return 0.0, (highest * _HEADROOM if highest > 0 else 1.0)
 
 
-def draw_lines(series: Sequence[Series], labels: tuple[str, str], title: str) -> str:
-    """Draw each series as a line, with the y axis starting at 0."""
+def draw_lines(series: Sequence[Series], labels: AxisLabels, title: str) -> str:
+    """Draw each series as a line, with the y axis starting at 0.  Names appear as tooltips."""
     points = [point for line in series for point in line.points]
     axes = _Axes(_x_range(points), _y_range(points), labels)
     polylines = (
@@ -178,7 +189,7 @@ def draw_lines(series: Sequence[Series], labels: tuple[str, str], title: str) ->
     return axes.svg(*polylines, title=title)
 
 
-def draw_stacked_areas(series: Sequence[Series], labels: tuple[str, str], title: str) -> str:
+def draw_stacked_areas(series: Sequence[Series], labels: AxisLabels, title: str) -> str:
     """Draw the series as stacked areas.  All series must have the same x values."""
     baseline = [(x, 0.0) for x, _ in series[0].points]
     edges = [baseline]  # each area lies between two successive edges
@@ -198,10 +209,10 @@ def draw_stacked_areas(series: Sequence[Series], labels: tuple[str, str], title:
     return axes.svg(*areas, _legend(series), title=title)
 
 
-def draw_steps(
+def draw_cdf(
     values: Sequence[float],
     marks: Sequence[tuple[str, float]],
-    labels: tuple[str, str],
+    labels: AxisLabels,
     title: str,
 ) -> str:
     """Draw the cumulative distribution of *values*, with a vertical line at each of *marks*."""
@@ -210,10 +221,7 @@ def draw_steps(
     for name, value in marks:
         if math.isfinite(value):
             names_at.setdefault(value, []).append(name)
-    high = max([*ordered, *names_at], default=1.0)
-    low = min(ordered, default=0.0)
-    margin = (high - low) * 0.08 or max(high * 0.05, 0.01)
-    axes = _Axes((max(0.0, low - margin), high + margin), (0.0, 1.0), labels)
+    axes = _Axes(_padded_range([*ordered, *names_at]), (0.0, 1.0), labels)
     points = [(axes.x_min, 0.0)]
     dots = []
     for rank, value in enumerate(ordered, 1):
@@ -236,7 +244,9 @@ def _mark(axes: _Axes, value: float, name: str, row: int) -> str:
     line = (
         f'<line x1="{x}" y1="{top}" x2="{x}" y2="{bottom}" stroke="{RED}" stroke-dasharray="4 3"/>'
     )
-    return line + _text(x - 4, top + 24 + 16 * row, f"{name}: {format_number(value)}", "end")
+    return line + _text(
+        x - 4, top + _LINE_HEIGHT * (row + 1.5), f"{name}: {format_number(value)}", "end"
+    )
 
 
 def _dot(axes: _Axes, point: Point, colour: str, title: str, radius: float = 3) -> str:
@@ -265,14 +275,10 @@ def draw_bars(values: Sequence[tuple[str, float]], title: str, unit: str = "") -
     return _svg(height, title, *parts)
 
 
-def draw_points(
-    named_points: Sequence[tuple[str, Point]], labels: tuple[str, str], title: str
-) -> str:
+def draw_scatter(named_points: Sequence[tuple[str, Point]], labels: AxisLabels, title: str) -> str:
     """Draw a scatter plot with a numbered dot for each ``(name, (x, y))`` pair."""
     finite_points = [point for _, point in named_points if _is_finite(point)]
-    low, high = _x_range(finite_points)
-    margin = (high - low) * 0.12 or max(high * 0.1, 0.1)
-    x_range = max(0.0, low - margin), high + margin
+    x_range = _padded_range([x for x, _ in finite_points])
     axes = _Axes(x_range, _y_range(finite_points), labels, HEIGHT + 60)
     parts = []
     for index, (name, point) in enumerate(named_points):
@@ -297,7 +303,7 @@ def draw_timeline(
     parts = []
     for row, (name, activities) in enumerate(rows.items()):
         y = _TOP + row * row_height
-        parts.append(_text(_LEFT - 7, y + 12, name, "end"))
+        parts.append(_text(_Y_LABEL_X, y + 12, name, "end"))
         for activity in activities:
             x = axes.x(activity.start / DAY)
             width = max(round(axes.x(min(activity.end, end) / DAY) - x, 1), 0.4)

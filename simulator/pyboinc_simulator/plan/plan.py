@@ -1,18 +1,14 @@
-"""Describes a batch of jobs to simulate (a *plan*), and expands parameter sweeps.
+"""A *plan*: a batch of identical jobs to simulate, and the hosts that run it.
 
-A :class:`Plan` and a seed fully determine a simulation.  ``--sweep NAME=V1,V2`` produces one plan
-per value.  NAME is a field of the plan (``quorum``, ``delay_bound_days``, ...) or a policy from
-``world/policies.py`` (``adaptive_target``, ...).
+A :class:`Plan` and a seed fully determine a simulation.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import math
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
-from itertools import product
 from typing import Any
 
 import numpy as np
@@ -22,24 +18,21 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import BYTES, COUNT, DAYS, OPERATIONS, Units, parse_number
 from pyboinc.typed.spelling import suggest_name
-from pyboinc_simulator.plan.figures import SweepValues
 from pyboinc_simulator.volunteers.availability import DAY
-from pyboinc_simulator.volunteers.draws import FloatArray
-from pyboinc_simulator.volunteers.hosts_flag import name_default_preset, read_hosts
+from pyboinc_simulator.volunteers.hosts_flag import read_hosts, with_preset_name
 from pyboinc_simulator.volunteers.population import GIGA, Population
 from pyboinc_simulator.world.policies import JobTemplate, Policies
 
 MAX_JOBS = 10_000_000
 MAX_DAYS = 3_650.0
-MAX_SWEEP_PLANS = 1_000
+
+_NEGLIGIBLE_SHARE = 0.05
+"""A smaller share of hosts that are too slow is not worth a warning."""
 
 _POLICIES = tuple(policy.name for policy in fields(Policies))
 
 _GFLOP = {name: (factor, 10**9) for name, (factor, _) in OPERATIONS.items() if "flop" in name}
-"""The units of work, such as TFLOP, for a number that is counted in GFLOP."""
-
-_THOUSANDS_GROUP_PATTERN = re.compile(r"0\d\d")
-"""Matches what remains of a number such as 1,000 that was split at its comma."""
+"""Units of work, such as TFLOP, as fractions (numerator, denominator) of a GFLOP."""
 
 _NUMERIC_FIELDS: dict[str, tuple[float, float, Units]] = {
     "jobs": (1, MAX_JOBS, COUNT),
@@ -52,7 +45,9 @@ _NUMERIC_FIELDS: dict[str, tuple[float, float, Units]] = {
     "input_bytes": (0, 1e15, BYTES),
     "output_bytes": (0, 1e15, BYTES),
 }
-"""The minimum, maximum and accepted units of each numeric field.  Counts must be integers."""
+"""The minimum, maximum and accepted units of each numeric field."""
+
+_COUNT_FIELDS = ("jobs", "quorum", "redundancy", "max_errors")
 
 
 @dataclass(frozen=True)
@@ -65,7 +60,7 @@ class Plan:
     * ``quorum``: how many of a job's results must agree;
     * ``redundancy``: how many copies of a job are sent initially, if more than the quorum;
     * ``delay_bound_days`` and ``max_errors``: each job's deadline and error limit;
-    * ``policies``: pairs of a policy's name and its value.
+    * ``policies``: the name and value of each policy that differs from BOINC's default.
     """
 
     hosts: tuple[str, ...]
@@ -81,14 +76,13 @@ class Plan:
     policies: tuple[tuple[str, float], ...] = ()
 
     def __post_init__(self) -> None:
-        for name, (min_value, max_value, units) in _NUMERIC_FIELDS.items():
+        for name, (min_value, max_value, _) in _NUMERIC_FIELDS.items():
             value = getattr(self, name)
-            is_in_range = min_value <= value <= max_value  # false for NaN
-            is_fractional_count = units is COUNT and value % 1 != 0
-            if is_fractional_count or not is_in_range:
-                kind = "a whole number" if units is COUNT else "a number"
+            is_count = name in _COUNT_FIELDS
+            if not min_value <= value <= max_value or (is_count and value % 1):  # also rejects NaN
+                kind = "a whole number" if is_count else "a number"
                 raise ConfigurationError(
-                    f"{name}: {value:.15g} can not be; give {kind} from {min_value:g} to "
+                    f"{name}: {value:.15g} is not allowed; give {kind} from {min_value:g} to "
                     f"{max_value:.15g}"
                 )
 
@@ -107,7 +101,7 @@ class Plan:
             output_bytes=self.output_bytes,
         )
 
-    def all_policies(self) -> Policies:
+    def server_policies(self) -> Policies:
         """Return BOINC's default policies with this plan's overrides applied."""
         return Policies().with_values(**dict(self.policies))
 
@@ -117,18 +111,18 @@ class Plan:
             return dataclasses.replace(self, hosts=(str(text),))
         if name in _NUMERIC_FIELDS:
             _, _, units = _NUMERIC_FIELDS[name]
-            value = _parse_value(name, text, units, whole=True)
-            change: dict[str, Any] = {name: value if units is COUNT else float(value)}
+            value = _parse_value(name, text, units, whole=True)  # refuses the ambiguous "1.000"
+            change: dict[str, Any] = {name: value if name in _COUNT_FIELDS else float(value)}
             return dataclasses.replace(self, **change)
         value = _parse_value(name, text, COUNT, whole=False)
         if name not in _POLICIES:
             possible = [*_NUMERIC_FIELDS, "hosts", *_POLICIES]
             raise ConfigurationError(
-                f"there is nothing named {name!r}; {suggest_name(name, possible)}"
+                f"there is no plan field or policy {name!r}; {suggest_name(name, possible)}"
             )
         changed = {**dict(self.policies), name: value}
         plan = dataclasses.replace(self, policies=tuple(sorted(changed.items())))
-        plan.all_policies()  # raises if the value is invalid
+        plan.server_policies()  # raises if the value is invalid
         return plan
 
     def draw_population(self, seed: int) -> Population:
@@ -145,94 +139,36 @@ def _parse_value(name: str, text: str | float, units: Units, whole: bool) -> flo
     return value
 
 
-# ---------------------------------------------------------------- sweeps
-
-
-def read_sweep(text: str) -> tuple[str, tuple[str, ...]]:
-    """Parse ``NAME=V1,V2`` into the name and its values."""
-    name, equals, rest = text.partition("=")
-    separator = ";" if ";" in rest else ","
-    values = tuple(value.strip() for value in rest.split(separator))
-    if any(_THOUSANDS_GROUP_PATTERN.fullmatch(value) for value in values):
-        raise ConfigurationError(
-            f"--sweep {text}: commas stand between the values; write thousands without them, as in"
-            " jobs=1000,2000"
-        )
-    has_duplicates = len(set(values)) < len(values)
-    if not equals or "" in values or has_duplicates:
-        raise ConfigurationError(
-            f"--sweep {text}: write NAME=V1,V2 with different values, as in quorum=1,2,3"
-        )
-    return name.strip().replace("-", "_"), values
-
-
-def plans_of_sweeps(plan: Plan, texts: Iterable[str]) -> list[tuple[SweepValues, Plan]]:
-    """Return a variant of *plan* for each combination of the ``--sweep`` values in *texts*."""
-    sweeps = [read_sweep(text) for text in texts]
-    names = [name for name, _ in sweeps]
-    for name in names:
-        if names.count(name) > 1:
-            raise ConfigurationError(f"--sweep {name} is given twice; give all its values in one")
-    combinations = list(product(*(values for _, values in sweeps)))
-    if len(combinations) > MAX_SWEEP_PLANS:
-        raise ConfigurationError(
-            f"--sweep: {len(combinations)} combinations are too many; at most {MAX_SWEEP_PLANS} are"
-            " possible"
-        )
-    plans = []
-    for combination in combinations:
-        sweep_values = tuple(zip(names, combination, strict=True))
-        swept_plan = plan
-        for name, value in sweep_values:
-            swept_plan = swept_plan.with_value(name, value)
-        plans.append((sweep_values, swept_plan))
-    return plans
-
-
-# ---------------------------------------------------------------- plans that would never end
-
-
 def check_hosts(plan: Plan, population: Population) -> str | None:
     """Return a warning if many hosts can't do a job in time, or None.
 
     Raises ``ConfigurationError`` if too few hosts can for any job to complete.
     """
-    needed = plan.quorum if plan.all_policies().one_result_per_host else 1
+    needed = plan.quorum if plan.server_policies().one_result_per_host else 1
     if needed > population.size:
         raise ConfigurationError(
-            f"a quorum of {needed} needs as many hosts, for no host has two instances of a job,"
-            f" and there {_is_or_are(population.size)}; take more hosts or a smaller quorum"
+            f"a quorum of {needed} needs as many hosts, because each instance of a job goes to a"
+            f" different host, but the plan has {population.size};"
+            " use more hosts or a smaller quorum"
         )
     seconds = plan.job_gflop * GIGA / population.flops
     stay_seconds = population.leaves_at - population.joins_at
     is_able = (seconds <= plan.delay_bound_days * DAY) & (seconds <= stay_seconds)
     able_hosts = int(np.count_nonzero(is_able))
+    job = f"a job of {plan.job_gflop:,.15g} GFLOP within {days_text(plan.delay_bound_days)}"
     if able_hosts < needed:
-        raise ConfigurationError(_too_few_hosts(plan, population, seconds, able_hosts, needed))
+        raise ConfigurationError(
+            f"{able_hosts or 'none'} of {population.size} hosts can do {job} and before leaving,"
+            f" but a job needs {needed}. The fastest ({population.flops.max() / GIGA:.3g} GFLOPS a"
+            f" core) needs {days_text(float(seconds.min()) / DAY)} if it is always on; give smaller"
+            " jobs, a longer delay bound or other hosts"
+        )
     unable = population.size - able_hosts
-    if unable * 20 < population.size:  # under 5 %
+    if unable < _NEGLIGIBLE_SHARE * population.size:
         return None
     return (
-        f"{unable} of {population.size} hosts can not do a job of {plan.job_gflop:,.15g} GFLOP"
-        f" within {days_text(plan.delay_bound_days)}, even if they are always on"
-    )
-
-
-def _is_or_are(number: int) -> str:
-    return "is 1" if number == 1 else f"are {number}"
-
-
-def _too_few_hosts(
-    plan: Plan, population: Population, seconds: FloatArray, able_hosts: int, needed: int
-) -> str:
-    quickest = int(np.argmin(seconds))
-    return (
-        f"{able_hosts or 'none'} of {population.size} hosts can do a job of"
-        f" {plan.job_gflop:,.15g} GFLOP within {days_text(plan.delay_bound_days)} and before it"
-        f" leaves, but a job needs {needed}: the quickest"
-        f" ({population.flops[quickest] / GIGA:.3g} GFLOPS a core) needs"
-        f" {days_text(float(seconds[quickest]) / DAY)}, always on; give smaller jobs, a longer"
-        " delay bound or other hosts"
+        f"{unable} of {population.size} hosts cannot do {job} and before leaving, even if they are"
+        " always on"
     )
 
 
@@ -253,7 +189,7 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
     """
     low, high = min(host_counts), max(host_counts)
     hosts = f"{low:,}" if low == high else f"{low:,} to {high:,}"
-    names = " + ".join(map(name_default_preset, plan.hosts))
+    names = " + ".join(map(with_preset_name, plan.hosts))
     kinds = "" if "hosts" in swept_names else f" ({names})"
     jobs = "jobs" if "jobs" in swept_names else f"{plan.jobs:,} jobs"
     size = "" if "job_gflop" in swept_names else f" of {plan.job_gflop:,.15g} GFLOP"

@@ -24,9 +24,9 @@ from pyboinc_simulator.plan.charts import (
     SKY,
     Series,
 )
-from pyboinc_simulator.plan.figures import (
-    FIGURES,
+from pyboinc_simulator.plan.metrics import (
     HOST_ON,
+    METRICS,
     WASTE_CAUSES,
     Run,
     Summary,
@@ -62,7 +62,7 @@ footer{color:#777;font-size:.85rem;margin-top:3rem}
 
 _OTHER_SEEDS_COLOUR = "#c9ced6"
 
-_COLOUR_OF_END = {
+_TASK_COLOURS = {
     "success": BLUE,
     "wrong": PURPLE,
     "error": RED,
@@ -104,16 +104,16 @@ def format_percent(value: float) -> str:
 def _plan_section(summary: Summary) -> str:
     first = summary.runs[0]
     parts = [
-        _headline_figures(summary),
+        _headline_metrics(summary),
         "<h2>Throughput</h2><p>Jobs done per day; the first seed in blue, others grey.</p>",
         _throughput_chart(summary),
         f"<h2>Jobs by state</h2><p>Seed {first.seed}.</p>",
         _job_states_chart(first),
-        "<h2>When it is finished</h2>",
+        "<h2>Time to finish</h2>",
         _finish_chart(summary),
         "<h2>Wasted computing</h2><p>Share of all computing, mean over the seeds.</p>",
         charts.draw_bars(
-            [(cause, 100 * share) for cause, share in summary.waste().items()],
+            [(cause, 100 * share) for cause, share in summary.mean_waste().items()],
             "wasted computing by cause",
             " %",
         ),
@@ -129,20 +129,20 @@ def _plan_section(summary: Summary) -> str:
 def _colour_key() -> str:
     return ", ".join(
         f'<span style="color:{colour}">&#9632;</span> {escape(end)}'
-        for end, colour in _COLOUR_OF_END.items()
+        for end, colour in _TASK_COLOURS.items()
     )
 
 
-def _headline_figures(summary: Summary) -> str:
+def _headline_metrics(summary: Summary) -> str:
     finish_times = [
         (days_text(value), f"to finish: {name}")
         for name, value in summary.percentiles("days").items()
     ]
-    other_figures = [
-        (days_text(summary.percentile("tail_days", 50)), "of it for the last 10 % (median)"),
+    other_metrics = [
+        (days_text(summary.percentile("tail_days", 50)), "for the last 10 % of the jobs (median)"),
         (charts.format_number(summary.mean("jobs_per_day")), "jobs done a day"),
         (
-            _format_figure("results_per_job", summary.mean("results_per_job")),
+            _format_metric("results_per_job", summary.mean("results_per_job")),
             "instances sent per job done",
         ),
         (format_percent(summary.mean("wasted")), "of the computing wasted"),
@@ -152,7 +152,7 @@ def _headline_figures(summary: Summary) -> str:
     ]
     tiles = "".join(
         f'<div class="tile"><b>{escape(value)}</b><span>{escape(explanation)}</span></div>'
-        for value, explanation in [*finish_times, *other_figures]
+        for value, explanation in [*finish_times, *other_metrics]
     )
     return f'<div class="tiles">{tiles}</div>'
 
@@ -191,11 +191,11 @@ def _job_states_chart(run: Run) -> str:
 
 def _finish_chart(summary: Summary) -> str:
     finished = [value for value in summary.values("days") if math.isfinite(value)]
-    text = f"<p>{len(finished)} of {len(summary.runs)} seeds were finished in time.</p>"
+    text = f"<p>{len(finished)} of {len(summary.runs)} seeds finished in time.</p>"
     if len(finished) < 2:  # a single value is not worth a chart
         return text
     marks = list(summary.percentiles("days").items())
-    return text + charts.draw_steps(
+    return text + charts.draw_cdf(
         summary.values("days"), marks, ("days", "share of seeds finished"), "time to finish"
     )
 
@@ -203,12 +203,12 @@ def _finish_chart(summary: Summary) -> str:
 def _host_activity_chart(run: Run) -> str:
     end = max((sample.time for sample in run.samples), default=DAY)
     rows = {f"host {number}": spans for number, spans in run.host_activities.items()}
-    return charts.draw_timeline(rows, {HOST_ON: LIGHT_GREY, **_COLOUR_OF_END}, end, "some hosts")
+    return charts.draw_timeline(rows, {HOST_ON: LIGHT_GREY, **_TASK_COLOURS}, end, "some hosts")
 
 
 # ---------------------------------------------------------------- tables
 
-# The heading of each figure's column.
+# The heading of each metric's column.
 _SWEEP_HEADINGS = {
     "jobs_per_day": "jobs/day",
     "results_per_job": "sent/job",
@@ -221,7 +221,7 @@ _SWEEP_HEADINGS = {
 _SEED_HEADINGS = {"days": "days", "tail_days": "tail", **_SWEEP_HEADINGS}
 
 
-def _format_figure(name: str, value: float) -> str:
+def _format_metric(name: str, value: float) -> str:
     if name == "wasted":
         return format_percent(value)
     return charts.format_number(value) if math.isfinite(value) else "-"
@@ -233,15 +233,15 @@ def _table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def _table_row(tag: str, cells: Sequence[str]) -> str:
-    elements = "".join(f"<{tag}>{cell}</{tag}>" for cell in cells)
+    elements = "".join(f"<{tag}>{escape(cell)}</{tag}>" for cell in cells)
     return f"<tr>{elements}</tr>"
 
 
 def _seeds_table(summary: Summary) -> str:
     rows = []
     for run in summary.runs:
-        figures = [_format_figure(name, run.figures[name]) for name in _SEED_HEADINGS]
-        rows.append([str(run.seed), *figures])
+        values = [_format_metric(name, run.metrics[name]) for name in _SEED_HEADINGS]
+        rows.append([str(run.seed), *values])
     return _table(["seed", *_SEED_HEADINGS.values()], rows)
 
 
@@ -257,29 +257,32 @@ def _sweep_section(summaries: Sequence[Summary]) -> str:
 def _sweep_table(summaries: Sequence[Summary]) -> str:
     rows = []
     for number, summary in enumerate(summaries, 1):
-        days = [_format_figure("days", value) for value in summary.percentiles("days").values()]
-        means = [_format_figure(name, summary.mean(name)) for name in _SWEEP_HEADINGS]
-        rows.append([f"{number}. {escape(summary.name)}", *days, *means])
+        days = [_format_metric("days", value) for value in summary.percentiles("days").values()]
+        means = [_format_metric(name, summary.mean(name)) for name in _SWEEP_HEADINGS]
+        rows.append([f"{number}. {summary.name}", *days, *means])
     days_headings = [f"days, {percentile}" for percentile in summaries[0].percentiles("days")]
     return _table(["", *days_headings, *_SWEEP_HEADINGS.values()], rows)
 
 
-def _trade_off_chart(summaries: Sequence[Summary], figure: str, label: str) -> str:
-    """Plot each plan's mean of *figure* against its time to finish."""
-    points = [(plan.name, (plan.percentile("days", 90), plan.mean(figure))) for plan in summaries]
+def _trade_off_chart(summaries: Sequence[Summary], metric: str, label: str) -> str:
+    """Plot each plan's mean of *metric* against its time to finish."""
+    points = [
+        (summary.name, (summary.percentile("days", 90), summary.mean(metric)))
+        for summary in summaries
+    ]
     days_label = f"days to finish, {percentile_name(90, len(summaries[0].runs))}"
-    return charts.draw_points(points, (days_label, label), title=label)
+    return charts.draw_scatter(points, (days_label, label), title=label)
 
 
 def _glossary() -> str:
-    words = {**FIGURES, **WASTE_CAUSES}
+    words = {**METRICS, **WASTE_CAUSES}
     items = "".join(
         f"<li><b>{escape(name)}</b>: {escape(explanation)}</li>"
         for name, explanation in words.items()
     )
     return (
         f"<details><summary>What the figures mean</summary><ul>{items}</ul></details>"
-        "<footer>Made by pyboinc simulate. A percentile is that of the seeds: the smallest value"
-        " that so many per cent of them do not exceed. How good the presets of hosts are stands"
-        " in docs/simulate.md.</footer>"
+        "<footer>Made by pyboinc simulate. Percentiles are taken across seeds: P90 is the smallest"
+        " value that 90 % of them do not exceed. See docs/simulate.md for how realistic the host"
+        " presets are.</footer>"
     )

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from pyboinc_simulator.plan.figures import (
+from pyboinc_simulator.plan.metrics import (
     HOST_ON,
     SERVER_JOBS_PER_DAY,
     HostActivity,
@@ -72,7 +72,7 @@ class _Simulation:
     def __init__(self, plan: Plan, seed: int, record_hosts: bool) -> None:
         population = plan.draw_population(seed)
         self._plan = plan
-        self._world = World(population, plan.all_policies(), on_outcome=self._record_outcome)
+        self._world = World(population, plan.server_policies(), on_outcome=self._record_outcome)
         self._world.server.on_task_event = self._record_task_event
         self._timeline = _Timeline(population) if record_hosts else None
         self._has_begun = bytearray(plan.jobs)  # for each job: 1 if an instance was sent, else 0
@@ -131,14 +131,14 @@ class _Simulation:
         return Run(
             seed=world.population.seed,
             hosts=world.population.size,
-            figures=self._figures(end),
+            metrics=self._metrics(end),
             waste=self._waste(),
             samples=tuple(self._samples),
             events=world.clock.event_count,
             host_activities=self._timeline.activities_until(end) if self._timeline else {},
         )
 
-    def _figures(self, end: float) -> dict[str, float]:
+    def _metrics(self, end: float) -> dict[str, float]:
         """Return the metrics of a batch that ended at *end*."""
         counters, jobs, done = self._world.counters, self._plan.jobs, self._world.counters.jobs_done
         # Work stops at *end*, but hosts go on contacting the server until the last sample.  An

@@ -45,7 +45,8 @@ def measure_gflops() -> float:
     """
     numbers, sums = np.ones(_ADDITIONS_PER_ROUND), np.empty(_ADDITIONS_PER_ROUND)
     quickest = min(_time_additions(numbers, sums) for _ in range(_ROUNDS))
-    return float(f"{_OPERATIONS_PER_ADDITION * _ADDITIONS_PER_ROUND / quickest / 1e9:.2g}")
+    flops = _OPERATIONS_PER_ADDITION * _ADDITIONS_PER_ROUND / quickest
+    return float(f"{flops / 1e9:.2g}")
 
 
 def _time_additions(numbers: np.ndarray, sums: np.ndarray) -> float:

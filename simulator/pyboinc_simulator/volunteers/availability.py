@@ -2,8 +2,8 @@
 
 A host's life is a sequence of *cycles*: it is up until ``up_until``, then down until
 ``down_until``, when the next cycle begins.  A model such as :class:`RandomUpTimes` computes both
-times for the n-th cycle.  Its random numbers are indexed by n, so a cycle can be recomputed at any
-time.  Going up or down is not a simulation event, which saves a lot of run time.
+times for the n-th cycle, from the host's *stream*: a key that selects its random numbers
+(``draws.py``).  Going up or down is not a simulation event, which saves a lot of run time.
 
 Unless the model says otherwise, a host starts a fresh up-time when it joins.  This matters with
 long-tailed down-times: see ``presets.seti_all_iid()``.
@@ -16,8 +16,10 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import count
 from typing import Protocol
 
 from pyboinc.errors import ConfigurationError
@@ -31,7 +33,7 @@ FOREVER = 2.0**30
 """A time (34 years) beyond any simulation.  Later times are treated as never."""
 
 _MAX_CACHED_CYCLES = 16
-"""The most future cycles that a host caches."""
+"""The most future cycles that a host keeps.  Most are needed twice: to look ahead, and to pass."""
 
 _DRAW_OF_DAY_ZERO = 1_000_000
 """The index of the random number for day 0; the days before it need positive indexes, too."""
@@ -53,8 +55,10 @@ class Availability:
     """A forward-only cursor over one host's up- and down-times, starting when the host joins.
 
     :attr:`uptime`, :attr:`is_up` and :meth:`next_up_time` refer to the time last passed to
-    :meth:`advance_to`.  After *leaves_at* the host is down for ever.  Before ``up_until``, hot
-    paths can compute the uptime as ``time + uptime_offset`` instead of calling :attr:`uptime`.
+    :meth:`advance_to`.  After *leaves_at* the host is down for ever.
+
+    The *uptime* is the total time that the host has been up.  Until ``up_until`` it is ``time +
+    uptime_offset``; the offset is minus the time spent down or before joining.
     """
 
     __slots__ = (
@@ -80,7 +84,7 @@ class Availability:
         self._cycle_number = 0
         self._next_cycles: list[tuple[float, float]] = []
         """The cached cycles that follow the current one."""
-        joins_at = _round_to_tick(joins_at)
+        joins_at = _floor_to_tick(joins_at)
         self._now = joins_at
         self.uptime_offset = -joins_at
         self.up_until, self.down_until = self._cycle(0, joins_at)
@@ -110,7 +114,7 @@ class Availability:
         self._now = time
         while time >= self.down_until:
             start = self.down_until
-            self.uptime_offset += self.up_until - start
+            self.uptime_offset -= start - self.up_until
             self._cycle_number += 1
             if self._next_cycles:
                 self.up_until, self.down_until = self._next_cycles.pop(0)
@@ -145,7 +149,7 @@ class Availability:
         while uptime - offset > up_until:
             if down_until == math.inf:
                 return math.inf
-            offset += up_until - down_until
+            offset -= down_until - up_until
             up_until, down_until = self._later_cycle(index, down_until)
             index += 1
         return max(uptime - offset, self._now)
@@ -194,7 +198,7 @@ class DailyWindow:
     def __post_init__(self) -> None:
         if not 0 < self.hours < 24 or not 1 <= self.days <= 7:
             raise ConfigurationError(
-                f"a daily window of {self.hours:g} hours on {self.days} days can not be;"
+                f"a daily window of {self.hours:g} hours on {self.days} days is impossible;"
                 " give hours above 0 and below 24, and 1 to 7 days"
             )
 
@@ -205,28 +209,19 @@ class DailyWindow:
         """
         week_start = uniform(stream, 0) * 7 * DAY  # varies both time of day and days off
         # Start a day early, because the previous day's window may still be open.
-        day = math.floor((start - week_start) / DAY) - 1
-        while True:
-            window_start, window_end = self._window(stream, week_start, day)
-            if window_start > start:
-                return start, window_start
-            if start < window_end:
-                return window_end, self._next_window(stream, week_start, day)
-            day += 1
+        windows = self._windows(stream, week_start, math.floor((start - week_start) / DAY) - 1)
+        opens, closes = next(window for window in windows if window[1] > start)
+        return (start, opens) if opens > start else (closes, next(windows)[0])
 
-    def _window(self, stream: int, week_start: float, day: int) -> tuple[float, float]:
-        if day % 7 >= self.days:
-            return -math.inf, -math.inf
-        delay = min(1.0, 24 - self.hours) * HOUR * uniform(stream, day + _DRAW_OF_DAY_ZERO)
-        start = _round_to_tick(week_start + day * DAY + delay)
-        return start, start + _round_to_tick(self.hours * HOUR)
-
-    def _next_window(self, stream: int, week_start: float, day: int) -> float:
-        while True:
-            day += 1
-            window_start, _ = self._window(stream, week_start, day)
-            if window_start > -math.inf:
-                return window_start
+    def _windows(
+        self, stream: int, week_start: float, first_day: int
+    ) -> Iterator[tuple[float, float]]:
+        """Yield the start and end of each window, from *first_day* on."""
+        for day in count(first_day):
+            if day % 7 < self.days:
+                delay = min(1.0, 24 - self.hours) * HOUR * uniform(stream, day + _DRAW_OF_DAY_ZERO)
+                opens = _floor_to_tick(week_start + day * DAY + delay)
+                yield opens, opens + _floor_to_tick(self.hours * HOUR)
 
 
 @dataclass(frozen=True)
@@ -245,15 +240,15 @@ class HostTrace:
     def __post_init__(self) -> None:
         # Round to ticks, or a cycle could begin a rounding error before its up-time.
         for name in ("starts", "stops"):
-            object.__setattr__(self, name, tuple(map(_round_to_tick, getattr(self, name))))
-        object.__setattr__(self, "period", _round_to_tick(self.period))
+            object.__setattr__(self, name, tuple(map(_floor_to_tick, getattr(self, name))))
+        object.__setattr__(self, "period", _floor_to_tick(self.period))
 
     def cycle(self, stream: int, n: int, start: float) -> tuple[float, float]:
         """Return the end of the up-time that contains *start*, and the start of the next one.
 
         If the host is down at *start*, the cycle's up-time is empty.
         """
-        shift = _round_to_tick(uniform(stream, 0) * self.period) if self.shifted else 0.0
+        shift = _floor_to_tick(uniform(stream, 0) * self.period) if self.shifted else 0.0
         repeats, record_time = divmod(start + shift, self.period)
         repeat_start = repeats * self.period - shift
         next_index = bisect_right(self.starts, record_time)
@@ -266,7 +261,7 @@ class HostTrace:
 
 @dataclass(frozen=True)
 class HostTraces:
-    """The recorded up-times of many hosts, for a group in which each host has its own model."""
+    """The recorded up-times of many hosts, from which each host of a group gets its model."""
 
     traces: tuple[HostTrace, ...] = field(repr=False)
 
@@ -280,6 +275,5 @@ class HostTraces:
         return self._shifted[index] if repeats else self.traces[index]
 
 
-def _round_to_tick(time: float) -> float:
-    """Round *time* down to a whole number of ticks."""
+def _floor_to_tick(time: float) -> float:
     return math.floor(time * TICKS_PER_SECOND) / TICKS_PER_SECOND

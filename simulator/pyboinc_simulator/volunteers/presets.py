@@ -1,7 +1,7 @@
 """Named presets for simulated hosts and their availability, each with its source.
 
 Tags rate the evidence: **[V]** verified in source code or published data, or computed from them;
-**[A]** taken from an abstract or excerpt; **[M]** from memory and unverified, or our own
+**[A]** taken from an abstract or excerpt; **[M]** unverified: from memory, or our own
 assumption.  No test relies on an [M] value.  ComBoS and BoSS are other BOINC simulators.
 
 ``HOSTS["seti-2016-all"]()`` returns a host group (without a count) and ``AVAILABILITY["daily"]()``
@@ -52,10 +52,10 @@ def seti_all_iid() -> RandomUpTimes:
 
 
 def seti_cluster_x() -> RandomUpTimes:
-    """The well-behaved hosts of SETI@home: up 0.567 of the time [V the values].
+    """The well-behaved hosts of SETI@home: up 0.567 of the time [V].
 
     Gamma up (mean 15.58 h), hyper-exponential down with three phases (mean 11.92 h), as in
-    rolan018/combos, parameters.xml [V]; one of Javadi's clusters, but which is unknown [M].
+    rolan018/combos, parameters.xml [V]; one of Javadi's clusters, x as we don't know which [M].
     """
     down = parse("hyperexponential:0.338,0.029,0.390,30.121,0.272,1.069")
     return RandomUpTimes(parse("gamma:0.357,43.652"), down)
@@ -172,9 +172,10 @@ def seti_boss() -> HostGroup:
     correlation with the number of cores (0.16) is left out.  The 6.5 % of hosts whose number
     of cores is not listed here get 18, so that the mean is the table's.
     """
-    mix = {4: 0.235, 6: 0.053, 8: 0.344, 9: 0.028, 12: 0.149, 16: 0.094, 18: 0.065, 23: 0.02}
+    core_shares = {4: 0.235, 6: 0.053, 8: 0.344, 9: 0.028, 12: 0.149, 16: 0.094, 18: 0.065}
+    core_shares |= {23: 0.02, 31: 0.012}
     speed = parse("normal:4.21,0.79").clipped(0.5, 10.0)
-    return _volunteers(speed, weighted_values({**mix, 31: 0.012}))
+    return _volunteers(speed, weighted_values(core_shares))
 
 
 def lhc_2024() -> HostGroup:
@@ -198,8 +199,8 @@ def rakesearch() -> HostGroup:
 def combos_2016() -> HostGroup:
     """ComBoS's own volunteers, for comparisons with it: as its parameters.xml @1078912 [V].
 
-    Exponential speeds (rate 0.1734) within [0.07, 117.71] GFLOPS, one core; seti-all-iid as it
-    is; 95 % of the results succeed, and 95 % of those are right.
+    Exponential speeds (rate 0.1734) within [0.07, 117.71] GFLOPS, one core; seti-all-iid without
+    a cap; 95 % of the results succeed, and 95 % of those are right.
     """
     return HostGroup(
         speed_gflops=exponential(1 / 0.1734).clipped(0.07, 117.71),

@@ -54,13 +54,13 @@ _DATE_PATTERN = re.compile(
 
 
 class _UpTime(NamedTuple):
-    """One CSV row: a host's up-time in seconds, and as ``written`` in the file (for messages)."""
+    """One CSV row: a host's up-time in seconds, and its start and stop as they are in the file."""
 
     line: int
     host: str
     start: float
     stop: float
-    written: str
+    as_text: str
 
 
 class _Header(NamedTuple):
@@ -82,10 +82,10 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
         raise _error_at(
             path,
             rows[0].line,
-            f"{rows[0].written} may be the dates of a spreadsheet, which counts days; name the"
+            f"{rows[0].as_text} may be the dates of a spreadsheet, which counts days; name the"
             " columns host,start_days,stop_days",
         )
-    up_times = _count_from_first_start(rows)
+    up_times = _relative_to_first_start(rows)
     by_host = _group_by_host(path, up_times)
     last_stop = max(up_time.stop for up_time in up_times)
     if period is None:
@@ -95,7 +95,7 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
             f"{path}: the period of {period:g} s ends before the last stop, {last_stop:g} s;"
             " give a longer one, or none"
         )
-    return HostTraces(tuple(_trace_of_host(of_host, period) for of_host in by_host.values()))
+    return HostTraces(tuple(_trace_of_host(up_times, period) for up_times in by_host.values()))
 
 
 def _group_by_host(path: Path, up_times: list[_UpTime]) -> dict[str, list[_UpTime]]:
@@ -106,15 +106,15 @@ def _group_by_host(path: Path, up_times: list[_UpTime]) -> dict[str, list[_UpTim
             raise _error_at(
                 path,
                 up_time.line,
-                f"an up-time from {up_time.written} can not be;"
-                " it starts at 0 or later, and ends after its start",
+                f"an up-time from {up_time.as_text} is impossible;"
+                " it must start at 0 or later, and end after its start",
             )
         earlier = by_host.setdefault(up_time.host, [])
         if earlier and up_time.start < earlier[-1].stop:
             raise _error_at(
                 path,
                 up_time.line,
-                f"host {up_time.host} was up until {earlier[-1].stop:g} s and can not begin at"
+                f"host {up_time.host} was up until {earlier[-1].stop:g} s and cannot start again at"
                 f" {up_time.start:g} s; put its lines in order of time, without overlaps",
             )
         earlier.append(up_time)
@@ -133,7 +133,7 @@ def _trace_of_host(up_times: list[_UpTime], period: float) -> HostTrace:
     return HostTrace(starts, stops, period)
 
 
-def _count_from_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
+def _relative_to_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
     """Convert absolute times (dates or Unix timestamps) to seconds since the first start."""
     first = min(up_time.start for up_time in up_times)
     if not _MAX_START_SECONDS < first < float("inf"):
@@ -154,7 +154,7 @@ def _read_up_times(path: Path) -> Iterator[_UpTime]:
         text = decode_text(path.read_bytes(), path, or_latin1=True)
     except OSError as error:
         raise ConfigurationError(
-            f"the trace {path} can not be read: {error.strerror}; name a CSV file"
+            f"the trace {path} cannot be read: {error.strerror}; name a CSV file"
         ) from None
     lines = text.split("\n")
     header = _find_header(path, lines)
@@ -199,33 +199,32 @@ def _parse_row(path: Path, line: int, row: list[str], header: _Header) -> _UpTim
             " semicolons between the columns",
         )
     if len(row) <= max(header.columns):
-        raise _error_at(path, line, f"it has {len(row)} columns, too few for the header's")
+        raise _error_at(path, line, f"it has {len(row)} columns, fewer than the header")
     host, start, stop = (row[column].strip() for column in header.columns)
     if not host:
         raise _error_at(path, line, "it names no host")
     try:
         start_time, stop_time = (_parse_time(cell, header) for cell in (start, stop))
     except ValueError as error:
-        text = header.delimiter.join(row)
-        raise _error_at(
-            path, line, f"{text!r} has no two numbers for start and stop{error}"
-        ) from None
+        raise _error_at(path, line, str(error)) from None
     return _UpTime(line, host, start_time, stop_time, f"{start} to {stop}")
 
 
 def _parse_time(text: str, header: _Header) -> float:
-    """Parse a cell as seconds.  A ``ValueError`` carries a suffix for the caller's message."""
-    if header.delimiter == ",":
+    """Parse a cell as seconds; raise ``ValueError`` with a message for the user."""
+    # Files with other delimiters may be from a country where "1.000" is a thousand.
+    has_decimal_points = header.delimiter == ","
+    if has_decimal_points:
         with suppress(ValueError):
             return float(text) * header.unit
     if date := _DATE_PATTERN.fullmatch(plain_characters(text).strip()):
         return _parse_date(text, **date.groupdict())
     try:
-        number = parse_number(text, {}, whole=header.delimiter != ",")
+        number = parse_number(text, {}, whole=not has_decimal_points)
     except ValueError as error:
-        raise ValueError(f": {text!r} {error}") from None
+        raise ValueError(f"{text!r} {error}") from None
     if number is None:
-        raise ValueError("")
+        raise ValueError(f"{text!r} is neither a number nor a date")
     return float(number) * header.unit
 
 
@@ -238,13 +237,13 @@ def _parse_date(
     elif len(last) == 4 and separator == ".":  # with other separators, the month may come first
         day, year = first, last
     else:
-        raise ValueError(f": {text!r} can be two dates; write it as 2024-01-31 15:00")
+        raise ValueError(f"{text!r} can be two dates; write it as 2024-01-31 15:00")
     iso_clock = re.sub(r"^(\d):", r"0\1:", (clock or "00:00").strip())  # 9:30 becomes 09:30
     try:
         midnight = datetime(int(year), int(month), int(day))
         moment = datetime.combine(midnight, time.fromisoformat(iso_clock))
     except ValueError as error:
-        raise ValueError(f": {text!r} is no date and time ({error})") from None
+        raise ValueError(f"{text!r} is not a valid date and time ({error})") from None
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return (moment - datetime(1, 1, 1, tzinfo=UTC)).total_seconds()

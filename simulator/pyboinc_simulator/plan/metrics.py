@@ -1,0 +1,155 @@
+"""The results of simulating a batch: the metrics of each run, and their statistics across seeds.
+
+A *plan* is the batch and hosts being simulated, and a *sweep* is a set of plans that differ in some
+parameters.  A job is computed as one or more *instances*, each on one host.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+#: The metrics of a run, with the explanations shown to users.
+METRICS: dict[str, str] = {
+    "days": "days until the last job was done or had failed; infinite if some were unfinished",
+    "tail_days": "days needed for the last 10 % of the jobs",
+    "jobs_per_day": "jobs done per day",
+    "done": "jobs with an accepted output",
+    "wrong": "jobs whose accepted output is wrong",
+    "failed": "jobs that the server gave up on",
+    "unfinished": "jobs neither done nor failed when the time was up",
+    "results": "instances sent",
+    "results_per_job": "instances sent per job done",
+    "missed": "instances whose deadline passed without a report",
+    "wasted": "share of the computing that did not produce an accepted output",
+    "messages_per_day": "requests from clients to the scheduler per day",
+    "results_per_day": "instances sent per day",
+    "server_load": "results_per_day as a share of 8.8 million, which one cheap computer can send",
+    "data_load": "share of the time in which the data server was busy",
+}
+
+#: The causes that make up the metric "wasted", with their explanations.
+WASTE_CAUSES: dict[str, str] = {
+    "redundancy": "right results beyond the first, which the quorum requires",
+    "errors": "instances that ended in an error",
+    "invalid": "results that disagreed with the majority",
+    "not judged": "results that arrived when they were no longer needed",
+    "not returned": "instances lost or still running at the end, counted at their full size",
+}
+
+SERVER_JOBS_PER_DAY = 8.8e6
+"""Jobs a day that BOINC's server handed out on one cheap computer: Anderson, Korpela and Walton,
+"High-performance task distribution for volunteer computing", e-Science 2005."""
+
+
+@dataclass(frozen=True)
+class JobCounts:
+    """The number of jobs in each state at ``time`` seconds into a run."""
+
+    time: float
+    waiting: int
+    """Jobs that have not been sent to any host yet."""
+    running: int
+    done: int
+    failed: int
+
+
+HOST_ON = "on"
+"""The :class:`HostActivity` kind for a period in which the host is switched on."""
+
+
+@dataclass(frozen=True)
+class HostActivity:
+    """A period (in seconds) in which a host is switched on or holds a job instance.
+
+    ``kind`` is HOST_ON or how the instance ended.  ``description`` is its tooltip.
+    """
+
+    start: float
+    end: float
+    kind: str
+    description: str
+
+
+@dataclass(frozen=True)
+class Run:
+    """The results of one simulation."""
+
+    seed: int
+    hosts: int
+    metrics: Mapping[str, float]
+    waste: Mapping[str, float]
+    """Share of all computing, by cause."""
+    samples: tuple[JobCounts, ...] = field(repr=False)
+    """The progress of the batch, at regular intervals."""
+    events: int = 0
+    """How many events the simulator processed."""
+    host_activities: Mapping[int, Sequence[HostActivity]] = field(default_factory=dict, repr=False)
+    """The activities of a sample of hosts, by host number."""
+
+
+def _rank(percent: float, runs: int) -> int:
+    """Return the 1-based rank of the given percentile among *runs* sorted values."""
+    return max(math.ceil(percent / 100 * runs - 1e-9), 1)
+
+
+def percentile_name(percent: int, runs: int) -> str:
+    """Label a percentile of the duration; P99 of 4 runs is called "slowest of 4 runs"."""
+    if runs == 1:
+        return "only run"
+    if _rank(percent, runs) == runs:
+        return f"slowest of {runs} runs"
+    return "median" if percent == 50 else f"P{percent}"
+
+
+SweepValues = tuple[tuple[str, str], ...]
+"""The ``(name, value)`` pairs, as typed, that distinguish a plan within its sweep."""
+
+
+def sweep_name(values: SweepValues) -> str:
+    """Return the name of the plan with these values; "" if there is no sweep."""
+    return " ".join(f"{name}={value}" for name, value in values)
+
+
+@dataclass(frozen=True)
+class Summary:
+    """The runs of one plan with different seeds, and statistics over them."""
+
+    runs: tuple[Run, ...]
+    sweep_values: SweepValues = ()
+
+    @property
+    def name(self) -> str:
+        return sweep_name(self.sweep_values)
+
+    def values(self, name: str) -> list[float]:
+        """Return the metric's value in every run, in ascending order."""
+        return sorted(run.metrics[name] for run in self.runs)
+
+    def percentile(self, name: str, percent: float) -> float:
+        """Return the smallest value that at least *percent* % of the runs do not exceed.
+
+        There is no interpolation, so with fewer than 100 runs the 99th is the maximum.
+        """
+        return self.values(name)[_rank(percent, len(self.runs)) - 1]
+
+    def percentiles(self, name: str) -> dict[str, float]:
+        """Return the median, 90th and 99th percentile of a duration, keyed by label.
+
+        With few runs, labels coincide and the result has fewer entries.
+        """
+        return {
+            percentile_name(percent, len(self.runs)): self.percentile(name, percent)
+            for percent in (50, 90, 99)
+        }
+
+    def mean(self, name: str) -> float:
+        return math.fsum(self.values(name)) / len(self.runs)
+
+    def mean_waste(self) -> dict[str, float]:
+        """The mean share of wasted computing, by cause."""
+        return {
+            cause: math.fsum(run.waste[cause] for run in self.runs) / len(self.runs)
+            for cause in WASTE_CAUSES
+        }

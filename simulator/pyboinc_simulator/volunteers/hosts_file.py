@@ -1,0 +1,215 @@
+"""Reads groups of simulated hosts from a TOML file (``--hosts hosts.toml``).
+
+The file has one table per group.  Omitted keys default to the preset's values::
+
+    [[hosts]]
+    count = 900
+    preset = "seti-2016-all"
+    availability = "seti-all-iid@7d"
+    lifetime_days = "weibull:0.58,135"
+    error_rate = "uniform:0,0.1"
+
+A host property may be a distribution, written as a string (:mod:`pyboinc.faults.distributions`).
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.faults.distributions import Distribution, constant, parse
+from pyboinc.typed.files import find_spelling_on_disk, parse_toml
+from pyboinc.typed.quantities import (
+    BYTES_PER_SECOND,
+    DAYS,
+    HOURS,
+    SECONDS,
+    SHARE,
+    Units,
+)
+from pyboinc.typed.spelling import suggest_name
+from pyboinc_simulator.volunteers import presets
+from pyboinc_simulator.volunteers.availability import (
+    DAY,
+    AvailabilityModel,
+    DailyWindow,
+    HostTraces,
+    RandomUpTimes,
+)
+from pyboinc_simulator.volunteers.host_values import (
+    find_preset,
+    limit_down_times,
+    parse_availability,
+    parse_count,
+    parse_float,
+)
+from pyboinc_simulator.volunteers.population import HostGroup
+from pyboinc_simulator.volunteers.traces import read_traces
+
+
+class _Property(NamedTuple):
+    """The valid range of a host property, its unit for messages, and the accepted suffixes."""
+
+    min_value: float
+    max_value: float
+    unit_name: str
+    units: Units
+
+
+_MAX_CORES = 4096
+
+_PROPERTIES = {
+    "speed_gflops": _Property(1e-6, 1e6, "GFLOPS of one core", {}),
+    "cores": _Property(1, _MAX_CORES, "cores", {}),
+    "joining_days": _Property(0, 36_500, "days", DAYS),
+    "lifetime_days": _Property(0, math.inf, "days", DAYS),
+    "error_rate": _Property(0, 1, "a probability", SHARE),
+    "wrong_rate": _Property(0, 1, "a probability", SHARE),
+    "downstream": _Property(1, math.inf, "bytes per second", BYTES_PER_SECOND),
+    "upstream": _Property(1, math.inf, "bytes per second", BYTES_PER_SECOND),
+    "latency": _Property(0, 3_600, "seconds", SECONDS),
+}
+
+_AVAILABILITY_KEYS = {
+    "availability": {"longest_down_hours"},
+    "up_hours": {"down_hours", "longest_down_hours"},
+    "daily_hours": {"days_a_week"},
+    "trace": {"trace_period_days"},
+}
+"""The mutually exclusive keys that define availability, each with its allowed companion keys."""
+_COMPANION_KEYS = sorted(set().union(*_AVAILABILITY_KEYS.values()))
+_KEYS = ("count", "preset", *_PROPERTIES, *_AVAILABILITY_KEYS, *_COMPANION_KEYS)
+
+
+def read_file(path: Path) -> list[HostGroup]:
+    """Read host groups from a TOML file.  Errors name the file, the table and the key."""
+    try:
+        path = find_spelling_on_disk(path)
+        data = parse_toml(path.read_bytes(), path)
+    except OSError as error:
+        raise ConfigurationError(
+            f"--hosts {path}: this file cannot be read: {error.strerror}"
+        ) from None
+    tables = data.pop("hosts", None)
+    if data or not isinstance(tables, list):
+        what = f"there is no key {next(iter(data))!r}" if data else "there are no hosts in it"
+        raise ConfigurationError(f"{path}: {what}; write tables [[hosts]]")
+    groups = []
+    for number, table in enumerate(tables, 1):
+        try:
+            if not isinstance(table, dict):
+                raise ConfigurationError("this is not a table")
+            groups.append(_HostTable(path.parent, table).read_group())
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{path}, [[hosts]] number {number}: {error}") from None
+    return groups
+
+
+class _HostTable:
+    """The parser for one ``[[hosts]]`` table.  Trace files are found relative to *directory*."""
+
+    def __init__(self, directory: Path, table: dict[str, Any]) -> None:
+        self.directory = directory
+        self.table = table
+
+    def read_group(self) -> HostGroup:
+        for key in self.table:
+            if key not in _KEYS:
+                raise ConfigurationError(f"there is no key {key!r}; {suggest_name(key, _KEYS)}")
+        if "count" not in self.table:
+            raise ConfigurationError("how many hosts? Add count = 100")
+        group = find_preset(str(self.table.get("preset", presets.DEFAULT_HOSTS)))
+        changes: dict[str, Any] = {
+            key: self._read_distribution(key) for key in _PROPERTIES if key in self.table
+        }
+        availability = self._read_availability(group.availability)
+        count = parse_count("count", self.table["count"])
+        return dataclasses.replace(group, **changes, count=count, availability=availability)
+
+    def _read_distribution(self, key: str) -> Distribution:
+        value = self.table[key]
+        min_value, max_value, unit_name, units = _PROPERTIES[key]
+        if key == "cores" and isinstance(value, dict):
+            return self._read_core_counts(value)
+        number = parse_float(value, units)
+        if number is None and not isinstance(value, str):
+            raise ConfigurationError(
+                f"{key} is {value!r}, but must be a number, or a distribution in quotes"
+            )
+        distribution = constant(number) if number is not None else parse(str(value), units)
+        # Check the 1st and 99th percentiles only, because a normal distribution is unbounded.
+        extremes = distribution.quantile(0.01), distribution.quantile(0.99)
+        if not all(min_value <= extreme <= max_value for extreme in extremes):
+            raise ConfigurationError(
+                f"{key} = {value!r} is out of range;"
+                f" give {min_value:g} to {max_value:g}, {unit_name}"
+            )
+        return distribution if number is not None else distribution.clipped(min_value, max_value)
+
+    def _read_core_counts(self, value: dict[str, Any]) -> Distribution:
+        """Parse a table that maps numbers of cores to their shares of the hosts."""
+        pairs = [
+            (parse_float(cores) or 0, parse_float(share) or 0) for cores, share in value.items()
+        ]
+        shares = {int(cores): share for cores, share in pairs}
+        are_valid = all(1 <= cores <= _MAX_CORES and share > 0 for cores, share in pairs)
+        if not pairs or not are_valid or len(shares) < len(pairs):
+            raise ConfigurationError(
+                f"cores = {value!r} is invalid; write for example {{4 = 0.6, 8 = 0.4}}"
+            )
+        return presets.weighted_values(shares)
+
+    def _read_availability(
+        self, preset_model: AvailabilityModel | HostTraces
+    ) -> AvailabilityModel | HostTraces:
+        given = [key for key in _AVAILABILITY_KEYS if key in self.table]
+        if len(given) > 1:
+            raise ConfigurationError(f"{' and '.join(given)} exclude each other; give one")
+        key = given[0] if given else "availability"
+        for companion in _COMPANION_KEYS:
+            if companion in self.table and companion not in _AVAILABILITY_KEYS[key]:
+                needed = [name for name, keys in _AVAILABILITY_KEYS.items() if companion in keys]
+                raise ConfigurationError(f"{companion} requires {' or '.join(needed)}")
+        model = self._read_model(key, preset_model)
+        max_down_hours = self._read_number("longest_down_hours", 0, math.inf, HOURS)
+        return model if max_down_hours is None else limit_down_times(model, max_down_hours, key)
+
+    def _read_model(
+        self, key: str, preset_model: AvailabilityModel | HostTraces
+    ) -> AvailabilityModel | HostTraces:
+        """Build the model that *key* and its companions describe, or return *preset_model*."""
+        value = self.table.get(key)
+        if key == "up_hours":
+            if "down_hours" not in self.table:
+                raise ConfigurationError("up_hours requires down_hours")
+            up = parse(str(value), HOURS)
+            down = parse(str(self.table["down_hours"]), HOURS)
+            if up.quantile(0.99) <= 0:
+                raise ConfigurationError(
+                    f"up_hours = {value!r} is out of range; give more than 0 hours"
+                )
+            return RandomUpTimes(up.clipped(0, math.inf), down.clipped(0, math.inf))
+        if key == "daily_hours":
+            hours = self._read_number(key, 0, 24, HOURS)
+            days = self._read_number("days_a_week", 1, 7, {})
+            return DailyWindow(hours or 0.0, 7 if days is None else int(days))
+        if key == "trace":
+            period = self._read_number("trace_period_days", 0, 36_500, DAYS)
+            return read_traces(
+                self.directory / str(value), None if period is None else period * DAY
+            )
+        return preset_model if value is None else parse_availability(str(value))
+
+    def _read_number(self, key: str, low: float, high: float, units: Units) -> float | None:
+        if key not in self.table:
+            return None
+        number = parse_float(self.table[key], units)
+        if number is None or not low <= number <= high:
+            raise ConfigurationError(
+                f"{key} = {self.table[key]!r} is out of range;"
+                f" give a number from {low:g} to {high:g}"
+            )
+        return number
