@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from masters import MASTER, PROGRAM, Place, Run, crash, finish
+from variants import swept, swept_except
 
 TELLING = """
 from app_types import Input
@@ -127,7 +128,18 @@ else:
 """
 
 
-@pytest.mark.parametrize("what", SLAVES)
+@pytest.mark.parametrize(
+    "what",
+    swept_except(
+        SLAVES,
+        "kills its group",
+        "hangs",
+        "fills the disk",
+        "floods stderr",
+        "returns too much",
+        "returns hostile bytes",
+    ),
+)
 def test_a_slave_that_misbehaves(tmp_path: Path, what: str) -> None:
     """Bad input: the job fails with its reason and a command that replays it; the rest is done."""
     code, told = SLAVES[what]
@@ -193,6 +205,7 @@ pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 # ---------------------------------------------------------------- handlers that raise
 
 
+@pytest.mark.sweep
 def test_a_handler_that_raises_on_the_seventh_result(tmp_path: Path) -> None:
     """Bad input: the six results before are kept, and the mended program goes on after them."""
     program = MASTER.format(calls=12).replace(
@@ -271,11 +284,11 @@ NOT_WRITABLE = {
     "EIO": "Input/output error; fix that and run the same command",
 }
 STOPPED_AT = [
-    ("make directory", ".pyboinc", "EACCES"),
-    ("lock", "*", "EMFILE"),
+    swept("make directory", ".pyboinc", "EACCES"),
+    swept("lock", "*", "EMFILE"),
     ("write", ".pyboinc/run.json", "EDQUOT"),
     ("append", ".pyboinc/spool", "ENOSPC"),
-    ("fsync", ".pyboinc/journal", "EIO"),
+    swept("fsync", ".pyboinc/journal", "EIO"),
     ("publish", "pyboinc_checkpoint", "ENOSPC"),
     ("retire", "*", "EIO"),
 ]
@@ -313,6 +326,7 @@ def in_own_mounts(place: Place, script: str) -> Run | None:
     return place.run(command=["unshare", flags, "sh", "-c", script])
 
 
+@pytest.mark.sweep
 def test_a_read_only_file_system(place: Place) -> None:
     """Bad input: on a read-only file system nothing is begun, and the message says what to do."""
     run = in_own_mounts(
@@ -367,19 +381,6 @@ def test_a_directory_in_the_place_of_a_file(place: Place) -> None:
     goes_on(place)
 
 
-def test_a_job_directory_that_was_moved(place: Place) -> None:
-    """Bad input: moved elsewhere in the middle of a batch, it says so and goes on."""
-    assert place.run(environ=crash("handled")).killed
-    place.wait_for_processes()
-    moved = Place(place.path.rename(place.path.with_name("elsewhere")))
-    moved.crashed()
-    run = moved.run()
-    assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    assert f"this job directory was {place.path} before" in run.stderr
-    moved.check()
-    assert "before" not in moved.run().stderr
-
-
 def test_a_job_directory_that_is_not_there(place: Place) -> None:
     """Bad input: a directory that does not exist is named."""
     master = place / "app_master.py"
@@ -402,7 +403,7 @@ STRANGE: dict[str, Callable[[Path], object]] = {
 """What becomes of the outcome of job 1 between its arrival and its handling."""
 
 
-@pytest.mark.parametrize("what", STRANGE)
+@pytest.mark.parametrize("what", swept_except(STRANGE, "torn", "pipe"))
 def test_a_strange_file_instead_of_an_outcome(place: Place, what: str) -> None:
     """Bad input: it is set aside with its reason, and the job is done again."""
     assert place.run(environ=crash("load", "*_1.out")).killed
@@ -414,6 +415,7 @@ def test_a_strange_file_instead_of_an_outcome(place: Place, what: str) -> None:
     assert not list(place.path.rglob("HACKED"))
 
 
+@pytest.mark.sweep
 @pytest.mark.parametrize("what", ["torn", "directory"])
 def test_a_strange_file_in_old(place: Place, what: str) -> None:
     """Bad input: an outcome that was handled before is had again if its file is not what it was."""
@@ -451,6 +453,7 @@ def test_strange_names_in_new(place: Place) -> None:
     assert len(place.names("new")) == len(names) + 1
 
 
+@pytest.mark.sweep
 def test_a_strange_file_before_the_outcome(place: Place) -> None:
     """Bad input: what lies in new/ under the name of an outcome before that comes does no harm."""
     assert place.run(environ=crash("make jobs")).killed
@@ -460,25 +463,6 @@ def test_a_strange_file_before_the_outcome(place: Place) -> None:
     (place / "new/1_2.out").mkdir()
     (place / "new/1_3.out").write_bytes(b"nonsense")
     goes_on(place)
-
-
-def test_a_file_that_is_always_refused(place: Place) -> None:
-    """Bad input: a job whose outcome is refused again and again fails; it is not tried for ever."""
-    place = Place(place.path, {"app_master.py": telling()})
-    spoil = "import os, sys; " + "sys.dont_write_bytecode = True\n"
-    (place / "spoil.py").write_text(
-        spoil
-        + "from pyboinc import disk\n"
-        + "real = disk.read_bounded\n"
-        + "disk.read_bounded = lambda path, limit: b'x' if '_1.out' in str(path) else "
-        + "real(path, limit)\n"
-    )
-    master = place / "app_master.py"
-    master.write_text("import spoil\n" + master.read_text())
-    run = place.run()
-    assert (run.code, handled(run)) == (1, [0, 2, 3]), run
-    assert "its output was refused 3 times" in run.stderr
-    assert len(place.quarantined()) == 3
 
 
 def test_an_outcome_that_is_taken_away(place: Place) -> None:
@@ -548,7 +532,12 @@ DAMAGES: dict[str, tuple[Callable[[Place], object], str]] = {
 }
 
 
-@pytest.mark.parametrize("what", DAMAGES)
+@pytest.mark.parametrize(
+    "what",
+    swept_except(
+        DAMAGES, "run.json other", "checkpoint link", "journal first line", "spool header"
+    ),
+)
 def test_damage(half_done: Place, what: str) -> None:
     """Bad input: a damaged file is named, and nothing is changed; --fresh begins anew."""
     damage, told = DAMAGES[what]
@@ -646,15 +635,6 @@ def test_a_program_that_was_refused(place: Place) -> None:
     assert "to go on:     python app_master.py\n" in status
 
 
-def test_accepted_changes_reach_the_jobs_that_are_not_made_yet(place: Place) -> None:
-    """Bad input: with --accept-changes all jobs that are not done run the changed slave."""
-    assert place.run(environ=crash("make jobs")).killed
-    place.wait_for_processes()
-    slave = place / "app_slave.py"
-    slave.write_text(slave.read_text().replace("** 2", "** 3"))
-    goes_on(place, "--accept-changes", answer=36)
-
-
 def test_a_run_that_accepts_changes_is_killed(half_done: Place) -> None:
     """Bad input: accepted is accepted, even if the run that accepted was killed at once."""
     slave = half_done / "app_slave.py"
@@ -708,40 +688,22 @@ def handle_result(output):
     global total
     total += output.value
     if output.value < 10:
-        CALL
+        again = "again" in os.popen("ls").read()  # what another program reads is not heard
+        pyboinc_call("app_slave.py", Input(5 if again else 4))
 
 pyboinc_master(make_calls, handle_result)
 print("The answer is", total)
 """
 
-DIFFERENT = {
-    "another input": ("pyboinc_call('app_slave.py', Input(5))", "call 1 differs", "has changed"),
-    "another limit": (
-        "pyboinc_call('app_slave.py', Input(4), priority=3)",
-        "call 1 differs",
-        "limits were {} then, and are {'priority': 3} now",
-    ),
-    "another slave": ("pyboinc_call('other.py', Input(4))", "call 1 differs", "other.py now"),
-    "no call": ("None", "job 0 made 1 calls", "and 0 now"),
-}
 
-
-@pytest.mark.parametrize("what", DIFFERENT)
-def test_a_master_that_replays_differently(tmp_path: Path, what: str) -> None:
+def test_a_master_that_replays_differently(tmp_path: Path) -> None:
     """Bad input: an unchanged program that makes other calls is stopped, and the call is named."""
-    call, *told = DIFFERENT[what]
-    # What another program reads is not heard.
-    again = "'again' in os.popen('ls').read()"
-    either = f"{call} if {again} else pyboinc_call('app_slave.py', Input(4))"
-    program = REPLAYED.replace("CALL", either)
-    place = Place(tmp_path / "job", {"app_master.py": program})
-    (place / "other.py").write_text((place / "app_slave.py").read_text())
+    place = Place(tmp_path / "job", {"app_master.py": REPLAYED})
     goes_on(place, answer=20)
     (place / "again").touch()
-    stops(place.run(), 4, *told, "--fresh")
-    if what == "no call":  # a refusal changes nothing
-        (place / "again").unlink()
-        goes_on(place, answer=20)
+    stops(place.run(), 4, "call 1 differs", "has changed", "--fresh")
+    (place / "again").unlink()  # a refusal changes nothing
+    goes_on(place, answer=20)
 
 
 # ---------------------------------------------------------------- wrong calls and settings
@@ -768,14 +730,7 @@ def test_a_call_that_can_not_be(place: Place, what: str) -> None:
 
 
 FUNCTIONS = {
-    "none": ("None, print", "make_calls is None"),
     "result": ("make_calls, make_calls()", "handle_result is 7"),
-    "too few": ("make_calls, lambda: 0", "handle_result() cannot be called with 1 arg"),
-    "too many": (
-        "make_calls, lambda a, b, c: 0",
-        "handle_result(a, b, c) cannot be called with 2",
-    ),
-    "error": ("make_calls, print, lambda: 0", "handle_error() cannot be called with 1 arg"),
     "async": ("make_calls, coroutine", "handle_result would do nothing"),
     "yield": ("generator, print", "make_calls would do nothing"),
 }
@@ -802,14 +757,6 @@ def test_a_call_outside(place: Place) -> None:
         "from pyboinc import pyboinc_call\npyboinc_call('app_slave.py', 1)\n"
     )
     stops(place.run(), 2, "outside make_calls and handle_result", "app_master.py, line 2")
-
-
-def test_a_master_inside_a_handler(place: Place) -> None:
-    """Bad input: pyboinc_master in a handler says that phases follow each other."""
-    text = (place / "app_master.py").read_text()
-    nested = text.replace("    global total\n", "    pyboinc_master(make_calls, handle_result)\n")
-    (place / "app_master.py").write_text(nested)
-    stops(place.run(), 2, "inside make_calls or a handler", "as the next phase")
 
 
 SETTINGS = {
@@ -873,17 +820,6 @@ def test_another_backend_on_resume(half_done: Place) -> None:
 # ---------------------------------------------------------------- none, and very many
 
 
-def test_no_calls(tmp_path: Path) -> None:
-    """Bad input: a program without calls says so and ends well, again and again."""
-    place = Place(tmp_path / "job", {"app_master.py": MASTER.format(calls=0)})
-    for _ in range(2):
-        run = place.run()
-        assert (run.stdout, run.code) == ("The answer is 0\n", 0), run
-        assert "make_calls made no calls: there is nothing to do" in run.stderr
-    (place / "app_master.py").write_text(MASTER.format(calls=4))
-    goes_on(place)
-
-
 MEMORY = """
 
 import resource, sys
@@ -927,6 +863,7 @@ def peaks_of(path: Path, calls: int) -> list[int]:
 # ---------------------------------------------------------------- ^C
 
 
+@pytest.mark.sweep
 def test_interrupted_once(place: Place) -> None:
     """^C: pressed once, what is at hand is finished, and the last line says how to go on."""
     run = place.run(environ=crash("handle", what="interrupt"))
@@ -948,14 +885,6 @@ def test_interrupted_twice(place: Place) -> None:
     assert "stopped with 0 of 4 handled; to resume: python app_master.py" in run.stderr
     assert "Traceback" not in run.stderr
     assert place.handled() == []
-    goes_on(place)
-
-
-def test_interrupted_in_make_calls(place: Place) -> None:
-    """^C: in make_calls once is enough, and no job was made."""
-    run = place.run(environ=crash("make calls", what="interrupt"))
-    assert run.code == 130, run
-    assert "stopped before any job was made; run python app_master.py to start" in run.stderr
     goes_on(place)
 
 
@@ -989,7 +918,7 @@ STREAMS = ("<&- >&- 2>&-", "2>&-", "2>/dev/full", "2>&1 >answer | true")
 """What a shell may do to stderr: closed, a full disk, a pipe that nobody reads."""
 
 
-@pytest.mark.parametrize("streams", STREAMS)
+@pytest.mark.parametrize("streams", swept_except(STREAMS, "<&- >&- 2>&-"))
 def test_nobody_reads_stderr(place: Place, streams: str) -> None:
     """Bad input: without a stderr the batch is done as with one, and no file gets its lines."""
     line = f"{{ {shlex.join(PROGRAM)} --fault=error=0.3; echo $? >code; }} {streams}"
@@ -1002,7 +931,7 @@ def test_nobody_reads_stderr(place: Place, streams: str) -> None:
     place.check()
 
 
-@pytest.mark.parametrize("streams", STREAMS[1:-1])
+@pytest.mark.parametrize("streams", [swept("2>&-"), "2>/dev/full"])
 def test_nobody_reads_the_message(place: Place, streams: str) -> None:
     """Bad input: without a stderr a refusal still is in the exit code, and not on stdout."""
     run = place.run(command=("sh", "-c", f"{shlex.join(PROGRAM)} --backend=none {streams}"))

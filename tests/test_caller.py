@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from cli_apps import typed
 from masters import MASTER, Place, finish
+from variants import swept_except
 
 WITH_GUARD = MASTER.format(calls=3).replace(
     'pyboinc_master(make_calls, handle_result)\nprint("The answer is", total)',
@@ -42,8 +43,10 @@ WAYS = {
 }
 
 
-@pytest.mark.parametrize("words", WAYS.values(), ids=WAYS)
-def test_the_directory_is_that_of_the_program(tmp_path: Path, words: list[str]) -> None:
+@pytest.mark.parametrize(
+    "way", swept_except(WAYS, "by a roundabout path", "under a profiler", "from -c")
+)
+def test_the_directory_is_that_of_the_program(tmp_path: Path, way: str) -> None:
     """Nothing is written where the shell happens to be, or where a profiler lies."""
     place = Place(tmp_path / "study", {"app_master.py": WITH_GUARD, "test_study.py": TEST})
     elsewhere = Place(tmp_path)
@@ -51,7 +54,7 @@ def test_the_directory_is_that_of_the_program(tmp_path: Path, words: list[str]) 
     for name in ("app_types.py", "app_slave.py", "app_master.py"):
         (elsewhere / name).unlink()
 
-    ran = elsewhere.run(command=(sys.executable, *words))
+    ran = elsewhere.run(command=(sys.executable, *WAYS[way]))
 
     assert ran.code == 0, ran.stderr
     assert (place / "pyboinc_checkpoint").exists()
@@ -103,13 +106,13 @@ WITHOUT_FILE = {
 }
 
 
-@pytest.mark.parametrize("command", WITHOUT_FILE.values(), ids=WITHOUT_FILE)
-def test_a_program_without_a_file_has_phases(tmp_path: Path, command: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("way", swept_except(WITHOUT_FILE, "in a command line"))
+def test_a_program_without_a_file_has_phases(tmp_path: Path, way: str) -> None:
     """All calls of `python -` and `python -c` are one batch, in the current directory."""
     place = Place(tmp_path, {"app_master.py": PHASES})
 
     for _ in range(2):
-        ran = finish(place.start(command=command))
+        ran = finish(place.start(command=WITHOUT_FILE[way]))
         assert (ran.stdout, ran.code) == ("The answer is 14\n", 0), ran.stderr
 
     assert (place / "pyboinc_checkpoint").read_text().count("jobs: 3") == 1

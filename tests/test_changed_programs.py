@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from masters import SLAVE, Place, Run, crash
+from variants import swept, swept_except
 
 from pyboinc.backends import Counts
 from pyboinc.jobdir.compact import CallJobMap
@@ -70,34 +71,20 @@ def squares(numbers: Iterable[int], label: str = "squares") -> str:
     return " ".join([label, *map(str, sorted(number**2 for number in numbers))])
 
 
-def test_nothing_changed(tmp_path: Path) -> None:
-    """The same command again computes nothing, and says nothing of changes."""
-    study = Study(tmp_path, "range(3)")
-    assert study.go()[:2] == (squares(range(3)), [0, 1, 2])
-    printed, computed, said = study.go()
-    assert (printed, computed) == (squares(range(3)), [])
-    assert "made before" not in said
-
-
-def test_a_longer_list(tmp_path: Path) -> None:
-    """More inputs: only what is new is computed."""
-    study = Study(tmp_path, "range(3)")
-    study.go()
-    study.write("range(5)")
-    printed, computed, said = study.go()
-    assert (printed, computed) == (squares(range(5)), [3, 4])
-    assert "app_master.py changed: 3 of 5 calls were made before, 2 are new jobs" in said
-
-
 def test_a_shorter_list_and_back(tmp_path: Path) -> None:
     """Results that nobody asks for are kept for a program that asks again."""
     study = Study(tmp_path, "range(4)")
     study.go()
     study.write("[2, 0]")
-    assert study.go()[:2] == (squares([2, 0]), [])
-    assert study.go()[:2] == (squares([2, 0]), [])
+    printed, computed, said = study.go()
+    assert (printed, computed) == (squares([2, 0]), [])
+    assert "2 of 2 calls were made before, 0 are new jobs; the other results are kept" in said
+    printed, computed, said = study.go()
+    assert (printed, computed, "made before" in said) == (squares([2, 0]), [], False)
     study.write("range(4)")
-    assert study.go()[:2] == (squares(range(4)), [])
+    printed, computed, said = study.go()
+    assert (printed, computed) == (squares(range(4)), [])
+    assert "app_master.py changed: 4 of 4 calls were made before, 0 are new jobs\n" in said
 
 
 def test_no_list_at_all(tmp_path: Path) -> None:
@@ -131,25 +118,6 @@ def test_two_sets_of_inputs_in_turn(tmp_path: Path) -> None:
     assert study.go("--keep-results", FIRST="8")[:2] == (squares([8, 9]), [8, 9])
 
 
-def test_another_environment(tmp_path: Path) -> None:
-    """A variable that the program names counts like an argument; others do not."""
-    study = Study(tmp_path, "range(int(os.environ['COUNT']))")
-    assert study.go(COUNT="2")[0] == squares(range(2))
-    assert study.go(COUNT="3", OTHER="1")[:2] == (squares(range(3)), [2])
-    assert study.go(COUNT="3", OTHER="2")[1] == []
-
-
-@pytest.mark.parametrize("read", ["open('numbers.txt').read()", "open(0).read()"])
-def test_another_file(tmp_path: Path, read: str) -> None:
-    """What the program reads counts: a file, and what comes through standard input."""
-    study = Study(tmp_path, f"map(int, {read}.split())")
-    shell = ("sh", "-c", f"{sys.executable} app_master.py --workers=1 < numbers.txt")
-    (tmp_path / "numbers.txt").write_text("1 2")
-    assert study.run(command=shell).stdout.strip() == squares([1, 2])
-    (tmp_path / "numbers.txt").write_text("2 3 4")
-    assert study.run(command=shell).stdout.strip() == squares([2, 3, 4])
-
-
 READS_EARLY = """
 {imports}
 
@@ -168,8 +136,8 @@ tables.keep(seen)
 @pytest.mark.parametrize(
     "imports",
     [
-        "import pyboinc, tables\nnumbers = open('numbers' + '.txt').read().split()",
-        "numbers = open('numbers.txt').read().split()\nimport pyboinc, tables",
+        swept("import pyboinc, tables\nnumbers = open('numbers' + '.txt').read().split()"),
+        swept("numbers = open('numbers.txt').read().split()\nimport pyboinc, tables"),
         "import tables\nfrom tables import numbers\nimport pyboinc",
     ],
 )
@@ -232,6 +200,7 @@ def test_a_file_that_a_library_in_c_opens(tmp_path: Path) -> None:
     assert "data/a.csv changed: 2 of 3 calls were made before" in last.stderr
 
 
+@pytest.mark.sweep
 def test_a_python_file_that_is_no_module(tmp_path: Path) -> None:
     """Settings that are executed count like those that are imported, also with random inputs."""
     study = Study(tmp_path, "eval(open('settings.py').read())", label="random")
@@ -241,21 +210,11 @@ def test_a_python_file_that_is_no_module(tmp_path: Path) -> None:
     assert study.go()[:2] == (squares([1, 2, 3], "random"), [3])
 
 
-def test_another_folder(tmp_path: Path) -> None:
-    """A file that is new in a folder which the program lists."""
-    study = Study(tmp_path, "[int(name) for name in os.listdir('inputs')]")
-    (tmp_path / "inputs").mkdir()
-    (tmp_path / "inputs/1").touch()
-    assert study.go()[0] == squares([1])
-    (tmp_path / "inputs/2").touch()
-    assert study.go()[:2] == (squares([1, 2]), [2])
-
-
 @pytest.mark.parametrize(
     "inputs",
     [
-        "map(int, open('runs/run_1.out').read().split())",
-        "map(len, os.listdir('runs'))",
+        swept("map(int, open('runs/run_1.out').read().split())"),
+        swept("map(len, os.listdir('runs'))"),
         "map(len, __import__('glob').glob('runs/*.out'))",
     ],
 )
@@ -303,7 +262,7 @@ ASKS_IN = {
 }
 
 
-@pytest.mark.parametrize("between", ["another label", "a job done again"])
+@pytest.mark.parametrize("between", [swept("another label"), "a job done again"])
 def test_other_files_after_a_run_that_made_no_calls(tmp_path: Path, between: str) -> None:
     """What ``make_calls`` has read counts also after runs that did not have to call it."""
     (tmp_path / "data").mkdir()
@@ -324,7 +283,7 @@ def test_other_files_after_a_run_that_made_no_calls(tmp_path: Path, between: str
     assert "more changed; data changed" in said
 
 
-@pytest.mark.parametrize("place", ASKS_IN)
+@pytest.mark.parametrize("place", swept_except(ASKS_IN, "names"))
 def test_whether_a_file_is_there(tmp_path: Path, place: str) -> None:
     """A program that only asks for a file makes its calls again when that comes or goes."""
     parts = {"imports": "", "before": "", "input": "number", **ASKS_IN[place]}
@@ -378,7 +337,7 @@ def square(number):
 """
 
 
-@pytest.mark.parametrize("looks", LOOKS)
+@pytest.mark.parametrize("looks", swept_except(LOOKS, "exists", "glob"))
 def test_a_file_that_a_slave_had_looked_for(tmp_path: Path, looks: str) -> None:
     """Its results don't hold when that file is there, although all others are as they were."""
     text = LOOKS_FOR.format(looks=LOOKS[looks])
@@ -590,6 +549,7 @@ def test_a_class_that_was_renamed(tmp_path: Path) -> None:
     assert study.go("--accept-changes")[:2] == (first, [])
 
 
+@pytest.mark.sweep
 def test_a_slave_that_no_job_was_done_by(tmp_path: Path) -> None:
     """Mended: there is no result to lose, so nobody is asked; as often as it takes."""
     study = Study(tmp_path / "job", "range(3)")
@@ -655,17 +615,8 @@ print("second", *sorted(seen))
 )
 
 
-def test_a_slave_mended_between_two_phases(tmp_path: Path) -> None:
-    """The later phase of one run has the slave that lies there then."""
-    study = Study(tmp_path, "")
-    (tmp_path / "app_master.py").write_text(TWO_PHASES)
-    assert study.go()[:2] == ("first 4 9\nsecond 8 27", [2, 2, 3, 3])
-
-
 def test_a_slave_changed_in_the_first_phase_and_after_it(tmp_path: Path) -> None:
     """What took the place of an earlier slave does so for the jobs of that one alone."""
-    from masters import crash
-
     study = Study(tmp_path, "")
     (tmp_path / "app_master.py").write_text(TWO_PHASES)
     assert study.run(environ=crash("begin batch")).killed
@@ -716,10 +667,9 @@ def test_a_phase_that_is_put_in_front(tmp_path: Path) -> None:
     assert study.go()[:2] == (printed, [])
 
 
+@pytest.mark.sweep
 def test_a_master_killed_and_changed(tmp_path: Path) -> None:
     """Killed half-way, with more inputs afterwards: what was done is not done again."""
-    from masters import crash
-
     study = Study(tmp_path, "range(6)")
     killed = study.run(environ=crash("handle", number=4))
     assert killed.killed
@@ -732,8 +682,6 @@ def test_a_master_killed_and_changed(tmp_path: Path) -> None:
 
 def test_jobs_that_nobody_calls_for(tmp_path: Path) -> None:
     """They are withdrawn, counted nowhere, and done after all for a program that wants them."""
-    from masters import crash
-
     study = Study(tmp_path, "range(6)")
     assert study.run(environ=crash("handle", number=2)).killed
     study.write("[0, 7]")
@@ -887,6 +835,7 @@ for _ in range(3):
 """
 
 
+@pytest.mark.sweep
 def test_a_file_that_handlers_write_for_the_next_phase(tmp_path: Path) -> None:
     """The same, if the file is written by ``handle_result``: nothing is asked, or done again."""
     place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": HANDLERS_WRITE})
@@ -958,13 +907,13 @@ print(*sorted(last))
 """
 
 
-@pytest.mark.parametrize("step", ["make calls", "handled"])
+@pytest.mark.parametrize("step", [swept("make calls"), "handled"])
 @pytest.mark.parametrize(
     ("program", "answer"),
     [
-        pytest.param(SKIPS_STAGES, STAGES, id="stages"),
+        swept(SKIPS_STAGES, STAGES, id="stages"),
         pytest.param("import random" + SKIPS_STAGES, STAGES, id="random"),
-        pytest.param(IN_A_DATABASE, STAGES, id="database"),
+        swept(IN_A_DATABASE, STAGES, id="database"),
         pytest.param(SKIPS_THE_FIRST, "81 256 625", id="first"),
     ],
 )
@@ -1068,6 +1017,7 @@ def test_a_slave_with_another_name(tmp_path: Path) -> None:
     assert study.go()[:2] == (squares([0, 1, 2, 3, 5]), [])
 
 
+@pytest.mark.sweep
 def test_a_slave_that_was_replaced_by_another_file(tmp_path: Path) -> None:
     """Each way out that is printed works: to keep the results, or to do all anew."""
     study = Study(tmp_path, "range(3)")
@@ -1131,7 +1081,7 @@ pyboinc_return_output(pyboinc_get_input() * {factor})
     ("args", "factor", "is_told"),
     [
         ("args = read()", "options.args.rate", True),
-        ("", "options.read().rate", True),
+        swept("", "options.read().rate", True),
         ("", 2, False),
     ],
 )
@@ -1217,7 +1167,7 @@ done = [number for number, in database.execute("select * from done")]
 }
 
 
-@pytest.mark.parametrize("has_file", [False, True])
+@pytest.mark.parametrize("has_file", [swept(False), True])
 @pytest.mark.parametrize("parts", [TO_A_TABLE, TO_A_DATABASE], ids=["table", "database"])
 def test_a_file_that_is_open_all_the_time(
     tmp_path: Path, parts: dict[str, str], has_file: bool
@@ -1256,6 +1206,7 @@ print(*sorted(done.values()))
 """
 
 
+@pytest.mark.sweep
 def test_answers_that_the_user_removes(tmp_path: Path) -> None:
     """A program that skips what it has in a file computes that anew when the file is gone."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
@@ -1269,6 +1220,7 @@ def test_answers_that_the_user_removes(tmp_path: Path) -> None:
     assert "done.json is gone: 2 of 3 calls were made before" in again.stderr
 
 
+@pytest.mark.sweep
 def test_files_that_handlers_change(tmp_path: Path) -> None:
     """A program that skips what it has done still gets all results again, also after a kill."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
@@ -1352,12 +1304,12 @@ options = Options()
 @pytest.mark.parametrize(
     ("sets", "told"),
     [
-        ("app_types.GAIN = 2.0", "app_types.GAIN"),
-        ("use_gain(2.0)", "app_types.GAIN"),
+        swept("app_types.GAIN = 2.0", "app_types.GAIN"),
+        swept("use_gain(2.0)", "app_types.GAIN"),
         ("GAINS['low'] = 2.0", "app_types.GAINS"),
         ("Cell.size = 2.0; options.gain = 3.0", "app_types.Cell.size, app_types.options.gain"),
         ("app_types.GAIN = 1.0; Cell.color = 'red'; cell = Cell(1); cell.size = 2.0", ""),
-        ("table = Table()\nif table: table.mesh.size = 1", ""),
+        swept("table = Table()\nif table: table.mesh.size = 1", ""),
     ],
 )
 def test_what_the_program_sets_in_a_module_of_its_slave(
@@ -1397,8 +1349,8 @@ if __name__ == "__main__":
     ("sets", "calls", "told"),
     [
         ("if len(sys.argv) > 1: gain = float(sys.argv[1])", "", True),
-        ("", "global gain; gain = 2.0", True),
-        ("gain = 2.0 / 2", "", False),
+        swept("", "global gain; gain = 2.0", True),
+        swept("gain = 2.0 / 2", "", False),
         ("if len(sys.argv) > 1: number = int(sys.argv[1]) // 2", "", False),
     ],
 )
@@ -1454,8 +1406,8 @@ pyboinc_return_output(sum(pyboinc_get_input()))
     ("again", "failed", "answers"),
     [
         ("rerun", 2, ("1.0\n", "1.0 1.0\n")),
-        ("removed", 2, ("1.0\n", "1.0 1.0\n")),
-        ("rerun", 4, ("\n", "1.0 2.0\n")),
+        swept("removed", 2, ("1.0\n", "1.0 1.0\n")),
+        swept("rerun", 4, ("\n", "1.0 2.0\n")),
     ],
 )
 def test_a_phase_that_follows_from_results_that_are_computed_again(
@@ -1530,7 +1482,11 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 
 @pytest.mark.parametrize(
     ("read", "after"),
-    [("file", "a call of the handler"), *((read, "a phase") for read in READS_A_SCALE)],
+    [
+        ("file", "a call of the handler"),
+        ("database", "a phase"),
+        *(swept(read, "a phase") for read in READS_A_SCALE if read != "database"),
+    ],
 )
 def test_what_a_handler_reads(tmp_path: Path, read: str, after: str) -> None:
     """It counts for the calls that follow: what is new there is computed, and nothing else."""

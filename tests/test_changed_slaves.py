@@ -183,16 +183,16 @@ def test_new_data_with_a_changed_slave(tmp_path: Path) -> None:
     """What is advised gives no answer for the data of before, and says what stays."""
     files = {"app_master.py": READS_NUMBERS, "app_slave.py": SQUARE, "numbers.csv": "1\n2\n3\n"}
     place = Place(tmp_path / "job", files)
-    assert place.run(command=ALONE).stdout == "14\n"
+    assert place.run().stdout == "14\n"
     (place / "numbers.csv").write_text("3\n20\n30\n")
     (place / "app_slave.py").write_text(f"{SQUARE}print('squared')\n")
-    asked = place.run(command=ALONE)
+    asked = place.run()
     assert (asked.code, "Inputs may differ too: numbers.csv changed" in asked.stderr) == (4, 1)
     (advised,) = (line for line in asked.stderr.splitlines() if "--accept-changes" in line)
-    ran = place.run(command=(*ALONE, *advised.split()[2:]))
+    ran = place.run(*advised.split()[2:])
     assert ran.stdout == "1309\n", ran
     assert "keeping 3 results from before the slave changed" in ran.stderr
-    assert place.run(command=ALONE).stdout == "1309\n"
+    assert place.run().stdout == "1309\n"
 
 
 TWO_PHASES = """
@@ -213,14 +213,14 @@ pyboinc_return_output(pyboinc_get_input() * FACTOR)
 def test_a_job_of_a_later_phase_is_done_again(tmp_path: Path) -> None:
     """By the slave of now, also where the one before was never that of the first phase's call."""
     place = Place(tmp_path / "job", {"app_master.py": TWO_PHASES, "app_slave.py": TIMES})
-    assert place.run(command=ALONE).code  # there is no FACTOR
+    assert place.run().code  # there is no FACTOR
     (place / "app_slave.py").write_text(TIMES.replace("FACTOR", "10"))
-    assert place.run(command=ALONE).stdout == "[10, 110]\n"
+    assert place.run().stdout == "[10, 110]\n"
     (place / "app_slave.py").write_text(TIMES.replace("FACTOR", "1000"))
     rerun = place.run(command=(sys.executable, "-m", "pyboinc", "rerun", "1"))
     assert "--accept-changes" in rerun.stdout, rerun
-    assert place.run("--accept-changes", command=ALONE).stdout == "[10, 11000]\n"
-    assert place.run(command=ALONE).stdout == "[10, 11000]\n"
+    assert place.run("--accept-changes").stdout == "[10, 11000]\n"
+    assert place.run().stdout == "[10, 11000]\n"
 
 
 SEARCHES = """

@@ -13,6 +13,7 @@ from boinc_project.masters import BoincPlace
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.world import World
 from masters import Place, Run, crash
+from variants import swept
 
 SLAVE = """
 from app_types import Output
@@ -130,6 +131,7 @@ def test_a_search_with_failures_and_phases(program: Program) -> None:
     assert "resume: 9 of 9 handled" in again.stderr
 
 
+@pytest.mark.parametrize("program", [swept("local"), swept("simulated"), "boinc"], indirect=True)
 def test_failures_that_nobody_handles(program: Program) -> None:
     """Contract: the rest is finished, then the cause is shown once; a rerun mends it."""
     run = program.run(FAILING)
@@ -195,7 +197,7 @@ def test_limits_given_after_a_failure(program: Program) -> None:
 
 
 # A simulation has no batch that outlives it.
-@pytest.mark.parametrize("program", ["local", "boinc"], indirect=True)
+@pytest.mark.parametrize("program", [swept("local"), "boinc"], indirect=True)
 def test_a_batch_is_cancelled_and_removed(program: Program) -> None:
     """Contract: cancelled jobs are failures of that name; clean leaves nothing at work."""
     if program.world is not None:

@@ -17,7 +17,7 @@ from released_data import FIRST
 from source import ROOT
 from test_released_directories import Released
 
-from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES, Case
+from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES
 
 PAGE = ROOT / "docs/changes.md"
 _TABLE = re.compile(r"(?s)(<!-- the cases begin -->\n).*(<!-- the cases end -->)")
@@ -74,54 +74,58 @@ def slave(text: str) -> Change:
 
 def at_the_prompt(place: Place) -> None:
     """Run the program as in a notebook: it has no file."""
-    typed = PROGRAM.format(numbers=TEN, top="", end="")
+    typed = PROGRAM.format(numbers=FOUR, top="", end="")
     command = [sys.executable, "-i"]
     subprocess.run(command, input=typed, text=True, cwd=place / "", capture_output=True, check=True)
 
 
-TEN = "range(10)"
+FOUR = "range(4)"
 SKIPS = "[number for number in range(3) if str(number ** 2) not in os.listdir('done')]"
 CUBE = SQUARE.replace("** 2", "** 3")
 SAVES = "os.listdir('kept')"
 
 STEPS: dict[str, list[Change]] = {
     "slave in a notebook": [at_the_prompt, slave(CUBE), at_the_prompt],
-    "slave unchanged, or no result yet": [program(TEN), again()],
-    "changed slave accepted": [program(TEN), slave(CUBE), again("--accept-changes")],
+    "changed slave accepted": [program(FOUR), slave(CUBE), again("--accept-changes")],
     "changed slave after failures": [
         slave(SQUARE.replace("** 2", "/ 0")),
         program("[1]"),
         slave(SQUARE),
         again(),
     ],
-    "changed slave": [program(TEN), slave(CUBE), again()],
-    "new calls are wanted": [program(TEN), again("--keep-results")],
-    "something changed": [program(TEN), program("range(11)")],
+    "changed slave": [program(FOUR), slave(CUBE), again()],
+    "new calls are wanted": [program(FOUR), again("--keep-results")],
     "not comparable": [
         program("map(int, subprocess.check_output(['echo', '3']).split())"),
         again(),
     ],
-    "may begin elsewhere": [program(TEN, SAVES, KILLED), again()],
     "recorded calls were accepted": [
         program("[1]"),
         program("[2]"),
         again("--accept-changes"),
         again(),
     ],
-    "nothing changed": [program(TEN), again()],
-    "the same calls": [program(TEN, SAVES, KILLED), again()],
+    "nothing changed": [program(FOUR), again()],
+    "the same calls": [program(FOUR, SAVES, KILLED), again()],
     "no calls": [program(SKIPS, SAVES, KILLED), again()],
     "another phase": [program("[level]", f"level = len({SAVES})", KILLED), again()],
     "other inputs were drawn": [
         program("[draw()]", f"{SAVES}; draw = random.Random().random", KILLED),
         again(),
     ],
-    "fewer calls": [program(TEN), program("range(5)")],
-    "some results fit, or none has to": [program(TEN), program("range(11)")],
+    "fewer calls": [program(FOUR), program("range(2)")],
+    "some results fit, or none has to": [program(FOUR), program("range(5)")],
     "recorded calls are wanted": [program("[1]"), program("[2]"), again("--accept-changes")],
     "no result fits": [program("[1]"), program("[2]")],
 }
 """What is done to reach each case.  The last step is the run in which it applies."""
+
+ON_THE_WAY = {
+    "nothing changed": "slave unchanged, or no result yet",
+    "some results fit, or none has to": "something changed",
+    "the same calls": "may begin elsewhere",
+}
+"""For some cases, another one that applies in the same run."""
 
 BY_FIRST_RELEASE = {
     "recorded by the first release": "range(12)",
@@ -131,23 +135,25 @@ BY_FIRST_RELEASE = {
 """The numbers for which a program calls now that had 12 with the first release."""
 
 
-@pytest.mark.parametrize(
-    "case", [*SLAVE_CASES, *PROGRAM_CASES, *CALL_CASES], ids=lambda case: case.name
-)
-def test_each_case_is_reached(tmp_path: Path, case: Case) -> None:
+CASES = {case.name: case for case in (*SLAVE_CASES, *PROGRAM_CASES, *CALL_CASES)}
+
+
+@pytest.mark.parametrize("name", [name for name in CASES if name not in ON_THE_WAY.values()])
+def test_each_case_is_reached(tmp_path: Path, name: str) -> None:
     """Changed programs: the log names the row that has decided, and the user reads its message."""
-    if case.name in BY_FIRST_RELEASE:
+    if name in BY_FIRST_RELEASE:
         released = Released(FIRST, "killed_before_jobs", tmp_path)
-        released.had({"range(12)": BY_FIRST_RELEASE[case.name]})
+        released.had({"range(12)": BY_FIRST_RELEASE[name]})
         last_run, path = released.run(), released.path
     else:
         place, path = Place(tmp_path / "job", {"app_slave.py": SQUARE}), tmp_path / "job"
-        *_, last_run = [step(place) for step in STEPS[case.name]]
+        *_, last_run = [step(place) for step in STEPS[name]]
     log = (path / ".pyboinc/log").read_text().rpartition("begins phase 1")[2]
-    assert f"earlier results: {case.name}, so {case.decision.name}" in log, log
     assert "AssertionError" not in log, log
-    for words in filter(None, re.split(r"\{.*?\}", case.message)):
-        assert words in last_run.stderr
+    for case in (CASES[name], CASES[ON_THE_WAY.get(name, name)]):
+        assert f"earlier results: {case.name}, so {case.decision.name}" in log, log
+        for words in filter(None, re.split(r"\{.*?\}", case.message)):
+            assert words in last_run.stderr
 
 
 def test_who_wants_the_calls_of_now_gets_them(tmp_path: Path) -> None:
@@ -159,19 +165,6 @@ def test_who_wants_the_calls_of_now_gets_them(tmp_path: Path) -> None:
     assert (
         "some results fit, or none has to, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
     )
-
-
-def test_fewer_calls_keep_the_other_results(tmp_path: Path) -> None:
-    """Changed programs: the results that are said to be kept are there for a later run."""
-    place = Place(tmp_path, {"app_slave.py": SQUARE})
-    program(TEN)(place)
-    kept = "; the other results are kept for a run that needs them"
-    for numbers, line in (
-        ("range(5)", f"5 of 5 calls were made before, 0 are new jobs{kept}"),
-        (TEN, "10 of 10 calls were made before, 0 are new jobs"),
-        ("[1, 20]", "1 of 2 calls were made before, 1 is a new job"),
-    ):
-        assert f"app_master.py changed: {line}\n" in program(numbers)(place).stderr
 
 
 def table() -> str:

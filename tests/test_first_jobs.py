@@ -124,7 +124,7 @@ def test_a_validate_that_is_wrong_itself(tmp_path: Path) -> None:
 
     A ``validate`` that says no may be right, and other hosts do the job.
     """
-    there = place(tmp_path, "")
+    there = place(tmp_path, "", calls=6)
     types = (there / "app_types.py").read_text()
     for body, said in {
         "output.value >= 0": "returned None; it must return True",
@@ -137,7 +137,7 @@ def test_a_validate_that_is_wrong_itself(tmp_path: Path) -> None:
     run = there.run("--max-errors=1")
     assert run.code == 1 and not stopped(run)
     (there / "app_types.py").write_text(types)
-    assert there.run().stdout == "The answer is 285\n"
+    assert there.run().stdout == "The answer is 55\n"
 
 
 @pytest.mark.parametrize(
@@ -169,7 +169,9 @@ def test_a_program_that_handles_errors(tmp_path: Path) -> None:
 def test_outputs_that_never_agree(tmp_path: Path) -> None:
     """First jobs: random numbers without a seed stop a batch with a quorum; with one, all pass."""
     output = "Output(random.getrandbits(60))"
-    there = place(tmp_path, f"import random; pyboinc_return_output({output}); raise SystemExit")
+    there = place(
+        tmp_path, f"import random; pyboinc_return_output({output}); raise SystemExit", calls=6
+    )
     run = there.run("--quorum=2")
     assert stopped(run), run
     assert "x its outputs differ from computer to computer: random numbers without" in run.stderr
@@ -177,7 +179,7 @@ def test_outputs_that_never_agree(tmp_path: Path) -> None:
     assert "x its outputs differ from computer to computer" in errors.stdout
     (there / "app_slave.py").write_text(SLAVE)
     run = there.run("--quorum=2")
-    assert (run.code, run.stdout) == (0, "The answer is 285\n"), run
+    assert (run.code, run.stdout) == (0, "The answer is 55\n"), run
 
 
 def test_a_limit_that_all_hit(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import pytest
 import scripted
 from masters import Place
 from scripted import Project
+from variants import swept
 
 from pyboinc import Failure, JobsFailed, disk, pyboinc_call
 from pyboinc.errors import JobDirectoryError
@@ -138,7 +139,7 @@ print(len(open("results.csv").readlines()))
         pytest.param(APPENDS, 6, id="goes on"),
         pytest.param(HOLDS, 6, id="holds it open"),
         pytest.param('print("x", file=open("results.csv", "w"))' + APPENDS, 4, id="with a head"),
-        pytest.param(HOLDS.replace('"a"', '"w"'), 3, id="holds a new one open"),
+        swept(HOLDS.replace('"a"', '"w"'), 3, id="holds a new one open"),
     ],
 )
 def test_a_handler_that_appends_to_a_file(tmp_path: Path, program: str, lines: int) -> None:
@@ -276,8 +277,8 @@ print(*database.execute("select count(*) from results").fetchone())
     ("pragma", "key", "verb", "commit", "rows"),
     [
         pytest.param("journal_mode = delete", "", "insert", "", 6, id="commits last"),
-        pytest.param("journal_mode = wal", "", "insert", "database.commit()", 6, id="wal"),
-        pytest.param("locking_mode = exclusive", "", "insert", "database.commit()", 6, id="locks"),
+        swept("journal_mode = wal", "", "insert", "database.commit()", 6, id="wal"),
+        swept("locking_mode = exclusive", "", "insert", "database.commit()", 6, id="locks"),
         pytest.param("journal_mode = wal", "unique", "replace", "", 3, id="other ids and times"),
     ],
 )

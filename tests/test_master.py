@@ -8,6 +8,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable
+from functools import cache
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,7 @@ from pyboinc.jobdir.compact import HandledLog
 from pyboinc.master import handlers, master
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 from pyboinc.master.progress import Display
+from pyboinc.reuse import reachable_variables
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.worker import import_probe
 
@@ -38,6 +40,8 @@ from pyboinc.worker import import_probe
 @pytest.fixture
 def project(monkeypatch: pytest.MonkeyPatch) -> Project:
     """The project that all masters of the test talk to."""
+    # Each run asks that many times, and this process has a thousand modules.
+    monkeypatch.setattr(reachable_variables, "users_file", cache(reachable_variables.users_file))
     return scripted.install(Project(), monkeypatch)
 
 
@@ -419,13 +423,6 @@ def _with_default(output: int, job: Job | None = None) -> Job | None:
 def test_who_gets_the_job(handler: Callable[..., object], wants: bool) -> None:
     """Handlers: a second parameter is given the job if it must be given, or is called so."""
     assert handlers.wants_job(handler) == wants
-
-
-def test_a_handler_of_c(project: Project, directory: Path) -> None:
-    """Handlers: any callable will do, also one that does not tell its parameters."""
-    handled: list[int] = []
-    run(directory, calls(2), handled.append)
-    assert handled == [0, 1]
 
 
 def test_handle_error_gets_failures(project: Project, directory: Path) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from masters import MASTER, Place, Run
+from variants import swept
 
 SLAVE = """
 from helper import work
@@ -104,8 +105,16 @@ MASTERS = {
 }
 
 
+ORDINARY = ("in a try", "before it defines", "after its arguments")
+
+
 @pytest.mark.parametrize(
-    ("master", "isolation"), [*((name, "fork") for name in MASTERS), ("at its end", "spawn")]
+    ("master", "isolation"),
+    [
+        *((name, "fork") for name in ORDINARY),
+        *(swept(name, "fork") for name in MASTERS if name not in ORDINARY),
+        swept("at its end", "spawn"),
+    ],
 )
 def test_a_slave_may_import_from_the_masters_file(
     tmp_path: Path, master: str, isolation: str
@@ -136,7 +145,7 @@ def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None
     ("program", "said"),
     [
         ("import pyboinc\npyboinc.pyboinc_call('app_slave.py', 1)", "pyboinc_call"),
-        (
+        swept(
             "from pyboinc.master.functions import pyboinc_master\npyboinc_master(list, print)",
             "pyboinc_master",
         ),

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from masters import Place
+from variants import swept
 
 from pyboinc.backends import Attempt, Failure
 from pyboinc.jobdir import JobDirectory
@@ -174,6 +175,7 @@ def test_a_slave_that_was_mended(tmp_path: Path) -> None:
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
+@pytest.mark.sweep
 def test_a_new_batch_needs_the_files_of_before(tmp_path: Path) -> None:
     """The command for a new batch brings the files and limits that were given before."""
     slave = READS.format(which=">= 0")
@@ -192,7 +194,7 @@ def test_a_new_batch_needs_the_files_of_before(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("imports", "command"),
     [
-        ("", "pyboinc run job/app_master.py"),
+        swept("", "pyboinc run job/app_master.py"),
         ("from . import app_types", "python -m job.app_master"),
     ],
     ids=["of the design document", "in a package"],
@@ -219,7 +221,7 @@ def test_a_program_that_python_does_not_run_by_its_name(
 GIVEN = "--memory 2000000000 --max-output 100000000 --include 'my table'"
 
 
-@pytest.mark.parametrize("case", ["a copy", "other calls"])
+@pytest.mark.parametrize("case", ["a copy", swept("other calls")])
 def test_each_question_keeps_what_was_given(tmp_path: Path, case: str) -> None:
     """Whoever is asked, and begins anew, types the limits and files of before with it."""
     slave = READS.format(which=">= 0")
@@ -282,7 +284,7 @@ def test_a_program_beside_its_job_directory(tmp_path: Path, kind: str) -> None:
 
 def test_a_limit_that_the_program_sets(tmp_path: Path) -> None:
     """A keyword beats the flag, so that people are told to change the keyword."""
-    master = MASTER.replace("seen.append)", 'seen.append, memory="100MB")')
+    master = MASTER.replace("seen.append)", 'seen.append, memory="100MB")').replace("(7)", "(1)")
     slave = READS.format(which="< 0") + "data = bytearray(400_000_000)\n"
     place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": master})
     said = typed(place, "python app_master.py")[1] + typed(place, "pyboinc errors")[1]

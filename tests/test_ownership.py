@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from masters import MASTER, Place, Run, crash
+from variants import swept
 
 from pyboinc.jobdir import JobDirectory, cleaning
 from pyboinc.jobdir.ownership import known_batches, owned_directories
@@ -244,7 +245,9 @@ def test_looking_at_a_directory_makes_nothing(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
-@pytest.mark.parametrize("listed", ['os.listdir("new")', 'map(os.path.basename, glob("new/*"))'])
+@pytest.mark.parametrize(
+    "listed", ['os.listdir("new")', swept('map(os.path.basename, glob("new/*"))')]
+)
 def test_a_program_that_lists_its_data_in_new(tmp_path: Path, listed: str) -> None:
     """User's files: one that is added to new/ is another call; outcomes that come are not."""
     master = MASTER.format(calls=0).replace(

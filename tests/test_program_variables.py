@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from masters import Place, crash
+from variants import swept
 
 from pyboinc.master import random_start
 from pyboinc.reuse.reachable_variables import UNSET, reachable_variables
@@ -389,19 +390,19 @@ def place(path: Path, program: str) -> Place:
 @pytest.mark.parametrize(
     "program",
     [
-        pytest.param(COUNTS + END, id="counts"),
-        pytest.param(DRAWS + END, id="draws"),
-        pytest.param(DRAWS_WITHOUT_A_SEED + END, id="without a seed"),
+        swept(COUNTS + END, id="counts"),
+        swept(DRAWS + END, id="draws"),
+        swept(DRAWS_WITHOUT_A_SEED + END, id="without a seed"),
         pytest.param(OWN_CLASSES, id="own classes"),
         pytest.param(ELSEWHERE, id="elsewhere"),
-        pytest.param(ODD_OBJECTS, id="odd objects"),
-        pytest.param(SHARES, id="shares"),
+        swept(ODD_OBJECTS, id="odd objects"),
+        swept(SHARES, id="shares"),
         pytest.param(ONE_OBJECT, id="one object"),
-        pytest.param(OF_FUNCTIONS, id="of functions"),
+        swept(OF_FUNCTIONS, id="of functions"),
         pytest.param(WITH_SLOTS, id="with slots"),
-        pytest.param(SEARCHES, id="searches"),
+        swept(SEARCHES, id="searches"),
         pytest.param(ASKS_A_PROGRAM, id="asks a program"),
-        pytest.param(ADDS_ATTRIBUTES, id="adds attributes"),
+        swept(ADDS_ATTRIBUTES, id="adds attributes"),
         pytest.param(REPLACES_FUNCTIONS, id="replaces functions"),
         pytest.param(TWO_PHASES, id="two phases"),
         pytest.param(FOR_THE_WHOLE_PROCESS, id="for the whole process"),
@@ -577,15 +578,15 @@ print(next(index), stream.name, names)
 
 
 EARLIER_PHASE = "pyboinc_master(lambda: None, print)\n"
-AT_RANDOM = "np.random.default_rng().random()"
+AT_RANDOM = "random.Random().random()"
 GENERATOR = "(number for number in numbers())"
 
 
 @pytest.mark.parametrize(
     ("before", "drawn", "counted"),
     [  # each pair of values once
-        ("", "0", "numbers()"),
-        ("", AT_RANDOM, GENERATOR),
+        swept("", "0", "numbers()"),
+        swept("", AT_RANDOM, GENERATOR),
         (EARLIER_PHASE, "0", GENERATOR),
         (EARLIER_PHASE, AT_RANDOM, "numbers()"),
     ],

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
+from cli_apps import python
+from variants import swept, swept_except
 
 from pyboinc import users_files
 from pyboinc.app.module_search import users_path_entries_below
@@ -77,9 +78,7 @@ def write_all(directory: Path, files: Mapping[str, str]) -> None:
 
 def answer(place: Path, *command: str) -> str:
     """Return what a command prints that is run in *place*, which says nothing else."""
-    ran = subprocess.run(
-        [sys.executable, "-m", *command], cwd=place, capture_output=True, text=True, check=False
-    )
+    ran = python("-m", *command, cwd=place)
     assert (ran.returncode, ran.stderr) == (0, "")
     return ran.stdout
 
@@ -88,7 +87,7 @@ def answer(place: Path, *command: str) -> str:
     ("package", "dots", "isolation"),
     [
         ("lab.campaign", ".", "spawn"),
-        ("lab", "lab.", "fork"),
+        swept("lab", "lab.", "fork"),
     ],
 )
 def test_a_master_may_be_a_module_of_a_package(
@@ -106,16 +105,12 @@ def test_every_verb_knows_the_package(tmp_path: Path) -> None:
     directory = write(tmp_path, "campaign", ".")
 
     ran = answer(directory, "pyboinc", "run", "--quiet", "--max-errors", "1", "app_master.py")
-    replayed = subprocess.run(
-        [sys.executable, "-m", "pyboinc", "replay", "2"],
-        cwd=directory,
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-
+    replayed = python("-m", "pyboinc", "replay", "2", cwd=directory)
     assert ran == "The answer is 5\n"
-    assert replayed.stdout == "Output(4)\n"  # as `pyboinc output` shows it
+    assert (replayed.returncode, replayed.stdout) == (
+        0,
+        "Output(4)\n",
+    )  # as `pyboinc output` shows it
     simulated = answer(directory, "pyboinc", "simulate", "--master-crashes=1", "app_master.py")
     assert "the same answer as without" in simulated
 
@@ -127,12 +122,12 @@ SEARCHING = {
 }
 
 
-@pytest.mark.parametrize("searching", SEARCHING.values(), ids=SEARCHING)
+@pytest.mark.parametrize("way", swept_except(SEARCHING, "beside the program"))
 def test_packages_may_be_in_a_folder_that_python_searches(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, searching: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     """The layout with ``src``: slaves and the project know the classes that the master knows."""
-    directory = write(tmp_path, "src.lab", "lab.")
+    directory, searching = write(tmp_path, "src.lab", "lab."), SEARCHING[way]
     for name in ("app_master.py", "app_slave.py"):
         text = directory.joinpath(name).read_text()
         (tmp_path / name).write_text(searching + text.replace("lab.models", "lab.sub.models"))

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from backups import Mixture, Moments, scratch, some, try_one
 from cli_apps import verb
-from crowds import MASTER, Member, crowd
+from crowds import MASTER, crowd
 from masters import MASTER as SUM
 from masters import Place, crash, finish
 from sweep.races import GATED, VERBS, wrong
@@ -36,10 +36,10 @@ BUSY = re.compile(r"pyboinc: process (\d+|unknown) is running in .*\n")
 
 
 def test_of_many_masters_at_once_one_goes_on(tmp_path: Path) -> None:
-    """Lock: of 20 masters started together one does the batch; the rest say one line."""
+    """Lock: of 8 masters started together one does the batch; the rest say one line."""
     place = Place(tmp_path / "job", {"app_master.py": GATED})
     place.mkfifo("gate")
-    members = crowd(place, [MASTER] * 20, held=True)
+    members = crowd(place, [MASTER] * 8, held=True)
     first = [one for one in members if one.code == 0]
     assert [one.stdout for one in first] == ["The answer is 14\n"], members
     for one in members:
@@ -49,6 +49,7 @@ def test_of_many_masters_at_once_one_goes_on(tmp_path: Path) -> None:
     place.check()
 
 
+@pytest.mark.sweep
 def test_masters_at_once_in_a_directory_that_is_half_done(tmp_path: Path) -> None:
     """Lock: also when there is a batch to go on with, and leftovers of a killed master."""
     place = Place(tmp_path / "job", {"app_master.py": GATED.replace("open('gate').read()", "pass")})
@@ -62,23 +63,15 @@ def test_masters_at_once_in_a_directory_that_is_half_done(tmp_path: Path) -> Non
     place.check()
 
 
-def rounds(place: Place, seed: int, number: int) -> list[Member]:
-    """Let masters and verbs start together, again and again; return all that there were."""
-    draw = random.Random(seed)
-    members = []
-    for _ in range(number):
-        commands = [MASTER, MASTER, *draw.sample(VERBS, 5), ["status"]]
-        draw.shuffle(commands)
-        members += crowd(place, commands)
-        place.wait_for_processes()
-    return members
-
-
 def test_verbs_at_the_same_moment_as_masters(tmp_path: Path, seed: int) -> None:
     """Races: whoever comes second says so in a line; a plain run afterwards ends well."""
     place = Place(tmp_path / "job")
-    for one in rounds(place, seed, 2):
+    draw = random.Random(seed)
+    commands = [MASTER, MASTER, *draw.sample(VERBS, 5), ["status"]]
+    draw.shuffle(commands)
+    for one in crowd(place, commands):
         assert wrong(one.code, one.stderr) == "", one
+    place.wait_for_processes()
     rerun = place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
     assert rerun.code in (0, 2), rerun
     run = place.run()

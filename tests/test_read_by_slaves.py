@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from masters import Place
+from variants import swept
 
 from pyboinc.app.file_digests import file_fingerprint
 
@@ -125,8 +126,8 @@ def test_a_file_of_the_job_directory_is_compared_where_that_is_now(data: Path) -
     "slave",
     [
         "open(given).read(); open(given, 'a').write('more')",
-        "subprocess.run(f'echo {number} >> {given}', shell=True); open(given).read()",
-        "if number: subprocess.run(f'echo {number} >> {given}', shell=True)",
+        swept("subprocess.run(f'echo {number} >> {given}', shell=True); open(given).read()"),
+        swept("if number: subprocess.run(f'echo {number} >> {given}', shell=True)"),
         "if number == 0: open(given).read(); shutil.rmtree(os.path.dirname(given))",
     ],
 )
@@ -154,10 +155,10 @@ def test_a_database_counts_until_a_slave_is_killed_that_may_write_to_it(data: Pa
 @pytest.mark.parametrize(
     "program",
     [
-        {"at_last_result": "os.path.exists(data) and os.rename(data, data + '.done')"},
+        swept({"at_last_result": "os.path.exists(data) and os.rename(data, data + '.done')"}),
         {"at_last_result": "open(data, 'w').write('5')"},
-        {"before": "open(data, 'a').write(' ')"},
-        {"before": "import atexit; atexit.register(shutil.rmtree, folder, True)"},
+        swept({"before": "open(data, 'a').write(' ')"}),
+        swept({"before": "import atexit; atexit.register(shutil.rmtree, folder, True)"}),
         {"before": "import atexit; atexit.register(os.rename, data, data + '.done')"},
     ],
 )

@@ -22,6 +22,7 @@ import pytest
 from masters import Place, Run, crash, finish, parent, wait_for_end
 from source import ROOT
 from starter import WHOLE
+from variants import swept, swept_except
 
 pytestmark = pytest.mark.unmeasured
 
@@ -74,6 +75,7 @@ class Row:
     who: str
     step: str
     about: str
+    line: str = field(default="", compare=False)
 
     def __str__(self) -> str:
         return f"{self.table}: {self.step} {self.about}".rstrip()
@@ -91,7 +93,7 @@ def rows() -> Iterator[Row]:
                 about = "".join(name for name in names if name not in STEPS)
                 for step in names:
                     if step in STEPS:
-                        yield Row(table, who, step, about)
+                        yield Row(table, who, step, about, line)
 
 
 def named(line: str) -> list[list[str]]:
@@ -108,9 +110,12 @@ STEPS = {
 
 ROWS = list(dict.fromkeys(rows()))
 
-DISTINCT_ROWS = [row for row in ROWS if EVERY_STEP or row.step != "fsync"]
+DISTINCT_ROWS = [row for row in ROWS if row.step != "fsync"]
 """An fsync changes nothing that a later process sees: a kill before it leaves what one before the
 next step leaves.  It matters for power cuts, which test_disk_states.py tries."""
+
+LAST_OF_EACH_LINE = {row.line: row for row in DISTINCT_ROWS}.values()
+"""The steps of one line leave the same, so the others are left to ``make sweep``."""
 
 
 # ---------------------------------------------------------------- the runs
@@ -221,7 +226,9 @@ def chosen(occurrences: int, seed: int) -> list[int]:
 # ---------------------------------------------------------------- every step
 
 
-@pytest.mark.parametrize("row", DISTINCT_ROWS, ids=str)
+@pytest.mark.parametrize(
+    "row", ROWS if EVERY_STEP else swept_except(DISTINCT_ROWS, *LAST_OF_EACH_LINE), ids=str
+)
 def test_killed_before_a_step_the_next_run_ends_as_if_nothing_had_happened(
     row: Row, stage: Stage, seed: int
 ) -> None:
@@ -309,7 +316,7 @@ def waiting(on_disk: Path) -> Place:
     return place
 
 
-@pytest.mark.parametrize("ancestor", ["slave", "fork server", "keeper", "server"])
+@pytest.mark.parametrize("ancestor", [swept("slave"), swept("fork server"), "keeper", "server"])
 def test_a_process_behind_the_master_is_killed_at_work(waiting: Place, ancestor: str) -> None:
     """Recovery: a slave, fork server, keeper or project server that is killed costs time only."""
     master = waiting.start(environ=WHOLE)
@@ -323,7 +330,7 @@ def test_a_process_behind_the_master_is_killed_at_work(waiting: Place, ancestor:
     waiting.check()
 
 
-@pytest.mark.parametrize("isolation", ["fork", "spawn"])
+@pytest.mark.parametrize("isolation", ["fork", swept("spawn")])
 def test_nothing_outlives_a_master_that_is_killed_at_work(waiting: Place, isolation: str) -> None:
     """Recovery: kill -9 of the master ends every process behind it, and the next run goes on."""
     master = waiting.start(f"--isolation={isolation}")
@@ -399,6 +406,7 @@ def test_a_pool_of_the_handlers_outlives_the_master(on_disk: Path) -> None:
     place.check()
 
 
+@pytest.mark.sweep
 def test_the_process_group_is_killed(waiting: Place) -> None:
     """Recovery: what a terminal does when it is closed leaves nothing, and the next run goes on."""
     master = waiting.start()

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from masters import HOOKS, Place
+from variants import swept
 
 CELLS = """
 from pyboinc import pyboinc_call, pyboinc_master
@@ -102,7 +103,7 @@ def test_cells_that_are_edited(session: Session) -> None:
 
 
 def test_a_slave_that_is_edited(session: Session, tmp_path: Path) -> None:
-    """Between two cells a slave is another one without a question; back again, all is known."""
+    """Between two cells a changed slave is another one, without a question, unless accepted."""
     slave = tmp_path / "job/app_slave.py"
     squares = slave.read_text()
     assert session.go()[0] == [1, 4, 9]
@@ -112,6 +113,9 @@ def test_a_slave_that_is_edited(session: Session, tmp_path: Path) -> None:
     slave.write_text(squares)
     seen, said = session.go()
     assert (seen, "3 of 3 calls were made before" in said) == ([1, 4, 9], True)
+    slave.write_text(squares.replace("** 2", "** 4"))
+    seen, said = session.go("inputs.append(4); settings['accept_changes'] = True")
+    assert (seen, "3 of 4 calls were made before" in said) == ([1, 4, 9, 256], True)
 
 
 def test_a_slave_that_is_mended(session: Session, tmp_path: Path) -> None:
@@ -124,15 +128,6 @@ def test_a_slave_that_is_mended(session: Session, tmp_path: Path) -> None:
     assert place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"]).code == 0
     slave.write_text(squares)
     assert session.go()[0] == [1, 4, 9]
-
-
-def test_results_of_an_edited_slave_may_be_kept(session: Session, tmp_path: Path) -> None:
-    """Nobody is asked, but who says accept_changes=True doesn't pay for a comma."""
-    slave = tmp_path / "job/app_slave.py"
-    assert session.go()[0] == [1, 4, 9]
-    slave.write_text(slave.read_text().replace("** 2", "** 3"))
-    seen, said = session.go("inputs.append(4); settings['accept_changes'] = True")
-    assert (seen, "3 of 4 calls were made before" in said) == ([1, 4, 9, 64], True)
 
 
 def test_an_idle_session_holds_nothing(session: Session, tmp_path: Path) -> None:
@@ -161,7 +156,7 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize("flags", [["-q"], ["-q", "-i"]], ids=" ".join)
+@pytest.mark.parametrize("flags", [["-q"], swept(["-q", "-i"])], ids=" ".join)
 def test_what_goes_wrong_does_not_end_the_session(tmp_path: Path, flags: list[str]) -> None:
     """At a prompt an error is told in a few lines, and all variables are still there."""
     place = Place(tmp_path / "job")

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
-import sys
+import shlex
 from hashlib import sha256
 from pathlib import Path
 
 import pytest
+from masters import PROGRAM as COMMAND
 from masters import Place
+from variants import swept
 
 pytestmark = pytest.mark.unmeasured
 
@@ -38,12 +40,14 @@ def place_that_reads(path: Path, read: str, early: str = "") -> Place:
 
 def printed(place: Place, line: str, number: int) -> str:
     """Run the program by a *line* of the shell that gives it a *number*."""
-    ran = place.run(command=("sh", "-c", line.format(number, f"{sys.executable} app_master.py")))
+    ran = place.run(command=("sh", "-c", line.format(number, shlex.join(COMMAND))))
     assert ran.code == 0, ran.stderr
     return " ".join(ran.stdout.split())
 
 
-@pytest.mark.parametrize("read", ["input()", "open('/dev/stdin').read()", "os.read(0, 9)"])
+@pytest.mark.parametrize(
+    "read", ["input()", swept("open('/dev/stdin').read()"), swept("os.read(0, 9)")]
+)
 def test_a_redirected_file_counts_by_its_content(tmp_path: Path, read: str) -> None:
     """It is compared before the next run has read it."""
     place = place_that_reads(tmp_path, read)
@@ -51,16 +55,19 @@ def test_a_redirected_file_counts_by_its_content(tmp_path: Path, read: str) -> N
     assert runs == ["called 25", "25", "called 36"]
 
 
-@pytest.mark.parametrize("read", ["input()", "sys.stdin.read()", "open(0).read()", "os.read(0, 9)"])
+@pytest.mark.parametrize(
+    "read", ["os.read(0, 9)", swept("input()"), swept("sys.stdin.read()"), swept("open(0).read()")]
+)
 def test_a_pipe_can_not_be_compared(tmp_path: Path, read: str) -> None:
     """So the calls are made in each run."""
     place = place_that_reads(tmp_path, read)
     assert [printed(place, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
+@pytest.mark.sweep
 def test_a_pipe_that_an_argument_names(tmp_path: Path) -> None:
     """As the shell gives it for ``<(echo 5)``."""
-    place = place_that_reads(tmp_path, "open(sys.argv[1]).read()")
+    place = place_that_reads(tmp_path, "open(sys.argv[-1]).read()")
     line = "echo {} | {} /dev/fd/7 7<&0 < /dev/null"
     assert [printed(place, line, number) for number in (5, 6)] == ["called 25", "called 36"]
 

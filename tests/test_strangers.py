@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from cli_apps import make_app, typed, verb
+from cli_apps import make_app, python, typed, verb
 from masters import PROGRAM, Place, crash
 from test_emulator import Bench
 from test_progress import Clock, Terminal, counts, display
@@ -600,7 +600,7 @@ def make_calls():
 pyboinc_master(make_calls, print)
 """
     app = make_app(tmp_path / "app", slave=EXITS, master=master)
-    assert subprocess.run([*PROGRAM], cwd=app, capture_output=True).returncode == 1
+    assert python(*PROGRAM[1:], cwd=app).returncode == 1
     for words in (["errors", "--json"], ["errors", "--all"], ["status"]):
         told = typed(*words, cwd=app, PYTHONIOENCODING="ascii")
         assert "Traceback" not in told.stderr, told

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from masters import PATIENCE, SLAVE, TYPES, Place
+from variants import swept
 
 from pyboinc.app.output_rules import OutputValidator
 from pyboinc.app.user_classes import UserClasses
@@ -432,7 +433,7 @@ def test_without_a_tolerance_noise_never_agrees(tmp_path: Path) -> None:
     ("line", "why"),
     [
         ("raise ValueError('no energy is %s' % output.value)", r"raised ValueError: no energy is"),
-        ("__import__('os').abort()", "ended its process"),
+        swept("__import__('os').abort()", "ended its process"),
     ],
 )
 def test_the_reason_is_told(tmp_path: Path, line: str, why: str) -> None:

@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import random
 import shutil
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 from masters import Place
+from variants import swept, swept_except
 
 SQUARE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output
@@ -107,7 +107,12 @@ FILES = {
 }
 
 
-@pytest.mark.parametrize("what", FILES)
+@pytest.mark.parametrize(
+    "what",
+    swept_except(
+        FILES, "link", "folder called new", "by a library in C, beside files that are listed"
+    ),
+)
 def test_another_file(tmp_path: Path, what: str) -> None:
     """Wherever it lies, whatever it is called, and by which link it is found."""
     numbers, before, change = FILES[what]
@@ -135,7 +140,7 @@ VARIABLES = {
 }
 
 
-@pytest.mark.parametrize("way", VARIABLES)
+@pytest.mark.parametrize("way", swept_except(VARIABLES, "one", "in a path"))
 def test_another_variable(tmp_path: Path, way: str) -> None:
     """However the program asks for it; another terminal's own make no difference."""
     files = {"app_master.py": PROGRAM.format(numbers=VARIABLES[way]), "app_slave.py": SQUARE}
@@ -197,7 +202,7 @@ RANDOM = {
 }
 
 
-@pytest.mark.parametrize("how", RANDOM)
+@pytest.mark.parametrize("how", swept_except(RANDOM, "at the top", "clock"))
 def test_inputs_that_differ_each_time(tmp_path: Path, how: str) -> None:
     """They stay what they were: the same command goes on, also after an edit of a label."""
     top, number = RANDOM[how]
@@ -228,14 +233,13 @@ def test_a_file_read_by_a_package_for_itself(tmp_path: Path) -> None:
     package = tmp_path / "site-packages/settled.py"
     package.parent.mkdir()
     package.write_text("import os\nopen('.settled').read(), os.environ.get('SETTLED')\n")
-    program = PROGRAM.format(numbers="[random.random()]").replace("import glob", "import settled")
-    program = program.replace("import settled", "from pyboinc import pyboinc_call\nimport settled")
+    imports = f"sys.path.append({str(package.parent)!r})\nimport settled\nsquares = []"
+    program = PROGRAM.format(numbers="[random.random()]").replace("squares = []", imports)
     place = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
-    path = os.pathsep.join([str(package.parent), *sys.path])
     answers = set()
     for text in ("1", "2"):
         (place / ".settled").write_text(text)
-        answers.add(place.run(environ={"PYTHONPATH": path, "SETTLED": text}).stdout)
+        answers.add(place.run(environ={"SETTLED": text}).stdout)
     assert len(answers) == 1 and answers != {""}, answers
 
 
@@ -252,11 +256,12 @@ def test_an_upgraded_package_of_the_master(tmp_path: Path) -> None:
     """Also if only make_calls imports it; to install the same version again is no change."""
     site = tmp_path / "site-packages"
     program = PROGRAM.format(numbers="range(__import__('pendulum').FACTOR)")
+    program = f"import sys\nsys.path.append({str(site)!r}){program}"
     place = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
     runs = []
     for version, factor in (("1.0", 2), ("1.0", 2), ("2.0", 3)):
         install(site, version, factor)
-        runs.append(place.run(environ={"PYTHONPATH": str(site)}))
+        runs.append(place.run())
     assert [run.stdout for run in runs] == ["0 1\n", "0 1\n", "0 1 4\n"]
     assert "made before" not in runs[1].stderr
     assert "the package pendulum changed from 1.0 to 2.0: 2 of 3 calls" in runs[2].stderr
@@ -304,7 +309,7 @@ print(*sorted(squares))
     ("given", "number"),
     [
         ("int(open(f'inbox/{name}').read())", "pyboinc_get_input()[1]"),
-        ("os.path.abspath(f'inbox/{name}')", "int(open(pyboinc_get_input()[1]).read())"),
+        swept("os.path.abspath(f'inbox/{name}')", "int(open(pyboinc_get_input()[1]).read())"),
     ],
     ids=["read by the master", "read by the slave"],
 )

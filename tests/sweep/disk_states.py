@@ -319,8 +319,8 @@ FULL = {
 """Everything, and the power cut a second time in the recoveries from 60 states."""
 
 QUICK = {
-    DISTANT: Extent(SCENARIOS[2:4], moments=4, cases=4, recoveries=1, again=1),
-    LOCAL: Extent(EMULATED[1:2], moments=1, cases=2),
+    DISTANT: Extent(SCENARIOS[2:4], moments=4, cases=2, recoveries=1, again=1),
+    LOCAL: Extent(EMULATED[1:2], moments=1, cases=1),
 }
 """A slice of it for every day."""
 

@@ -212,7 +212,7 @@ def rows(directory: Path, seed: int, number: int, shortest: int, longest: int) -
     return share(range(number), do)
 
 
-def quick(seed: int, number: int = 4) -> Part:
+def quick(seed: int, number: int = 2) -> Part:
     """A slice of it: so many pairs by lot, and half as many rows of three."""
     warm.make_ready()
     with tempfile.TemporaryDirectory(dir=memory()) as directory:

@@ -1,0 +1,18 @@
+"""Variants of one promise: a few are in every run of the tests, the others in ``make sweep``."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import pytest
+
+
+def swept(*values: object, **options: str) -> object:
+    """Return a case that only ``make sweep PARTS=tests`` runs."""
+    return pytest.param(*values, marks=pytest.mark.sweep, **options)
+
+
+def swept_except(cases: Collection[object], *ordinary: object) -> list[object]:
+    """Return all *cases*, of which only the *ordinary* ones are in every run."""
+    assert all(case in cases for case in ordinary), ordinary
+    return [case if case in ordinary else swept(case) for case in cases]
