@@ -19,9 +19,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyboinc import config
-from pyboinc.config import Settings, as_argv, load, shared_command_line, split_argv, table
+from pyboinc.config import Settings, as_argv, load, split_argv, table
 from pyboinc.config.limits import LIMIT_READERS, Limits
-from pyboinc.config.program_flags import ProgramFlags
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME, SETTINGS
 from pyboinc.errors import ConfigurationError
@@ -367,20 +366,6 @@ def test_files_to_include_may_come_from_a_generator() -> None:
     found = load(NOWHERE, arguments={"include": iter([Path("a.csv")])}, environ={})
 
     assert found.include == ("a.csv",)
-
-
-def test_a_flag_with_typographic_dashes_is_hidden_from_the_program(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """Its own parser would reject it, also if it is the only flag of ours."""
-    monkeypatch.setattr(shared_command_line, "scan_program_flags", lambda **_: ProgramFlags("m.py"))
-    monkeypatch.setattr(shared_command_line, "_argv_before_stripping", [])
-    monkeypatch.setattr(shared_command_line, "_argv_after_stripping", [])
-    monkeypatch.setattr("sys.argv", ["m.py", "\N{EN DASH}seed", "1", "data.csv"])
-
-    config.strip_flags_from_argv()
-
-    assert sys.argv == ["m.py", "data.csv"]
 
 
 def test_as_argv_leaves_out_what_was_not_given() -> None:

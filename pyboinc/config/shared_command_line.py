@@ -40,7 +40,7 @@ _argv_after_stripping: list[str] = []
 def strip_flags_from_argv() -> None:
     """Remove from ``sys.argv`` those of PyBOINC's flags that the program does not define."""
     argv = sys.argv[1:]
-    if not any(repair_dashes(word.partition("=")[0]) in BY_FLAG for word in argv):
+    if not any(word.partition("=")[0] in BY_FLAG for word in argv):
         return  # no need to scan the program
     program = scan_program_flags(include_unimported=True)
     if program.name:
