@@ -41,7 +41,10 @@ class Alarm(Protocol):
 
 
 class Clock:
-    """Virtual time in seconds, starting at 0.  SimPy processes can run in its ``environment``."""
+    """Virtual time in seconds, starting at 0.
+
+    The simulator's own models are alarms; SimPy processes can run beside them in ``environment``.
+    """
 
     def __init__(self) -> None:
         self.now = 0.0

@@ -3,7 +3,7 @@
 A *task* is one instance of a job, sent to one host.  Everything that happens to a task is an
 Event, which changes the state of its job (``state_table.py``); ``daemons.py`` takes it from there.
 
-The methods that run for every task look in a state's cache themselves, to save a call:
+Code that runs for every task looks in a state's cache itself, to save a call:
 ``state.changes[instance][event] or state.after(event, instance)``.
 """
 
