@@ -43,7 +43,8 @@ class Alarm(Protocol):
 class Clock:
     """Virtual time in seconds, starting at 0.
 
-    The simulator's own models are alarms; SimPy processes can run beside them in ``environment``.
+    SimPy processes run in ``environment``.  Hosts and daemons, which wake for every task, are
+    alarms on the same clock instead, because those cost less.
     """
 
     def __init__(self) -> None:

@@ -143,9 +143,8 @@ class Server:
         self.counters.sent += 1
         task = Task(job, instance, duration, now + deadlines.delay_bound)
         deadlines.awaited[task] = None
-        if not deadlines.is_set:
-            deadlines.is_set = True
-            self.clock.set_alarm(deadlines, task.deadline)
+        if not deadlines.is_watching:
+            deadlines.start_watching(self.clock.environment)
             self.max_delay_bound = max(self.max_delay_bound, deadlines.delay_bound)
         if self.on_task_event is not None:
             self.on_task_event(SEND, task)
