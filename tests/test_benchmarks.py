@@ -32,6 +32,7 @@ def run(*arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.sweep
 def test_the_emulated_project_is_compared_with_a_pool_of_python() -> None:
     """Each length of jobs: its part of the cores' time in both, and the wait for the first."""
     printed = run("share_of_cores.py", "--rounds", "1", "--work", "0.1")
@@ -110,6 +111,7 @@ def test_the_assimilation_benchmark_compares_with_an_interpreter_for_each_result
     assert re.search(r"^(met   |MISSED)  results a second: ", printed, re.MULTILINE)
 
 
+@pytest.mark.sweep
 def test_the_benchmark_of_the_served_project_loses_nothing() -> None:
     """Requests a second beside a bare handler and bare commits, and every report is there."""
     printed = run("serve.py", "--hosts", "40", "--connections", "8")

@@ -202,7 +202,8 @@ if __name__ == "__main__":
 """
 
 
-def test_outputs_of_unusual_sizes(tmp_path: Path) -> None:
+@pytest.mark.sweep
+def test_an_output_above_the_usual_limit(tmp_path: Path) -> None:
     """output, replay: they go by the limit that the run was given."""
     slave = SLAVE.replace("Output(work.number ** 2)", "Output(bytes(66_000_000))")
     master = MASTER.replace("range(8)", "range(1)").replace("output.square", "len(output.square)")
@@ -213,6 +214,9 @@ def test_outputs_of_unusual_sizes(tmp_path: Path) -> None:
     assert (looked.returncode, "app_slave.py: done" in looked.stdout) == (0, True), looked
     assert typed("replay", 0, cwd=app).returncode == 0
 
+
+def test_a_replay_with_a_small_limit_of_outputs(tmp_path: Path) -> None:
+    """replay: it goes by the limit that the run was given."""
     app = make_app(tmp_path / "small", master=SMALL)
     run = python("app_master.py", "--max-output=1000", cwd=app)
     assert (run.returncode, run.stdout) == (0, "2000\n"), run.stderr

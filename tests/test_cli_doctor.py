@@ -188,10 +188,10 @@ def test_the_state_of_a_batch(tmp_path: Path) -> None:
     app = tmp_path / "app"
     app.mkdir()
     for name in ("app_types.py", "app_master.py", "app_slave.py"):
-        (app / name).write_text(read_template(name))
+        (app / name).write_text(read_template(name).replace("range(100)", "range(3)"))
     assert python("app_master.py", "--seed", "1", cwd=app).returncode == 0
     (one,) = doctor_checks.check_stored_batch(app)
-    assert (one.status, one.text) == (Status.OK, "batch 1: 100 of 100 handled")
+    assert (one.status, one.text) == (Status.OK, "batch 1: 3 of 3 handled")
 
     (app / ".pyboinc" / "run.json").write_text(json.dumps({"format": 1}))
     (damaged,) = bad(doctor_checks.check_stored_batch(app))

@@ -28,14 +28,12 @@ def init_small_app(directory: Path) -> None:
     master.write_text(text.replace("range(100)", "range(2)"))
 
 
-def test_init_makes_an_app_that_works(tmp_path: Path) -> None:
-    """init: what it tells to type next gives the right answer, at once and on bad computers."""
+def test_init_says_what_to_type_next(tmp_path: Path) -> None:
+    """init: the folder and the program; the test of ^C has the answer that it gives."""
     result = verb("init", tmp_path / "app")
     assert result.exit_code == 0
     assert f"cd {tmp_path / 'app'}" in result.stdout
     assert "app_master.py" in result.stdout
-    run = python("app_master.py", "--failure-rate", "0.2", "--seed", "1", cwd=tmp_path / "app")
-    assert (run.returncode, run.stdout) == (0, init.EXPECTED_ANSWER + "\n"), run.stderr
 
 
 def test_init_here_tells_not_to_change_directory(

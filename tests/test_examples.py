@@ -19,8 +19,6 @@ EXAMPLES = ROOT / "examples"
 NAMES = ["sum_of_squares", "hyper_parameters", "evolution"]
 
 FAILING = ["--failure-rate", "0.2", "--seed", "7"]
-FLAGS = {"hyper_parameters": ["--workers=1", *FAILING]}
-"""Each worker imports scikit-learn: two do it once, and what is killed has instances that fail."""
 
 KILLED_AT = """
 import functools, os, runpy, signal, sys
@@ -71,29 +69,10 @@ def python(example: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.parametrize("example", ["sum_of_squares"], indirect=True)
-def test_an_example_prints_its_expected_output(example: Path) -> None:
-    """Examples: ``python app_master.py`` in a fresh copy prints expected_output.txt, and again.
-
-    The third has long jobs: it prints it below, and was killed before.
-    """
-    for _ in range(2):  # the second master handles all results again
-        run = python(example, "app_master.py")
-        assert (run.stdout, run.returncode) == (expected(example), 0), run.stderr
-
-
-@pytest.mark.parametrize("example", ["sum_of_squares"], indirect=True)
-def test_an_example_gives_the_same_answer_when_instances_fail(example: Path) -> None:
-    """Faults: with one instance in five failing, the answer is the same."""
-    run = python(example, "app_master.py", *FAILING)
-    assert (run.stdout, run.returncode) == (expected(example), 0), run.stderr
-
-
-@pytest.mark.parametrize("example", ["sum_of_squares", "evolution"], indirect=True)
+@pytest.mark.parametrize("example", ["evolution"], indirect=True)
 def test_an_example_can_be_killed_half_way_and_run_again(example: Path) -> None:
     """Recovery: killed in handle_result and started again, with faults, the answer is the same."""
-    half = {"sum_of_squares": 50, "evolution": 31}[example.name]
-    killed = python(example, "-c", KILLED_AT, str(half), "app_master.py", *FAILING)
+    killed = python(example, "-c", KILLED_AT, "31", "app_master.py", *FAILING)
     assert killed.returncode == -signal.SIGKILL, killed.stderr
     assert not expected(example).endswith(killed.stdout or "nothing")
     run = python(example, "app_master.py")

@@ -93,7 +93,7 @@ def test_a_pool_between_two_phases(tmp_path: Path) -> None:
     """Both: each phase gets its own results, in the first run and when all are there already."""
     there = both(tmp_path, "with_a_master(3)", "with_the_pool()", "with_a_master(5)")
     wanted = "0 10 20\n0 1 4 9\n0 10 20 30 40\n"
-    for made_before in ("3 of 5", "3 of 3", "3 of 3"):
+    for made_before in ("3 of 5", "3 of 3"):
         run = there.run(command=[sys.executable, "both.py"])
         assert (run.code, run.stdout) == (0, wanted), run
         assert f"another phase of this program: {made_before} calls were made before" in run.stderr

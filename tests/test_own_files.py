@@ -374,28 +374,32 @@ def memory_map(number: int, meet: Call) -> object:
     return None
 
 
+VARIANTS = [
+    rows_alike,
+    header_first,
+    folder_made_anew_by_a_program,
+    folder_renamed,
+    executables,
+    longer_or_another,
+    touched,
+    memory_map,
+]
+
 CALLS = [
     solver,
     folder_for_each_run,
     rows,
-    rows_alike,
     header_if_new,
-    header_first,
     whole_table,
     arrays,
     copies_and_moves,
     removals,
     folder_made_anew,
-    folder_made_anew_by_a_program,
-    folder_renamed,
     file_and_folder_change_places,
     links,
-    executables,
     protected,
     odd_names,
-    longer_or_another,
-    touched,
-    memory_map,
+    *(pytest.param(call, marks=pytest.mark.sweep) for call in VARIANTS),
 ]
 
 
@@ -423,7 +427,7 @@ def test_calls_at_once_leave_what_they_leave_one_by_one(program: Program, call: 
 # ---------------------------------------------------------------- one file for all calls
 
 
-@pytest.mark.parametrize("is_there", [True, False])
+@pytest.mark.parametrize("is_there", [True, pytest.param(False, marks=pytest.mark.sweep)])
 def test_a_database_loses_no_row(program: Program, is_there: bool) -> None:
     """Files: calls write to one SQLite database at once, also if there is none when they begin."""
     meet = Meeting(3)

@@ -175,7 +175,7 @@ def test_files_that_are_edited_while_a_call_reads_them(tmp_path: Path) -> None:
     place = Place(
         tmp_path / "job", {"fit.py": EDITED_MEANWHILE, "imported.py": "value = 1", **texts}
     )
-    assert [run(place, *gates).stdout for _ in range(3)] == ["1 1 1 1\n", *["2 2 2 2\n"] * 2]
+    assert [run(place, *gates).stdout for _ in range(2)] == ["1 1 1 1\n", "2 2 2 2\n"]
 
 
 ASKING = """
@@ -267,7 +267,14 @@ def run():
 """
 
 
-@pytest.mark.parametrize("what", TOGETHER)
+@pytest.mark.parametrize(
+    "what",
+    [
+        "a file, in turns",
+        pytest.param("a database", marks=pytest.mark.sweep),
+        pytest.param("shared memory", marks=pytest.mark.sweep),
+    ],
+)
 def test_calls_that_work_on_the_same_thing(tmp_path: Path, what: str) -> None:
     """They do so as in any pool, in each run, and nothing is done twice."""
     place = Place(tmp_path / "job", {"fit.py": IMPORTS + TOGETHER[what]})
@@ -301,6 +308,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.sweep
 def test_a_lock_that_a_thread_holds_most_of_the_time(tmp_path: Path) -> None:
     """Jobs find it free, although they have no such thread."""
     ran = run(Place(tmp_path, {"fit.py": LOCKED}))

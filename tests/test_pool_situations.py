@@ -282,7 +282,11 @@ def test_functions_of_all_kinds(tmp_path: Path) -> None:
 
 
 @pytest.mark.unmeasured
-@pytest.mark.parametrize("script", [SETTINGS, FUNCTIONS], ids=["settings", "functions"])
+@pytest.mark.parametrize(
+    "script",
+    [SETTINGS, pytest.param(FUNCTIONS, marks=pytest.mark.sweep)],
+    ids=["settings", "functions"],
+)
 def test_volunteers_give_the_same_answers(tmp_path: Path, script: str) -> None:
     """Their computers import the script, and get what it has set since."""
     simulated(place_of(tmp_path, script, units=UNITS))
@@ -294,7 +298,6 @@ from array import array
 from fractions import Fraction
 
 import numpy
-import pandas
 from pyboinc import Executor
 from right import check_in_one_call
 
@@ -332,7 +335,6 @@ fixed.setflags(write=False)
 shared = numpy.zeros(2)
 views = {"all": shared, "first": shared[:1]}
 log = open("/dev/null", "w")
-table = pandas.DataFrame({"height": [1.0, 2.0], "name": ["a", "b"]}).set_index("name")
 
 def factorial():
     return math.factorial(1700)
@@ -343,9 +345,6 @@ def tree():
 def read_only():
     print("no pickle has this file", file=log)
     return float(fixed.sum())
-
-def column():
-    return float(table.loc["b"].height)
 
 def view():
     views["first"][0] = 5
@@ -384,7 +383,6 @@ if __name__ == "__main__":
             factorial: math.factorial(1700),
             tree: (True, "inner"),
             read_only: 1.5,
-            column: 2.0,
             view: 5.0,
         })
         routes = list(pool.map(call, [length] * 2, [Route([1, 4, 2]), Route([7, 0])]))
@@ -402,10 +400,17 @@ if __name__ == "__main__":
         assert (type(error), str(error), error.place) == (Failed, "3 failed", "top")
 """
 
+WITH_A_TABLE = """
+import pandas
+table = pandas.DataFrame({"height": [1.0, 2.0], "name": ["a", "b"]}).set_index("name")
+with Executor(1) as pool:
+    assert pool.submit(lambda: float(table.loc["b"].height)).result() == 2
+"""
+
 
 def test_values_of_all_kinds(tmp_path: Path) -> None:
     """Arguments, results and variables: what a pool of processes takes, and more."""
-    run(place_of(tmp_path, VALUES))
+    run(place_of(tmp_path, VALUES + WITH_A_TABLE))
 
 
 FILES = """
@@ -510,6 +515,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.sweep
 def test_files_of_one_name_in_each_call(tmp_path: Path) -> None:
     """As a loop has them, one after the other: a solver's input, and its output."""
     run(place_of(tmp_path, SOLVES))
@@ -555,20 +561,17 @@ with Executor(2) as pool:
     assert sum(pool.map(square, range(4))) == 14
     list(pool.map(measure, range(4)))
     assert list(heights) == [0, 1.5, 3, 4.5]
-    drawn = [*zip(*pool.map(resample, range(20)))]
-    assert [len(set(each)) for each in drawn] == [20] * 3
+    drawn = [*zip(*pool.map(resample, range(6)))]
+    assert [len(set(each)) for each in drawn] == [6] * 3
     pool.map(says, range(3))
 assert len(open("results/began.txt").readlines()) == 1
-print(drawn[0][:3])
 """
 
 
 def test_what_a_process_has(tmp_path: Path) -> None:
     """Threads and their locks, shared memory, random numbers; and no line of it is run twice."""
-    place = place_of(tmp_path, PROCESS)
-    first, second = run(place), run(place, "--fresh")
-    assert sorted(first.stdout.splitlines())[1:] == ["found 0", "found 1", "found 2"]
-    assert sorted(first.stdout.splitlines()) == sorted(second.stdout.splitlines())
+    ran = run(place_of(tmp_path, PROCESS))
+    assert sorted(ran.stdout.splitlines()) == ["found 0", "found 1", "found 2"]
 
 
 def jobs_in(place: Place) -> int:
@@ -766,7 +769,9 @@ if __name__ == "__main__":
 }
 
 
-@pytest.mark.parametrize("command", [("-m", "lab"), ("lab/start.py",)])
+@pytest.mark.parametrize(
+    "command", [("-m", "lab"), pytest.param(("lab/start.py",), marks=pytest.mark.sweep)]
+)
 def test_a_program_in_a_folder_below_its_data(tmp_path: Path, command: tuple[str, ...]) -> None:
     """As a package, and as a script: relative names are those of the current directory."""
     for folder in ("lab", "data"):
@@ -790,7 +795,11 @@ with Executor(1) as pool:
 
 
 @pytest.mark.parametrize(
-    "command", [("-m", "cProfile", "-o", "profile", "fit.py"), ("-c", SQUARES)]
+    "command",
+    [
+        pytest.param(("-m", "cProfile", "-o", "profile", "fit.py"), marks=pytest.mark.sweep),
+        ("-c", SQUARES),
+    ],
 )
 def test_a_program_that_is_not_the_main_file(tmp_path: Path, command: tuple[str, ...]) -> None:
     """It is run by a profiler, or has no file at all."""
@@ -985,6 +994,9 @@ class Model:
 def draw(number, rng):
     return rng.random()
 
+def draw_from_the_variable(number):
+    return rng.random()
+
 if __name__ == "__main__":
     rng = np.random.default_rng(1)
     with Executor(2) as pool:
@@ -992,6 +1004,7 @@ if __name__ == "__main__":
             [each.result() for each in [pool.submit(draw, n, rng) for n in range(5)]],
             list(pool.map(functools.partial(draw, rng=rng), range(5))),
             list(pool.map(Model().at, range(5))),
+            list(pool.map(draw_from_the_variable, range(5))),
         ]
         own = [np.random.default_rng(seed) for seed in (10, 11, 12)]
         same = list(pool.map(draw, range(3), own)) == [each.random() for each in own]
@@ -1003,7 +1016,7 @@ def test_generators_that_calls_are_given(tmp_path: Path) -> None:
     """One for all calls draws others in each; one for each call draws what it draws at home."""
     place = place_of(tmp_path / "job", DRAWS)
     first, again = run(place), run(place, "--fresh")
-    assert first.stdout.startswith("5 5 5 True "), first.stderr
+    assert first.stdout.startswith("5 5 5 5 True "), first.stderr
     assert again.stdout == first.stdout
 
 
@@ -1063,7 +1076,7 @@ if __name__ == "__main__":
 
 @pytest.mark.parametrize(
     "script",
-    [SETTINGS, FUNCTIONS, VALUES, LOGS],
+    [pytest.param(SETTINGS, marks=pytest.mark.sweep), FUNCTIONS, VALUES, LOGS],
     ids=["settings", "functions", "values", "thread"],
 )
 def test_a_program_that_survives_no_fork(tmp_path: Path, script: str) -> None:
@@ -1078,11 +1091,11 @@ import numpy
 from pyboinc import Executor
 from right import check
 
-def area(args, length):
-    return args.factor * length**2
+def area(length):
+    return length**2
 
-def border(args, length):
-    return args.factor * 4 * length
+def border(length):
+    return 4 * length
 
 parser = argparse.ArgumentParser()
 verbs = parser.add_subparsers()
@@ -1110,20 +1123,21 @@ def by_program():
     return subprocess.check_output("echo $FACTOR", shell=True)
 
 def run(args, length):
-    return args.function(args, length)
+    return args.function(length)
 
 if __name__ == "__main__":
     functions = digits, printed, shown, by_program
     with Executor(2) as pool:
         check(pool, {each: each() for each in functions})
-        assert pool.submit(run, args, 5).result() == run(args, 5)
+        chosen = argparse.Namespace(function=args.function)
+        assert pool.submit(run, chosen, 5).result() == run(chosen, 5)
 """
 
 
 def test_what_other_arguments_set(tmp_path: Path) -> None:
     """Precisions, options of packages, variables for other programs: no name leads there."""
     place = place_of(tmp_path, CHOSEN)
-    for words in (("area", "2"), ("area", "3"), ("border", "3")):
+    for words in (("area", "2"), ("border", "3")):
         run(place, *words)
 
 

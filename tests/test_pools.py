@@ -27,8 +27,6 @@ LINES = dict(
 )
 """The lines of each program that are others than with the library's own pool, by the README."""
 
-each_program = pytest.mark.parametrize("program", PROGRAMS)
-
 
 @pytest.fixture
 def place(tmp_path: Path) -> Place:
@@ -45,7 +43,10 @@ def _run(place: Place, *command: str, **environ: str) -> Run:
     return place.run(command=[sys.executable, *command], environ=environ)
 
 
-@each_program
+@pytest.mark.parametrize(
+    "program",
+    [PROGRAMS[0], *(pytest.param(name, marks=pytest.mark.sweep) for name in PROGRAMS[1:])],
+)
 def test_it_prints_the_same_as_with_the_librarys_own_pool(place: Place, program: str) -> None:
     """The README has all lines that differ: without them it is a program of the library's own."""
     text = (place / program).read_text()
@@ -69,10 +70,8 @@ def test_killed_at_half_it_goes_on(place: Place) -> None:
     assert known and int(known[1]) >= 12, ran.stderr
 
 
-@pytest.mark.parametrize(
-    "program",
-    [PROGRAMS[0], *(pytest.param(name, marks=pytest.mark.sweep) for name in PROGRAMS[1:])],
-)
+@pytest.mark.sweep
+@pytest.mark.parametrize("program", PROGRAMS)
 def test_it_stands_volunteers_and_a_master_that_is_killed(place: Place, program: str) -> None:
     """In virtual time, with a kill, it prints what it does without faults."""
     command = "-m", "pyboinc", "simulate", program, "--master-crashes=1", "--seed=1"

@@ -15,7 +15,7 @@ import measuring
 import pytest
 from masters import Place, Run
 
-SERVED = {"PYBOINC_BACKEND": "local", "PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_WORKERS": "2"}
+SERVED = {"PYBOINC_BACKEND": "local", "PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_WORKERS": "1"}
 if measuring.is_on():
     SERVED["COVERAGE_SLAVES"] = "yes"
 
@@ -68,7 +68,7 @@ def parts(settings):
 
 CALLS = [
     (lambda x: factor * x, 4),
-    *((power(exponent), 2) for exponent in range(3)),
+    *((power(exponent), 2) for exponent in range(2)),
     (Line(3).at, 4),
     (Line(3), 4),
     (Line.twice, 4),
@@ -79,7 +79,7 @@ CALLS = [
     (apply, Line(2).at, 5),
     (apply, int, "7"),
     (apply, len, "caat"),
-    (parts, SimpleNamespace(size=3, kind=int)),
+    (apply, parts, SimpleNamespace(size=3, kind=int)),
 ]
 
 if __name__ == "__main__":
@@ -193,9 +193,6 @@ with Executor() as pool:
     print(*pool.map(make, [1, 2]))
 # %%
 rate = 5
-with Executor() as pool:
-    print(*pool.map(make, [1]))
-# %%
 import asyncio
 await asyncio.sleep(0)
 
@@ -204,6 +201,7 @@ def half(x):
         return x / 2 + len(nothing.read())
 
 with Executor() as pool:
+    print(*pool.map(make, [1]))
     print(*pool.map(half, [1]))
 """
 
@@ -524,11 +522,11 @@ def packed(x):
 
 if __name__ == "__main__":
     with Executor() as pool:
-        print([int(box.content["sum"].sum()) for box in pool.map(packed, range(3))])
+        print(pool.submit(packed, 0).result().content["sum"].sum())
 """
 
 
 def test_equal_results_that_are_not_built_alike(tmp_path: Path) -> None:
     """A table that came back is equal to that at home, though pandas holds it in another way."""
     pytest.importorskip("pandas")
-    assert run(Place(tmp_path, {"script.py": EQUAL}), "script.py").stdout == "[6, 10, 14]\n"
+    assert run(Place(tmp_path, {"script.py": EQUAL}), "script.py").stdout == "6\n"

@@ -100,7 +100,7 @@ def has_enough_errors(states: States) -> set[str]:
 @pytest.mark.parametrize(
     ("rate", "kinds", "limits"),
     [
-        (0.5, "", ("--max-errors=2",)),
+        pytest.param(0.5, "", ("--max-errors=2",), marks=pytest.mark.sweep),
         (
             0.0,
             "error=0.2,garbage=0.2,lost_upload=0.1,wrong=0.2,duplicate=0.2",

@@ -56,6 +56,7 @@ def _quick() -> Iterator[None]:
 
 
 @pytest.mark.unmeasured
+@pytest.mark.sweep
 def test_an_example_stands_it(pyboinc_simulate: Simulate, seed: int) -> None:
     """Examples: three in ten instances fail, the master is killed, and the answer is the same.
 

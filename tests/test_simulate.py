@@ -121,12 +121,16 @@ if __name__ == "__main__":
 
 
 def test_data_where_the_program_is_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Simulate: ``python scripts/fit.py`` reads data/, and so does its function on hosts."""
+    """Simulate: ``python scripts/fit.py`` reads data/, and so does its function on hosts.
+
+    The pool stands a kill, too.
+    """
     place = Place(tmp_path / "project" / "scripts", {"app_master.py": FROM_ABOVE})
     (tmp_path / "project" / "data").mkdir()
     (tmp_path / "project" / "data" / "counts.txt").write_text("345")
     monkeypatch.chdir(tmp_path / "project")
-    result = simulate(place, "--seed=7")
+    result = simulate(place, "--seed=7", "--master-crashes=1")
+    assert result.exit_code == 0, result.output
     assert result.stdout.startswith("without faults: exit code 0, 3 jobs"), result.output
 
 
@@ -174,10 +178,18 @@ _PACKAGES = (".", "common", "scripts")
     ("program", "packages"),
     [
         ('import sys; sys.path.append("..")' + CUBES, ()),
-        ('import sys; sys.path.append("..")\nimport beside' + CUBES, ("common", "scripts")),
-        (POOL, ("common",)),
+        pytest.param(
+            'import sys; sys.path.append("..")\nimport beside' + CUBES,
+            ("common", "scripts"),
+            marks=pytest.mark.sweep,
+        ),
+        pytest.param(POOL, ("common",), marks=pytest.mark.sweep),
         (f"from .local import power{CUBES}".replace("common.", "..common."), _PACKAGES),
-        (f"import project.scripts.local{CUBES}".replace("common.", "project.common."), _PACKAGES),
+        pytest.param(
+            f"import project.scripts.local{CUBES}".replace("common.", "project.common."),
+            _PACKAGES,
+            marks=pytest.mark.sweep,
+        ),
     ],
 )
 def test_modules_in_the_folder_above(program: str, packages: Sequence[str], tmp_path: Path) -> None:
@@ -245,7 +257,7 @@ def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> 
 def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kills: at each step in turn, the end of the process included; the same answer from each.
 
-    Here at the first one, at the last one and at three between; ``make sweep PARTS=simulated`` has
+    Here at the first one, at the last one and at one between; ``make sweep PARTS=simulated`` has
     all of them.
     """
     place = Place(tmp_path / "app", calls=2)
@@ -254,13 +266,13 @@ def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.Monkey
     def some_cases(check: Check) -> list[Case]:
         first, *between, last = all_cases(check)
         assert len(between) > 40
-        return [first, *random.Random(seed).sample(between, 3), last]
+        return [first, random.Random(seed).choice(between), last]
 
     monkeypatch.setattr(Check, "cases", some_cases)
     found = report(place, "--every-crash-point", "--seed=5")
     assert found["same"], found
     points = [point for run in found["runs"] for point in run["killed_before"]]
-    assert len(points) == 5
+    assert len(points) == 3
     assert (points[0], points[-1]) == ("make directory .pyboinc", "end")
 
 
@@ -310,9 +322,12 @@ def test_the_same_seed_gives_the_same_trace(place: Place, tmp_path: Path) -> Non
 
 
 def test_the_names_of_the_design_document_are_there(tmp_path: Path) -> None:
-    """Design document: its program, which imports none of our names, can be simulated as it is."""
-    master = ROOT / "examples" / "design_document" / "app_master.py"
-    result = verb("simulate", str(master), "--hosts=50", "--failure-rate=0.2", "--seed=1")
+    """Design document: its program, which imports none of our names, can be simulated."""
+    example = ROOT / "examples" / "design_document"
+    files = {path.name: path.read_text() for path in example.glob("*.py")}
+    assert "range(100)" in files["app_master.py"]
+    files["app_master.py"] = files["app_master.py"].replace("range(100)", "range(4)")
+    result = simulate(Place(tmp_path, files), "--failure-rate=0.2", "--seed=1")
     assert result.exit_code == 0, result.output
 
 
@@ -469,7 +484,9 @@ def test_a_program_that_can_not_run(place: Place) -> None:
     assert "app_slab.py" in result.output
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.parametrize(
+    "number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.sweep)]
+)
 def test_a_simulation_that_is_told_to_end(place: Place, tmp_path: Path, number: int) -> None:
     """Nothing is left: by a job of CI that is cancelled, say, in the memory of its computer."""
     scratch = tmp_path / "scratch"

@@ -87,7 +87,10 @@ print(held + output.value, file=open("sum.txt", "w"))
 """
 
 
-@pytest.mark.parametrize("end", ["", 'print("The sum is", open("sum.txt").read())'])
+@pytest.mark.parametrize(
+    "end",
+    ["", pytest.param('print("The sum is", open("sum.txt").read())', marks=pytest.mark.sweep)],
+)
 def test_a_handler_that_keeps_a_sum_in_a_file(simulated: Callable[..., Any], end: str) -> None:
     """Files: a sum that a restarted master doubles is put down to that, and not to the order."""
     told = simulated(SUM, end)["differences"]
