@@ -828,6 +828,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.sweep
 def test_a_pool_in_a_process_that_was_spawned(tmp_path: Path) -> None:
     """There the program's main module has another name."""
     run(place_of(tmp_path, SPAWNED))

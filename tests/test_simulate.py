@@ -134,6 +134,7 @@ def test_data_where_the_program_is_started(tmp_path: Path, monkeypatch: pytest.M
     assert result.stdout.startswith("without faults: exit code 0, 3 jobs"), result.output
 
 
+@pytest.mark.sweep
 def test_data_that_are_named_by_an_argument(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -276,15 +277,22 @@ def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.Monkey
     assert (points[0], points[-1]) == ("make directory .pyboinc", "end")
 
 
-def test_what_costs_time_alone(place: Place) -> None:
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "server_outage",
+        pytest.param("restart", marks=pytest.mark.sweep),
+        pytest.param("suspend", marks=pytest.mark.sweep),
+    ],
+)
+def test_what_costs_time_alone(place: Place, fault: str) -> None:
     """Faults: a reboot, a suspension, an outage; nothing fails, and all takes longer."""
     simulate_with = partial(report, place, "--seed=1", "--fpops=80e12", hosts="reference:1")
     # Four and a half hours each; so the second request comes soon after a report.
     (usual,) = simulate_with()["runs"]
-    for fault in ("restart", "suspend", "server_outage"):
-        (struck,) = simulate_with(f"--fault={fault}=1")["runs"]
-        assert (struck["same"], struck["retries"]) == (True, 0), fault
-        assert struck["days"] > usual["days"], fault
+    (struck,) = simulate_with(f"--fault={fault}=1")["runs"]
+    assert (struck["same"], struck["retries"]) == (True, 0)
+    assert struck["days"] > usual["days"]
 
 
 def test_a_deadline_that_is_far_away_is_waited_for(place: Place) -> None:
@@ -353,6 +361,7 @@ def test_an_answer_that_depends_on_the_order(place: Place) -> None:
     assert (again.exit_code, again.stdout) == (1, first.stdout)
 
 
+@pytest.mark.sweep
 def test_an_answer_that_depends_on_the_order_of_results(place: Place) -> None:
     """Difference: a duration beside the answer is not taken for the cause."""
     more = "    if not seen: seen.append(print('first', output.value, time.time_ns()))\n"
