@@ -871,7 +871,7 @@ def test_interrupted_once(place: Place) -> None:
     assert "pyboinc: stopping; press ^C again to stop at once" in run.stderr
     last = run.stderr.splitlines()[-1]
     assert re.fullmatch(
-        "pyboinc: stopped with 1 of 4 handled; to resume: python app_master.py", last
+        "pyboinc: stopped with 1 of 4 handled; to go on: python app_master.py", last
     )
     assert "Traceback" not in run.stderr
     assert len(place.handled()) == 1
@@ -882,7 +882,7 @@ def test_interrupted_twice(place: Place) -> None:
     """^C: pressed twice, it stops now; what was at hand will be handled by the next run."""
     run = place.run(environ=crash("handle", what="interrupt twice"))
     assert run.code == 130, run
-    assert "stopped with 0 of 4 handled; to resume: python app_master.py" in run.stderr
+    assert "stopped with 0 of 4 handled; to go on: python app_master.py" in run.stderr
     assert "Traceback" not in run.stderr
     assert place.handled() == []
     goes_on(place)

@@ -854,7 +854,7 @@ def test_lines_for_people_count_the_calls_of_this_pool(tmp_path: Path) -> None:
     for _ in range(2):
         stopped = script.go()
         assert stopped.code == 130
-        assert "stopped with 41 of 42 handled; to resume:" in stopped.stderr
+        assert "stopped with 41 of 42 handled; to go on:" in stopped.stderr
     again = script.go(str(tmp_path / "mark"))
     assert "1 of 1 handled: 1 done, 0 failed, 0 retries" in again.stderr
 
@@ -1356,7 +1356,7 @@ def test_a_second_interrupt_changes_nothing(tmp_path: Path) -> None:
     """Neither while the master ends, nor where it left the lock of a future with its thread."""
     ran = Script(tmp_path, STOPPED_TWICE).go()
     assert ran.code == 130
-    assert ran.stderr.endswith("stopped with 0 of 1 handled; to resume: python fit.py\n")
+    assert ran.stderr.endswith("stopped with 0 of 1 handled; to go on: python fit.py\n")
 
 
 def test_an_initializer_in_the_place_of_the_context(tmp_path: Path) -> None:
