@@ -208,7 +208,7 @@ class LocalSide(Side):
     def kill(self) -> None:
         link: Any = self.backend._link  # type: ignore[attr-defined]  # a master dies with it
         if link.private_server is not None:
-            os.kill(link.private_server.process.pid, signal.SIGKILL)
+            os.kill(link.private_server.pid, signal.SIGKILL)
             link.disconnect()
 
 

@@ -86,7 +86,7 @@ class ServedBench:
             signing_key=self.signing_key,
         )
         self.work = Dispatcher(self.project, self.started, lambda: False, Pacing())
-        self.uploads = UploadHandler(self.project, at_once)
+        self.uploads = UploadHandler(self.project, CallsAtOnce())
         self.scheduler = Scheduler(self.project, self.uploads.incoming, self.work)
         registry = self.project.registry
         self.keys = [registry.volunteer_account().key]
@@ -187,9 +187,11 @@ class ServedBench:
         return [path.name for path in (self.path / directory).iterdir()]
 
 
-async def at_once(action: Callable[[], Any]) -> Any:
-    """What ``ProjectThreadCalls.ask`` does, where there is only one thread."""
-    return action()
+class CallsAtOnce:
+    """What ``ProjectThreadCalls`` does, where there is only one thread."""
+
+    async def run(self, action: Callable[[], Any]) -> Any:
+        return action()
 
 
 def output(value: Any) -> bytes:

@@ -33,7 +33,7 @@ class Site:
         self.bench = ServedBench(path, address=address)
         self.path = self.bench.project.path
         self.calls = ProjectThreadCalls()
-        self.web = WebServer(self.bench.project, self.bench.work, self.calls.run, certificate)
+        self.web = WebServer(self.bench.project, self.bench.work, self.calls, certificate)
         sock = listen_at("127.0.0.1", 0)
         self.port = sock.getsockname()[1]
         self.web.start(sock)

@@ -21,12 +21,11 @@ from pyboinc.app.user_classes import UserClasses
 from pyboinc.app.user_rules import UserRules
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
-from pyboinc.backends.local import new_limits, recovery, reruns
+from pyboinc.backends.local import job_maker, recovery, reruns
 from pyboinc.backends.local import uploads as uploads_module
 from pyboinc.backends.local.attempts import failure_of
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import EmulatedHosts
-from pyboinc.backends.local.job_maker import reconcile_job
 from pyboinc.backends.local.records import Execution, StoredJob, Tally, workunit_id
 from pyboinc.backends.local.running_progress import sent_instances
 from pyboinc.backends.local.store import Store
@@ -37,6 +36,7 @@ from pyboinc.faults import FaultPlan
 from pyboinc.faults.latency import Latency
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import ClientState, Outcome, Report, ServerState, ValidateState
+from pyboinc.project.states import EXIT_ABORTED_VIA_GUI
 
 MAX_OUTPUT = 10_000
 
@@ -379,11 +379,21 @@ def test_each_time_it_is_done_again_a_job_may_fail_as_often(bench: Bench) -> Non
         assert bench.tally()[2] == 1
         reruns.reissue(bench.emulator, [0])
         bench.emulator.commit()
-    new_limits.change_limits(bench.emulator, workunit_id(1, 0), Limits(max_errors=1))
+    job_maker.change_limits(bench.emulator, workunit_id(1, 0), Limits(max_errors=1))
     for _ in range(2):
         assert bench.tally()[2] == 0
         bench.fail(*bench.send())
     assert bench.tally()[2] == 1
+
+
+def test_aborts_by_volunteers_do_not_count_against_a_lowered_limit(bench: Bench) -> None:
+    """Limits: as they are no errors of the job, they earn it no more tries either."""
+    bench.create(1, max_errors=8)
+    for _ in range(2):
+        job, instance = bench.send()
+        bench.emulator.report(job.workunit.id, Report.error(instance, EXIT_ABORTED_VIA_GUI))
+    job_maker.change_limits(bench.emulator, workunit_id(1, 0), Limits(max_errors=1))
+    assert job.workunit.max_error_results == 1 and not job.workunit.finished
 
 
 def test_a_job_that_is_renewed_twice_before_a_commit(bench: Bench) -> None:
@@ -405,7 +415,7 @@ def test_a_job_that_is_renewed_twice_before_a_commit(bench: Bench) -> None:
 def with_other_limits(bench: Bench, limits: Limits) -> set[int]:
     """Return the sequences of the unfinished jobs that don't have these *limits*."""
     job_ids = range(workunit_id(1, 0), workunit_id(2, 0))
-    stored = new_limits.limits_of_unfinished_jobs(bench.emulator.store, job_ids)
+    stored = job_maker.limits_of_unfinished_jobs(bench.emulator.store, job_ids)
     return {job_ids.index(job_id) for job_id in stored if stored[job_id] != limits.asdict()}
 
 
@@ -415,7 +425,7 @@ def test_limits_that_are_given_later(bench: Bench) -> None:
     bench.do(1)
     limits = Limits(memory=3e8, priority=4)
     assert with_other_limits(bench, limits) == {1, 2}
-    new_limits.change_limits(bench.emulator, workunit_id(1, 2), limits)
+    job_maker.change_limits(bench.emulator, workunit_id(1, 2), limits)
     bench.emulator.commit()
     assert with_other_limits(bench, limits) == {1}
     bench.reopen()
@@ -615,7 +625,7 @@ def test_rows_with_an_archive_that_was_written_over(bench: Bench) -> None:
     call = SpooledCall(0, "s.py", "call's", 1, {}, 0, 0, "0")
     job_id = workunit_id(1, 0)
     stored = bench.emulator.store.load_details(range(job_id, job_id + 1))
-    reconcile_job(bench.emulator, call, stored[job_id])
+    job_maker.reconcile_job(bench.emulator, call, stored[job_id])
     reruns.replace_archives(bench.emulator, {"call's": "cd"})
     bench.emulator.commit()
     bench.reopen()

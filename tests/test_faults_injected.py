@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import os
+import sched
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -16,10 +17,9 @@ from pyboinc import codec, config, disk
 from pyboinc.app.output_rules import OutputValidator
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.app.user_rules import UserRules
-from pyboinc.backends.local import LocalBackend, instances
+from pyboinc.backends.local import LocalBackend, instances, records
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
-from pyboinc.backends.local.timers import Timers
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.faults import FaultKind, FaultPlan
@@ -45,14 +45,14 @@ def emulate_job(path: Path, faults: str) -> list[object]:
         workers = Mock()
         workers.lane_with_room.return_value.number = 0
         options = replace(options, faults=faults, max_output=MAX_OUTPUT)
-        timers = Timers(emulator.now)
+        timers = sched.scheduler(emulator.now)
         runner = instances.InstanceRunner(emulator, workers, timers, Mock(), options)
         emulator.create_job(SpooledCall(0, "app_slave.py", "ab", 1, {}, 0, 0, "0"), Limits())
 
         runner.assign_instances()
         _, request = workers.assign.call_args.args
         workers.take_ended.return_value = [EndedInstance(request.name, 0, False, None, 1.0)]
-        has_timer = timers.seconds_to_next(60.0) < 60.0
+        has_timer = not timers.empty()
         runner.handle_ended(Mock())
         is_down = runner._reporter._outage_until > 0
     return [request.fault, request.suspended, has_timer, report.call_args_list, is_down]
@@ -75,7 +75,7 @@ def test_the_emulator_injects_every_kind(
     kind: FaultKind, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Faults: a kind that changes nothing would look like a program that withstands it."""
-    monkeypatch.setattr(instances, "read_input", lambda *arguments: b"")
+    monkeypatch.setattr(records, "read_input", lambda *arguments: b"")
     monkeypatch.setattr(instances, "check_archive", lambda path, digest: None)
     healthy = emulate_job(tmp_path / "healthy", "")
     assert emulate_job(tmp_path / "again", f"{kind}=0") == healthy

@@ -104,7 +104,7 @@ class Project:
     def server(self) -> int:
         """The server's process number."""
         assert self.backend._link.private_server is not None
-        return self.backend._link.private_server.process.pid
+        return self.backend._link.private_server.pid
 
     def close(self) -> None:
         self.backend.close()

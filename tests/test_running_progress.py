@@ -16,12 +16,8 @@ from masters import Place
 from test_progress import Clock, Terminal, counts, display
 
 from pyboinc.backends import Counts
-from pyboinc.backends.local.running_progress import (
-    RunningProgress,
-    SentInstance,
-    progress_of,
-    read_progress,
-)
+from pyboinc.backends.local.records import Tally
+from pyboinc.backends.local.running_progress import SentInstance, counts_of, read_progress
 
 SLAVE = """
 import os, time
@@ -49,6 +45,12 @@ def slot(path: Path, written: float, report: str | None) -> str:
     return str(path)
 
 
+def progress_of(instances: list[SentInstance]) -> tuple[int, float, float]:
+    """How many jobs run, how much of them is done, and how quickly that grows."""
+    found = counts_of(Tally(total=10), instances)
+    return found.running, found.partial, found.pace
+
+
 def test_only_what_has_begun_runs(tmp_path: Path) -> None:
     """Progress: what waits for its worker does not run; its slot tells of another."""
     running = SentInstance(1, 100.0, slot(tmp_path / "0", 100.0, "0.500000 0.010000000\n"))
@@ -56,9 +58,9 @@ def test_only_what_has_begun_runs(tmp_path: Path) -> None:
     elsewhere = SentInstance(3, 100.0, None)
     unused = SentInstance(4, 100.0, str(tmp_path / "2"))
 
-    assert progress_of([running, waiting, unused]) == RunningProgress(1, 0.5, 0.01)
-    assert progress_of([running, waiting, elsewhere]) == RunningProgress(2, 0.5, 0.02)
-    assert progress_of([waiting]) == RunningProgress()
+    assert progress_of([running, waiting, unused]) == (1, 0.5, 0.01)
+    assert progress_of([running, waiting, elsewhere]) == (2, 0.5, 0.02)
+    assert progress_of([waiting]) == (0, 0.0, 0.0)
 
 
 def test_an_instance_is_a_part_of_a_job_with_a_quorum(tmp_path: Path) -> None:
@@ -67,7 +69,7 @@ def test_an_instance_is_a_part_of_a_job_with_a_quorum(tmp_path: Path) -> None:
         SentInstance(1, 100.0, slot(tmp_path / str(n), 100.0, "0.500000 0.010000000\n"), quorum=2)
         for n in range(2)
     ]
-    assert progress_of(sent) == RunningProgress(1, 0.5, 0.01)
+    assert progress_of(sent) == (1, 0.5, 0.01)
 
 
 @pytest.mark.parametrize("text", ["", "much", "nan 1", "2 0", "0.5 inf", "0.5 -1", "0.5 0 " * 99])

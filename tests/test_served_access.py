@@ -56,7 +56,7 @@ def opened(site: Site) -> Iterator[Site]:
 def requests(site: Site) -> list[tuple[Route, str]]:
     """Each route, with a request for it."""
     found = []
-    for route in site.web._routes():
+    for route in site.web.routes:
         path = re.sub("{sequence:.*?}}|{[a-z]+}", "1", route.path)
         found += [(route, f"{method} {path}") for method in route.methods]
     return found
@@ -67,7 +67,7 @@ def test_all_routes_are_in_the_table(site: Site) -> None:
     known = {(route.method, route.resource.canonical) for route in site.web.app.router.routes()}
     table = {
         (method, re.sub("{sequence:.*?}}", "{sequence}", route.path))
-        for route in site.web._routes()
+        for route in site.web.routes
         for method in route.methods
     }
     assert known == table

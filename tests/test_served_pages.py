@@ -14,7 +14,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from served_bench import ServedBench, at_once, output
+from served_bench import CallsAtOnce, ServedBench, output
 
 from pyboinc import codec
 from pyboinc.backends.local.records import Execution
@@ -36,7 +36,7 @@ class Site:
 
     def start(self) -> None:
         """Begin to answer, at the port of the last time if there was one."""
-        self.web = WebServer(self.bench.project, self.bench.work, at_once)
+        self.web = WebServer(self.bench.project, self.bench.work, CallsAtOnce())
         sock = listen_at("127.0.0.1", self.port)
         self.port = sock.getsockname()[1]
         self.web.start(sock)

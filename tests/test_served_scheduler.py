@@ -17,6 +17,7 @@ from test_emulator import Bench
 from pyboinc.backends.local import reruns
 from pyboinc.backends.local.attempts import attempts_of
 from pyboinc.backends.local.emulator import Emulator
+from pyboinc.backends.local.job_maker import change_limits
 from pyboinc.backends.local.records import workunit_id
 from pyboinc.config.limits import Limits
 from pyboinc.errors import RejectedRequest
@@ -480,6 +481,21 @@ def test_what_can_not_be_done_in_time_is_not_sent(bench: ServedBench) -> None:
     assert one(answer, "rsc_fpops_est") == "30000000000.0"
 
 
+def test_a_lost_task_waits_while_it_can_not_be_done_in_time(bench: ServedBench) -> None:
+    """Deadline check: it holds for a lost task too, which is resent once the estimate fits."""
+    bench.create(delay_bound=60)
+    client = bench.client(1)
+    client.ask()
+    client.tasks.clear()
+    change_limits(bench.emulator, workunit_id(1, 0), Limits(delay_bound=60, fpops=1e12))
+    client.ask()
+    assert client.tasks == {} and "lower fpops" in bench.emulator.first_errors[0]
+
+    change_limits(bench.emulator, workunit_id(1, 0), Limits(delay_bound=60, fpops=1e9))
+    client.ask()
+    assert list(client.tasks) == ["1_0_0"]
+
+
 def test_a_task_that_exceeds_a_limit_says_what_to_give(bench: ServedBench) -> None:
     """Limits: the line that an emulated host writes; and no client ends what it has just begun."""
     bench.create(delay_bound=15)
@@ -719,7 +735,7 @@ def test_names_that_are_none(bench: ServedBench, name: str) -> None:
     answer = client.ask()
 
     assert answer.count("<result_ack>") == 1 and names(answer, "result_abort") == ["1_7_0"]
-    assert bench.uploads._admit(f"{name}_r0", 1).name == "UNEXPECTED"
+    assert b"not expected" in bench.uploads._reserve_or_reply(f"{name}_r0", 1)
     secret = bench.project.transfer_secret.input_token(f"{name}.in")
     assert (bench.project.find_input(f"{name}.in", secret) is not None) == (name == "1_0")
 

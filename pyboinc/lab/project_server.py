@@ -74,7 +74,7 @@ class ProjectServer(ServedServer):
         for identifier, undecided in list(self._emulator.undecided.items()):
             if not undecided.question.exists():
                 self._emulator.settle(self._emulator.job(identifier))
-        self._timers.call_later(1.0, self._settle_decided)
+        self._timers.enter(1.0, 0, self._settle_decided)
 
     def _count_running_elsewhere(self) -> int:
         return super()._count_running_elsewhere() + len(self._emulator.undecided)

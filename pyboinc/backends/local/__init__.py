@@ -73,7 +73,6 @@ class LocalBackend(Backend):
     # The server.
 
     def options(self) -> ServerOptions:
-        """Return the options that the server is started with."""
         record, settings = self._directory.record, self._settings
         return ServerOptions(
             directory=str(self._directory.path),
@@ -186,7 +185,7 @@ class LocalBackend(Backend):
         if not self._database_path.exists():
             return self._counts
         sent = self._sent_instances() if self._has_any_server() else []  # jobs end with the server
-        return running_progress.counts_of(self._tally(), running_progress.progress_of(sent))
+        return running_progress.counts_of(self._tally(), sent)
 
     def describe(self, name: str) -> tuple[Attempt, ...]:
         with self._read_store() as store:
@@ -225,7 +224,7 @@ class LocalBackend(Backend):
         return built_platforms(self._directory.path, self._settings.app), False
 
     def _sequences_at_clients(self) -> set[int]:
-        return {sequence_of(sent.job_id) for sent in self._sent_instances() if sent.is_at_client}
+        return {sequence_of(sent.job_id) for sent in self._sent_instances() if sent.slot is None}
 
     def _sent_instances(self) -> list[SentInstance]:
         if not self._database_path.exists():

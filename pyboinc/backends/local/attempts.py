@@ -17,7 +17,6 @@ from pyboinc.worker.slots import has_begun, read_printed, read_stderr
 
 
 def failure_of(job: StoredJob) -> Failure:
-    """Return the failure report of a failed job."""
     mask = job.workunit.error_mask
     reasons = [text for bit, text in REASONS_OF_ERRORS.items() if mask & bit]
     return Failure(

@@ -135,9 +135,7 @@ class Emulator:
         self.settle(job)
 
     def send(self, job: StoredJob, instance: int, host: str, execution: Execution) -> None:
-        """Record that an instance was sent to *host*."""
         job.executions[instance] = execution
-        self.unsent.mark_sent(job, instance)
         self._update(job, *rules.send(job.workunit, job.results, instance, host, self.now()))
 
     def renew_deadline(self, job: StoredJob, result: Result) -> None:
@@ -240,7 +238,7 @@ class Emulator:
         if job.workunit.delivered:  # like BOINC's file deleter
             for result in old_results:
                 if result.output is not None and result.instance != job.workunit.canonical_instance:
-                    self.uploads.schedule_deletion(result.name)
+                    self.uploads.due_deletions.append(result.name)
 
     def _record_disagreement(self, job: StoredJob) -> None:
         """Record an error for the progress display if the job's outputs disagree."""
@@ -257,11 +255,11 @@ class Emulator:
         name = job.workunit.name
         if instance is not None:
             self.tally.done += 1
-            self.uploads.schedule_delivery(f"{name}_{instance}", f"{name}.out")
+            self.uploads.due_deliveries[f"{name}_{instance}"] = f"{name}.out"
         else:
             self.tally.failed += 1
             self.uploads.write(f"{name}.error", failure_to_bytes(failure_of(job)))
-            self.uploads.schedule_delivery(f"{name}.error", f"{name}.error")
+            self.uploads.due_deliveries[f"{name}.error"] = f"{name}.error"
 
     def commit(self) -> bool:
         """Make all changes durable and deliver outcomes; return False if there were none.
@@ -274,7 +272,7 @@ class Emulator:
         self.uploads.sync()
         crash_point("write rows", self.store.path)
         self.store.commit(self.now())
-        self.uploads.carry_out_scheduled()
+        self.uploads.deliver_and_delete()
         for job_id in changed_ids:
             self.release_job(job_id)
         return True

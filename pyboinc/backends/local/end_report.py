@@ -16,18 +16,13 @@ from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance
 
-# BOINC's exit statuses (lib/error_numbers.h).
-_EXIT_DISK_LIMIT_EXCEEDED = 196
-_EXIT_MEMORY_LIMIT_EXCEEDED = 198
-_EXIT_ABORTED_VIA_GUI = 203
-
 _EXIT_STATUSES = {
-    "memory limit": _EXIT_MEMORY_LIMIT_EXCEEDED,
-    "disk limit": _EXIT_DISK_LIMIT_EXCEEDED,
-    "stderr flood": _EXIT_DISK_LIMIT_EXCEEDED,
-    "killed": _EXIT_ABORTED_VIA_GUI,
+    "memory limit": 198,  # EXIT_MEM_LIMIT_EXCEEDED
+    "disk limit": 196,  # EXIT_DISK_LIMIT_EXCEEDED
+    "stderr flood": 196,
+    "killed": 203,  # EXIT_ABORTED_VIA_GUI
 }
-"""The exit status for each ``EndedInstance.reason`` for which a worker stops an instance."""
+"""BOINC's exit status (``lib/error_numbers.h``) for each reason for stopping an instance."""
 
 _HEAD_LENGTH = 2_000
 _TAIL_LENGTH = 6_000
@@ -57,8 +52,10 @@ def stderr_to_store(
 ) -> str:
     """Return an instance's stderr, plus a line naming the limit or signal that ended it, if any."""
     text = read_stderr(request.slot)
-    if not ended.reason and not ended.exit_status:
-        text = _shorten(text)
+    omitted = len(text) - _HEAD_LENGTH - _TAIL_LENGTH
+    if omitted > 0 and not ended.reason and not ended.exit_status:
+        head, tail = text[:_HEAD_LENGTH], text[-_TAIL_LENGTH:]
+        text = f"{head}\n[... {omitted} characters left out ...]\n{tail}"
     if text and not text.endswith("\n"):
         text += "\n"
     return text + _last_line(request, ended, batch_limits or BatchLimits({}))
@@ -78,11 +75,3 @@ def _last_line(request: RunRequest, ended: EndedInstance, limits: BatchLimits) -
             return limits.exceeded_line("max_output", request.max_output, ended.used)
         case reason:
             return f"ended by the emulated client: {reason}\n"
-
-
-def _shorten(text: str) -> str:
-    omitted = len(text) - _HEAD_LENGTH - _TAIL_LENGTH
-    if omitted <= 0:
-        return text
-    head, tail = text[:_HEAD_LENGTH], text[-_TAIL_LENGTH:]
-    return f"{head}\n[... {omitted} characters left out ...]\n{tail}"

@@ -9,34 +9,32 @@ can resume from its checkpoint.  Ended instances are passed on to :mod:`.reporte
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Sequence
+import sched
+from collections.abc import Collection
 from contextlib import suppress
-from functools import partial
 from itertools import count
 from pathlib import Path
 
 from pyboinc import disk, removal
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION, EmulatedHosts, InstancePlan
-from pyboinc.backends.local.records import Execution, JobResult, StoredJob
+from pyboinc.backends.local.records import Execution, StoredJob
 from pyboinc.backends.local.reporter import Reporter, StartedInstance
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.server_process import ServerOptions
-from pyboinc.backends.local.timers import Timers
 from pyboinc.backends.local.worker_pool import Lane, WorkerPool
 from pyboinc.disk import AppendLog
 from pyboinc.errors import BackendError
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
 from pyboinc.faults.latency import Latency
 from pyboinc.jobdir import check_archive
-from pyboinc.jobdir.spool import read_input
 from pyboinc.log import log
 from pyboinc.project import Result, ServerState
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import has_begun
 from pyboinc.worker.worker import EndedInstance
 
-_CHECKPOINT_POLL_SECONDS = 0.02
+_POLL_SECONDS = 0.02
 
 _MAX_CHECKPOINT_POLLS = 100
 """How many polls an injected reboot waits for a checkpoint before it goes ahead without one."""
@@ -52,7 +50,7 @@ class InstanceRunner:
         self,
         emulator: Emulator,
         workers: WorkerPool,
-        timers: Timers,
+        timers: sched.scheduler,
         spool: AppendLog,
         options: ServerOptions,
     ) -> None:
@@ -68,8 +66,7 @@ class InstanceRunner:
         self._checked_archives: set[str] = set()
         self._used_slots: set[int | None] = set()
         self._started: dict[str, StartedInstance] = {}  # by name
-        self._interrupted: list[tuple[StoredJob, int]] = []
-        """The (job, instance) pairs that the previous server left unfinished."""
+        self._interrupted: list[tuple[StoredJob, int]] = []  # instances of the previous server
 
     @property
     def is_busy(self) -> bool:
@@ -95,9 +92,9 @@ class InstanceRunner:
 
     # Starting.
 
-    def resume(self, interrupted: Sequence[JobResult]) -> None:
+    def resume(self, interrupted: list[tuple[StoredJob, int]]) -> None:
         """Queue the instances that the last shutdown *interrupted*, and reserve their old slots."""
-        self._interrupted = [(job, result.instance) for job, result in interrupted]
+        self._interrupted = interrupted
         self._used_slots = {job.executions[instance].slot for job, instance in self._interrupted}
 
     def assign_instances(self) -> None:
@@ -112,7 +109,6 @@ class InstanceRunner:
         self._workers.rebalance()
 
     def _send_instance(self, lane: Lane, job: StoredJob, result: Result) -> None:
-        """Send an instance to the host that was drawn for it, and run it in *lane*."""
         plan = self._hosts.plan(job.details.sequence, result.instance, job.results)
         slot_number = self._take_slot()
         execution = Execution(slot_number, python=PYTHON_VERSION, platform=PLATFORM_NAME)
@@ -140,16 +136,13 @@ class InstanceRunner:
     def _start_instance(
         self, lane: Lane, job: StoredJob, instance: int, plan: InstancePlan, slot_number: int
     ) -> None:
-        """Run an instance in *lane*, with the faults of its *plan*."""
         details = job.details
         request = RunRequest(
             name=f"{job.workunit.name}_{instance}",
             slot=f"{self._slots_directory}/{slot_number}",
             archive=self._find_archive(job),
             slave=details.slave,
-            input=read_input(
-                self._spool, details.sequence, details.offset, details.size, details.crc32
-            ),
+            input=details.read_input(self._spool),
             time_limit=_time_limit(job, plan),
             memory=details.memory,
             disk=details.disk,
@@ -166,8 +159,7 @@ class InstanceRunner:
             "%s goes to %s, worker %d, slot %d", request.name, plan.host, lane.number, slot_number
         )
         if FaultKind.RESTART in plan.faults:
-            poll = partial(self._reboot_after_checkpoint, started, _MAX_CHECKPOINT_POLLS)
-            self._timers.call_later(_CHECKPOINT_POLL_SECONDS, poll)
+            self._reboot_after_checkpoint(started, _MAX_CHECKPOINT_POLLS)
 
     def _find_archive(self, job: StoredJob) -> str:
         """Return the path of a job's code archive, whose content is verified on first use."""
@@ -190,8 +182,7 @@ class InstanceRunner:
                 self._workers.restart(request.name)
                 return
             polls_left -= 1
-        poll = partial(self._reboot_after_checkpoint, started, polls_left)
-        self._timers.call_later(_CHECKPOINT_POLL_SECONDS, poll)
+        self._timers.enter(_POLL_SECONDS, 0, self._reboot_after_checkpoint, (started, polls_left))
 
     def apply_new_limits(self, job_id: int) -> None:
         """Restart, from their checkpoints, the instances of a job whose limits are outdated.

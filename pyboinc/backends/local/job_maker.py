@@ -11,16 +11,29 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import islice
 
+from pyboinc import project as rules
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.instances import InstanceRunner
-from pyboinc.backends.local.new_limits import change_limits, limits_of_unfinished_jobs
 from pyboinc.backends.local.records import WorkunitDetails, workunit_id
-from pyboinc.config.limits import Limits
+from pyboinc.backends.local.store import IS_UNFINISHED, Store
+from pyboinc.config.limits import Limits, max_instances
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.project import ServerState
 
 _CALLS_PER_CHUNK = 250
 """How many calls are processed before control returns to the server's main loop."""
+
+_SQL_OF_LIMITS = {
+    "delay_bound": "w.delay_bound",
+    "max_errors": "w.max_error_results - coalesce(disregarded.errors, 0)",
+    "quorum": "w.min_quorum",
+    "priority": "w.priority",
+    "memory": "w.memory",
+    "disk": "w.disk",
+    "fpops": "w.fpops",
+}
+"""For each field of :class:`Limits`, the SQL expression for its value in the workunit ``w``."""
 
 
 class JobMaker:
@@ -39,7 +52,6 @@ class JobMaker:
 
     @property
     def has_more(self) -> bool:
-        """Whether any submitted calls are still unprocessed."""
         return bool(self._submissions)
 
     def submit(self, calls: Iterator[SpooledCall], batch_limits: Limits) -> None:
@@ -64,7 +76,7 @@ class JobMaker:
         first_id = workunit_id(emulator.batch, calls[0].sequence)
         job_ids = range(first_id, first_id + len(calls))
         stored_details = emulator.store.load_details(job_ids)
-        stored_limits = limits_of_unfinished_jobs(emulator.store, job_ids) if stored_details else {}
+        stored_limits = limits_of_unfinished_jobs(emulator.store, job_ids)
         for job_id, call in zip(job_ids, calls, strict=True):
             limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
             if job_id not in stored_details:
@@ -95,3 +107,45 @@ def reconcile_job(emulator: Emulator, call: SpooledCall, stored: WorkunitDetails
         job = emulator.job(workunit_id(emulator.batch, call.sequence))
         job.details.offset, job.details.bundle = call.offset, call.bundle
         emulator.store.stage_job(job)
+
+
+def limits_of_unfinished_jobs(store: Store, job_ids: range) -> dict[int, dict[str, float]]:
+    """Return the limits of the unfinished jobs among *job_ids*, as in ``Limits.asdict``."""
+    rows = store.execute(
+        f"select w.id, {', '.join(_SQL_OF_LIMITS.values())} from workunit w "
+        "left join again as disregarded on disregarded.workunit = w.id "
+        f"where w.id >= ? and w.id < ? and {IS_UNFINISHED}",
+        (job_ids.start, job_ids.stop),
+    )
+    return {job_id: dict(zip(_SQL_OF_LIMITS, values, strict=True)) for job_id, *values in rows}
+
+
+def change_limits(emulator: Emulator, job_id: int, limits: Limits) -> None:
+    """Give a job these *limits*, unless it has finished."""
+    job = emulator.job(job_id)
+    if job.workunit.finished:
+        return
+    priority_changed = limits.priority != job.workunit.priority
+    # Errors from before a rerun don't count (see reruns.py).  Nor do those beyond a lowered limit,
+    # which would otherwise fail the job at once.
+    disregarded, current = emulator.store.disregarded_counts(job_id), job.count_errors_and_results()
+    if current.errors - disregarded.errors > limits.max_errors:
+        disregarded = current
+        emulator.store.stage_disregarded_counts(job_id, current)
+    details = job.details
+    details.memory, details.disk, details.fpops = limits.memory, limits.disk, limits.fpops
+    workunit, results = rules.limit(
+        job.workunit,
+        job.results,
+        emulator.now(),
+        priority=limits.priority,
+        delay_bound=limits.delay_bound,
+        quorum=limits.quorum,
+        max_error_results=disregarded.errors + limits.max_errors,
+        max_total_results=disregarded.results + max_instances(limits.quorum, limits.max_errors),
+    )
+    emulator.apply(job, workunit, results)
+    if priority_changed:
+        for result in job.results:
+            if result.server_state == ServerState.UNSENT:
+                emulator.unsent.add(job, result)  # the queue skips the entry with the old priority

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from pyboinc.config.limits import Limits
-from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.disk import AppendLog
+from pyboinc.jobdir.spool import SpooledCall, read_input
 from pyboinc.project import Outcome, Result, Results, Workunit
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
@@ -46,6 +47,10 @@ class WorkunitDetails:
             limits.fpops,
         )
 
+    def read_input(self, spool: AppendLog) -> bytes:
+        """Return the job's input; raises if it was altered on disk."""
+        return read_input(spool, self.sequence, self.offset, self.size, self.crc32)
+
 
 @dataclass(slots=True)
 class Execution:
@@ -74,8 +79,6 @@ class StoredJob:
 
     def count_retries(self) -> int:
         """Return how many instances were created beyond the quorum, ignoring withdrawn ones."""
-        if len(self.results) <= self.workunit.min_quorum:
-            return 0
         instance_count = sum(
             result.outcome != Outcome.DIDNT_NEED and result.exit_status != EXIT_ABORTED_BY_PROJECT
             for result in self.results
@@ -84,8 +87,6 @@ class StoredJob:
 
 
 class JobResult(NamedTuple):
-    """A result, and the job that it belongs to."""
-
     job: StoredJob
     result: Result
 
@@ -117,5 +118,4 @@ def workunit_id(batch: int, sequence: int) -> int:
 
 
 def sequence_of(job_id: int) -> int:
-    """Return the sequence number encoded in a workunit ID."""
     return job_id % (1 << _SEQUENCE_BITS)

@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 
 from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.records import StoredJob
 from pyboinc.backends.local.reruns import reissue
 from pyboinc.backends.local.uploads import outcome_name
 
@@ -31,25 +30,19 @@ def recover(emulator: Emulator) -> None:
 def deliver_or_delete_uploads(emulator: Emulator) -> None:
     """Deliver the uploads that are outcomes, keep those still needed, and delete the rest."""
     uploads = emulator.uploads
-    deliveries = []
     for name in uploads.upload_names():
         is_failure_report = name.endswith(".error")
         job_name, _, instance = name.rpartition("." if is_failure_report else "_")
-        job = _find_job(emulator, job_name)
+        is_of_batch = re.fullmatch(f"{emulator.batch}_[0-9]{{1,12}}", job_name)
+        job = emulator.store.find_job(job_name) if is_of_batch else None
         if job is None:  # from an abandoned batch, or a stray file
             uploads.delete(name)
         elif not job.workunit.delivered:
             continue
         elif is_failure_report and not job.workunit.succeeded:
-            deliveries.append((name, name))
+            uploads.due_deliveries[name] = name
         elif instance == str(job.workunit.canonical_instance):
-            deliveries.append((name, f"{job_name}.out"))
+            uploads.due_deliveries[name] = f"{job_name}.out"
         else:
             uploads.delete(name)
-    uploads.deliver(deliveries)
-
-
-def _find_job(emulator: Emulator, name: str) -> StoredJob | None:
-    """Return the job of this batch with this *name*, which may be any string."""
-    is_job_name = re.fullmatch(f"{emulator.batch}_[0-9]{{1,12}}", name)
-    return emulator.store.find_job(name) if is_job_name else None
+    uploads.deliver_and_delete()

@@ -13,6 +13,7 @@ A healthy host uploads the output and reports after its latency.  Injected fault
 
 from __future__ import annotations
 
+import sched
 import time
 from dataclasses import dataclass
 from functools import partial
@@ -24,7 +25,6 @@ from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.end_report import exit_status, stderr_to_store
 from pyboinc.backends.local.hosts import InstancePlan
 from pyboinc.backends.local.records import sequence_of
-from pyboinc.backends.local.timers import Timers
 from pyboinc.errors import RejectedResult
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.garbage import make_garbage
@@ -49,7 +49,7 @@ class StartedInstance:
 class Reporter:
     """Acts as the emulated hosts once their instances have ended."""
 
-    def __init__(self, emulator: Emulator, timers: Timers, faults: FaultPlan) -> None:
+    def __init__(self, emulator: Emulator, timers: sched.scheduler, faults: FaultPlan) -> None:
         self._emulator = emulator
         self._timers = timers
         self._faults = faults
@@ -70,11 +70,11 @@ class Reporter:
             return
         self._store_execution(started, ended)
         if FaultKind.VANISH in plan.faults:
-            self._timers.call_later(plan.fault_delay, expire)
+            self._timers.enter(plan.fault_delay, 0, expire)
         elif ended.reason == "time limit":
             expire()
         elif FaultKind.LATE in plan.faults:
-            self._timers.call_later(plan.fault_delay, expire)
+            self._timers.enter(plan.fault_delay, 0, expire)
             self._upload_and_report(started, ended, delay=2 * plan.fault_delay)
         else:
             self._upload_and_report(started, ended, delay=plan.latency)
@@ -108,7 +108,7 @@ class Reporter:
     ) -> None:
         report = self._upload(started, ended)
         if delay:
-            self._timers.call_later(delay, partial(self._send_report, started, report))
+            self._timers.enter(delay, 0, self._send_report, (started, report))
         else:
             self._send_report(started, report)
 
@@ -137,7 +137,6 @@ class Reporter:
         return self._success_report(started, digest)
 
     def _upload_garbage(self, started: StartedInstance) -> Report:
-        """Upload garbage in place of the output, and return the host's report."""
         request = started.request
         try:
             output = disk.read_bounded(f"{request.slot}/out", request.max_output)

@@ -9,8 +9,7 @@ code calls ``pyboinc_fraction_done``, a file there gets the fraction and its gro
 from __future__ import annotations
 
 import math
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from pyboinc import disk
@@ -24,7 +23,6 @@ from pyboinc.slave import FRACTION_DONE
 from pyboinc.worker.slots import has_begun
 
 _MAX_FILE_BYTES = 100
-_CACHE_SECONDS = 0.5
 
 
 class SentInstance(NamedTuple):
@@ -35,22 +33,10 @@ class SentInstance(NamedTuple):
     slot: str | None  # its path; None if a real BOINC client holds the instance
     quorum: int = 1  # the number of instances that its job needs
 
-    @property
-    def is_at_client(self) -> bool:
-        return self.slot is None
-
 
 class InstanceProgress(NamedTuple):
     fraction: float  # from 0 to 1
     rate: float  # per second; 0 if unknown
-
-
-class RunningProgress(NamedTuple):
-    """The combined progress of the running jobs."""
-
-    job_count: int = 0
-    fraction_sum: float = 0.0  # two half-done jobs make 1
-    rate: float = 0.0  # the growth of that sum per second
 
 
 def sent_instances(store: Store, batch: int, slots_directory: str) -> list[SentInstance]:
@@ -90,8 +76,11 @@ def read_progress(slot: str | None) -> InstanceProgress | None:
     return InstanceProgress(fraction, rate) if is_valid else None
 
 
-def progress_of(instances: Iterable[SentInstance]) -> RunningProgress:
-    """Sum up the progress of the running *instances*; those without a rate count as average."""
+def counts_of(tally: Tally, instances: Iterable[SentInstance], unlisted_count: int = 0) -> Counts:
+    """Combine the database's *tally* with the live progress of *instances*, for users to see.
+
+    *unlisted_count* more jobs are running that are not among the *instances*.
+    """
     running = list(filter(is_running, instances))
     fractions, rates = [], []
     for instance in running:
@@ -102,39 +91,14 @@ def progress_of(instances: Iterable[SentInstance]) -> RunningProgress:
                 rates.append(progress.rate / instance.quorum)
     mean_rate = sum(rates) / len(rates) if rates else 0.0
     job_ids = {instance.job_id for instance in running}
-    return RunningProgress(len(job_ids), sum(fractions), mean_rate * len(running))
-
-
-class ProgressCache:
-    """Caches :func:`progress_of` the instances that *list_instances* returns."""
-
-    def __init__(self, list_instances: Callable[[], Iterable[SentInstance]]) -> None:
-        self._list_instances = list_instances
-        self._progress = RunningProgress()
-        self._finished_count = 0
-        self._expiry = 0.0
-
-    def get(self, finished_count: int) -> RunningProgress:
-        """Return recent progress, given the current number of finished jobs."""
-        # A job that has just finished must not count as partly done as well.
-        may_overlap = self._progress.fraction_sum > 0 and finished_count != self._finished_count
-        if may_overlap or time.monotonic() >= self._expiry:
-            self._progress = progress_of(self._list_instances())
-            self._finished_count = finished_count
-            self._expiry = time.monotonic() + _CACHE_SECONDS
-        return self._progress
-
-
-def counts_of(tally: Tally, progress: RunningProgress) -> Counts:
-    """Combine the database's *tally* with the live *progress* into the counts that users see."""
-    running = min(progress.job_count, tally.unfinished)
+    running_count = min(len(job_ids) + unlisted_count, tally.unfinished)
     return Counts(
         total=tally.total,
-        queued=tally.unfinished - running,
-        running=running,
+        queued=tally.unfinished - running_count,
+        running=running_count,
         done=tally.done,
         failed=tally.failed,
         retries=tally.retries,
-        partial=progress.fraction_sum,
-        pace=progress.rate,
+        partial=sum(fractions),
+        pace=mean_rate * len(running),  # instances without a rate count as average
     )

@@ -41,8 +41,7 @@ SERVER_SETTINGS = (
 )
 """Settings that belong to the server; a program that joins a shared server can't change them."""
 
-_MAX_SOCKET_PATH = 100
-"""The longest portable socket path, in bytes; some systems allow 108."""
+_MAX_SOCKET_PATH_BYTES = 100  # some systems allow 108
 
 
 class ServerDiscovery:
@@ -123,7 +122,7 @@ class ServerDiscovery:
     @contextmanager
     def _short_socket_path(self) -> Iterator[str]:
         """Yield a path to the socket, through a temporary symlink if the real path is too long."""
-        if len(os.fsencode(self.socket_path)) <= _MAX_SOCKET_PATH:
+        if len(os.fsencode(self.socket_path)) <= _MAX_SOCKET_PATH_BYTES:
             yield str(self.socket_path)
             return
         with tempfile.TemporaryDirectory(prefix="pyboinc-") as temporary:

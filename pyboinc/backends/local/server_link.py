@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict
 from socket import socket
 from typing import Any, NamedTuple
@@ -33,8 +34,7 @@ _START: Message = {"start": True}
 _INTRODUCTION_KEYS = ("master", "place", "options", "given")
 """The keys of an :class:`Introduction`'s fields, fixed because a server may be older."""
 
-_POLL_SECONDS = 0.1
-"""The polling interval while a shared server is starting up or shutting down."""
+_POLL_SECONDS = 0.1  # while a shared server is starting up or shutting down
 
 
 class Introduction(NamedTuple):
@@ -51,21 +51,6 @@ class Introduction(NamedTuple):
     @classmethod
     def from_message(cls, message: Message) -> Introduction:
         return cls._make(message[key] for key in _INTRODUCTION_KEYS)
-
-
-class PrivateServer(NamedTuple):
-    """The master's own server *process*, and the descriptor that locks out shared servers."""
-
-    process: ServerProcess
-    lock: int
-
-    def wait(self) -> int | None:
-        """Release the lock, and wait for the process to end; return its exit status, if known."""
-        disk.close(self.lock)
-        try:
-            return self.process.wait()
-        except OSError:
-            return None
 
 
 class ServerLink:
@@ -92,7 +77,8 @@ class ServerLink:
         self._unacknowledged: list[Message] = []
         self._are_hosts_started = False
         self.channel: Channel | None = None  # None while there is no server
-        self.private_server: PrivateServer | None = None
+        self.private_server: ServerProcess | None = None
+        self._lock = -1  # keeps shared servers out while there is a private one
         self.awaits_shared_server = False
         """Whether the shared server has ended, so that the user has to start a new one."""
 
@@ -154,7 +140,7 @@ class ServerLink:
         channel, server_end = open_channel()
         try:
             with server_end:
-                self.private_server = PrivateServer(self._start_process(server_end), lock)
+                self.private_server, self._lock = self._start_process(server_end), lock
         except BaseException:
             channel.close()
             disk.close(lock)
@@ -163,25 +149,22 @@ class ServerLink:
 
     def _join_shared_server(self, announce: bool = True) -> bool:
         """Connect to the shared server; return False if there is none."""
-        introduction = self._introduce_master()
-        channel = self._discovery.connect()
-        if channel is None:
-            return False
-        channel.send(introduction.to_message())
-        self._use_channel(channel)
-        if announce and not self._settings.quiet:
-            say(f"pyboinc: using the running server: {self._discovery.describe_shared_server()}")
-        return True
-
-    def _introduce_master(self) -> Introduction:
         settings = self._settings
         explicit = [name for name in SERVER_SETTINGS if settings.origin(name) != "default"]
-        return Introduction(
+        introduction = Introduction(
             os.getpid(),
             copies.inode_of(self._directory.state),
             asdict(self._get_options()),
             {name: format_value(getattr(settings, name)) for name in explicit},
         )
+        channel = self._discovery.connect()
+        if channel is None:
+            return False
+        channel.send(introduction.to_message())
+        self._use_channel(channel)
+        if announce and not settings.quiet:
+            say(f"pyboinc: using the running server: {self._discovery.describe_shared_server()}")
+        return True
 
     def _use_channel(self, channel: Channel) -> None:
         """Switch to a new server, and resend the commands that its predecessor did not finish."""
@@ -211,7 +194,11 @@ class ServerLink:
         self.channel = self.private_server = None
         if channel is not None:
             channel.end()
-        return private_server.wait() if private_server else None
+        if private_server is not None:
+            disk.close(self._lock)
+            with suppress(OSError):
+                return private_server.wait()
+        return None
 
     def close(self) -> None:
         """Disconnect, and forget the commands that a new server would otherwise get again."""

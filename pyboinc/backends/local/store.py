@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import fields
 from itertools import count
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc.backends.local.records import (
     DisregardedCounts,
@@ -41,6 +41,8 @@ _RESULT_COLUMNS = [field.name for field in fields(Result) if field.name != "work
 _EXECUTION_COLUMNS = [field.name for field in fields(Execution)]
 _WORKUNIT_ROW = _WORKUNIT_COLUMNS + _DETAIL_COLUMNS
 _RESULT_ROW = _RESULT_COLUMNS + _EXECUTION_COLUMNS
+_SELECT_WORKUNITS = f"select {', '.join(_WORKUNIT_ROW)} from workunit"
+_SELECT_RESULTS = f"select {', '.join(_RESULT_ROW)} from result"
 _TYPED_COLUMNS = {"id": "id integer primary key", "name": "name text"}
 
 _SCHEMA = f"""
@@ -60,6 +62,8 @@ create table if not exists trickle (
 create table if not exists replaced (called text primary key, runs text);
 -- The DisregardedCounts of jobs that were rerun.
 create table if not exists again (workunit integer primary key, errors integer, results integer);
+-- What a project that serves BOINC clients must remember across restarts.
+create table if not exists served (name text primary key, value);
 """
 
 
@@ -69,17 +73,6 @@ def upsert(table: str, columns: Sequence[str]) -> str:
     return f"insert or replace into {table} ({', '.join(columns)}) values ({marks})"
 
 
-_UPSERT_WORKUNIT = upsert("workunit", _WORKUNIT_ROW)
-_UPSERT_RESULT = upsert("result", _RESULT_ROW)
-_SELECT_WORKUNITS = f"select {', '.join(_WORKUNIT_ROW)} from workunit"
-_SELECT_RESULTS = f"select {', '.join(_RESULT_ROW)} from result"
-
-
-class _Statement(NamedTuple):
-    sql: str
-    values: tuple[object, ...]
-
-
 class Store:
     """A connection to the project's database file."""
 
@@ -87,7 +80,7 @@ class Store:
         self.path = path
         self.staged_jobs: dict[int, StoredJob] = {}  # by workunit ID
         self._staged_results: dict[tuple[int, int], StoredJob] = {}  # by workunit ID and instance
-        self._staged_statements: dict[Hashable, _Statement] = {}
+        self._staged_statements: dict[Hashable, tuple[str, tuple[Any, ...]]] = {}
         with ExitStack() as on_error:
             try:
                 self._database = _connect(path, read_only)
@@ -116,7 +109,6 @@ class Store:
         self._database.close()
 
     def _wrap_error(self, error: sqlite3.Error) -> BackendError | DirectoryDamaged:
-        """Translate an SQLite error into a PyBOINC error with advice for the user."""
         if isinstance(error, sqlite3.OperationalError):
             return BackendError(
                 f"the emulated project's database {self.path} cannot be used: {error}; fix that "
@@ -145,29 +137,25 @@ class Store:
         """
         query = "select id from batch where token = ?"
         if not self.execute(query, (token,)):
-            new_id = self._next_batch_id(taken_ids) if earlier_id is None else earlier_id
+            ((last_id,),) = self.execute("select coalesce(max(id), 0) from batch")
+            free_ids = (number for number in count(last_id + 1) if number not in taken_ids)
+            new_id = next(free_ids) if earlier_id is None else earlier_id
             self.execute("insert into batch values (?, ?)", (new_id, token))
         ((batch_id,),) = self.execute(query, (token,))
         return int(batch_id)
 
-    def _next_batch_id(self, taken_ids: Container[int]) -> int:
-        ((last_id,),) = self.execute("select coalesce(max(id), 0) from batch")
-        return next(batch_id for batch_id in count(int(last_id) + 1) if batch_id not in taken_ids)
-
     # Staging and committing.
 
     def stage_job(self, job: StoredJob) -> None:
-        """Write the job's workunit row at the next commit."""
         self.staged_jobs[job.workunit.id] = job
 
     def stage_result(self, job: StoredJob, instance: int) -> None:
-        """Write the result row of an instance at the next commit."""
         self._staged_results[job.workunit.id, instance] = job
 
     def stage_statement(self, key: Hashable, sql: str, values: tuple[object, ...] = ()) -> None:
         """Run *sql* at the next commit, in place of any statement staged with the same *key*."""
         self._staged_statements.pop(key, None)  # so that the new statement runs last
-        self._staged_statements[key] = _Statement(sql, values)
+        self._staged_statements[key] = sql, values
 
     @property
     def has_staged_changes(self) -> bool:
@@ -175,14 +163,17 @@ class Store:
 
     def commit(self, now: float) -> None:
         """Write all staged changes durably, along with the project's time *now*."""
-        workunit_rows = map(_workunit_row, self.staged_jobs.values())
+        workunit_rows = (
+            _values(job.workunit, _WORKUNIT_COLUMNS) + _values(job.details, _DETAIL_COLUMNS)
+            for job in self.staged_jobs.values()
+        )
         result_rows = (
             _result_row(job, instance) for (_, instance), job in self._staged_results.items()
         )
         try:
             self._database.execute("begin immediate")
-            self._database.executemany(_UPSERT_WORKUNIT, workunit_rows)
-            self._database.executemany(_UPSERT_RESULT, result_rows)
+            self._database.executemany(upsert("workunit", _WORKUNIT_ROW), workunit_rows)
+            self._database.executemany(upsert("result", _RESULT_ROW), result_rows)
             for sql, values in self._staged_statements.values():
                 self._database.execute(sql, values)
             self._database.execute("update project set clock = ?", (now,))
@@ -196,12 +187,19 @@ class Store:
         ((clock,),) = self.execute("select clock from project")
         return float(clock)
 
+    def served_value(self, name: str, default: str) -> str:
+        """Return a value that a served project keeps; the first call stores *default* at once."""
+        self.execute("insert or ignore into served values (?, ?)", (name, default))
+        ((value,),) = self.execute("select value from served where name = ?", (name,))
+        return str(value)
+
     # Reruns and replaced code.
 
     def disregarded_counts(self, job_id: int) -> DisregardedCounts:
         """Return a job's disregarded errors and results, even if they are only staged yet."""
         if staged := self._staged_statements.get(("disregarded", job_id)):
-            return DisregardedCounts._make(staged.values[1:])
+            _, (_, errors, results) = staged
+            return DisregardedCounts(errors, results)
         rows = self.execute("select errors, results from again where workunit = ?", (job_id,))
         return DisregardedCounts(*rows[0]) if rows else DisregardedCounts()
 
@@ -257,7 +255,6 @@ class Store:
         return [job_id for (job_id,) in self.execute(query, (batch,))]
 
     def in_progress_job_ids(self, batch: int) -> list[int]:
-        """Return the jobs with an instance in progress."""
         return self._job_ids_with_result(batch, f"r.server_state = {ServerState.IN_PROGRESS:d}")
 
     def started_job_ids(self, batch: int) -> list[int]:
@@ -284,12 +281,11 @@ class Store:
 
     def delivered_jobs(self, batch: int) -> list[tuple[int, bool]]:
         """Return (sequence, whether it succeeded) for each job whose outcome was delivered."""
-        rows = self.execute(
+        return self.execute(
             "select sequence, canonical_instance is not null from workunit "
             f"where batch = ? and assimilate_state = {AssimilateState.DONE:d} order by sequence",
             (batch,),
         )
-        return [(sequence, bool(has_succeeded)) for sequence, has_succeeded in rows]
 
     def tally(self, batch: int) -> Tally:
         """Count a batch's jobs and retries in SQL, because loading every job would be too slow."""
@@ -321,10 +317,6 @@ def _connect(path: Path, read_only: bool) -> sqlite3.Connection:
         mode = "ro&immutable=1"
     uri = f"{path.absolute().as_uri()}?mode={mode}"
     return sqlite3.connect(uri, uri=True, isolation_level=None, timeout=30)
-
-
-def _workunit_row(job: StoredJob) -> list[object]:
-    return _values(job.workunit, _WORKUNIT_COLUMNS) + _values(job.details, _DETAIL_COLUMNS)
 
 
 def _result_row(job: StoredJob, instance: int) -> list[object]:

@@ -18,9 +18,7 @@ from pyboinc.backends.local.store import Store
 from pyboinc.errors import RejectedResult
 from pyboinc.slave import MAX_TRICKLE_BYTES, TRICKLE_UP
 
-MAX_TRICKLES = 20
-"""How many of an instance's most recent trickles are kept."""
-
+MAX_TRICKLES = 20  # for each instance; the most recent ones are kept
 _MAX_FILE_SIZE = 8 * MAX_TRICKLE_BYTES  # leaves room for XML escapes
 _UPSERT_TRICKLE = "insert or replace into trickle values (?, ?, ?, ?, ?)"
 _DELETE_OLD_TRICKLES = (

@@ -25,16 +25,21 @@ class _Entry(NamedTuple):
 
 
 class UnsentQueue:
-    """The unsent instances of a *batch*, initially loaded from *store*.
-
-    *get_job* returns the job with the given workunit ID.
-    """
+    """The unsent instances of a *batch*, initially those in *store*; *get_job* takes a job ID."""
 
     def __init__(self, store: Store, batch: int, get_job: Callable[[int], StoredJob]) -> None:
         self._get_job = get_job
-        self._entries = _load_entries(store, batch)
-        heapq.heapify(self._entries)
         self._jobs_ahead_of_retry: dict[tuple[int, int], int] = {}  # by job ID and instance
+        ((job_count,),) = store.execute("select count(*) from workunit where batch = ?", (batch,))
+        rows = store.execute(
+            "select w.priority, r.instance >= w.min_quorum, w.sequence, w.id, r.instance from "
+            "result r join workunit w on w.id = r.workunit where server_state = ? and batch = ?",
+            (int(ServerState.UNSENT), batch),
+        )
+        self._entries = sorted(  # a sorted list is a heap
+            _Entry(-priority, job_count if is_retry else sequence, job_id, instance)
+            for priority, is_retry, sequence, job_id, instance in rows
+        )
 
     def add_new(self, job: StoredJob, result: Result, job_count: int) -> None:
         """Add a new instance; if it is a retry, it goes behind the *job_count* existing jobs."""
@@ -58,21 +63,3 @@ class UnsentQueue:
             if has_same_priority and result.server_state == ServerState.UNSENT:
                 return JobResult(job, result)
         return None
-
-    def mark_sent(self, job: StoredJob, instance: int) -> None:
-        """Forget the position of an instance that was taken and will not be added again."""
-        self._jobs_ahead_of_retry.pop((job.workunit.id, instance), None)
-
-
-def _load_entries(store: Store, batch: int) -> list[_Entry]:
-    """Return the entries of the stored unsent instances, with all retries behind all jobs."""
-    ((job_count,),) = store.execute("select count(*) from workunit where batch = ?", (batch,))
-    rows = store.execute(
-        "select w.priority, r.instance >= w.min_quorum, w.sequence, w.id, r.instance from result r "
-        "join workunit w on w.id = r.workunit where r.server_state = ? and w.batch = ?",
-        (int(ServerState.UNSENT), batch),
-    )
-    return [
-        _Entry(-priority, job_count if is_retry else sequence, job_id, instance)
-        for priority, is_retry, sequence, job_id, instance in rows
-    ]

@@ -32,8 +32,8 @@ class Uploads:
         self._new_directory = os.fspath(new)
         self._old_directory = os.fspath(old)
         self._unsynced_paths: set[str] = set()
-        self._scheduled_deliveries: list[tuple[str, str]] = []
-        self._scheduled_deletions: list[str] = []
+        self.due_deliveries: dict[str, str] = {}  # the name in new/, by the name of the upload
+        self.due_deletions: list[str] = []
 
     def path(self, name: str) -> str:
         return f"{self._directory}/{name}"
@@ -96,39 +96,29 @@ class Uploads:
         if not paths:
             return
         disk.crash_point("sync uploads", self._directory)
-        if len(paths) >= _MIN_FILES_FOR_SYNCFS:
-            is_reliable = disk.sync_now(self._directory)  # some systems hide write errors
-            if is_reliable:
-                return
+        if len(paths) >= _MIN_FILES_FOR_SYNCFS and disk.sync_now(self._directory):
+            return  # unless this system's syncfs hides write errors
         for path in paths:
             _sync_file(path)
         disk.sync_directory(self._directory)
 
-    def schedule_delivery(self, name: str, delivered_name: str) -> None:
-        self._scheduled_deliveries.append((name, delivered_name))
-
-    def schedule_deletion(self, name: str) -> None:
-        self._scheduled_deletions.append(name)
-
-    def carry_out_scheduled(self) -> None:
-        """Deliver and delete what was scheduled; call this once the database has committed."""
-        self.deliver(self._scheduled_deliveries)
-        for name in self._scheduled_deletions:
+    def deliver_and_delete(self) -> None:
+        """Deliver and delete what is due; call this only once the database has committed."""
+        self.deliver(self.due_deliveries.items())
+        for name in self.due_deletions:
             self.delete(name)
-        self._scheduled_deliveries, self._scheduled_deletions = [], []
+        self.due_deliveries, self.due_deletions = {}, []
 
     def deliver(self, deliveries: Iterable[tuple[str, str]]) -> None:
         """Move each (upload name, delivered name) into new/, skipping those already moved."""
         for name, delivered_name in deliveries:
             with suppress(FileNotFoundError):
-                target = f"{self._new_directory}/{delivered_name}"
-                disk.move("deliver", self.path(name), target)
+                disk.move("deliver", self.path(name), f"{self._new_directory}/{delivered_name}")
 
     def has_outcome(self, name: str) -> bool:
-        """Whether an outcome is scheduled for delivery, or is in new/ or old/."""
-        if any(name == delivered_name for _, delivered_name in self._scheduled_deliveries):
-            return True
-        return any(map(os.path.exists, self._outcome_paths(name)))
+        """Whether an outcome is due for delivery, or is in new/ or old/."""
+        is_due = name in self.due_deliveries.values()
+        return is_due or any(map(os.path.exists, self._outcome_paths(name)))
 
     def _outcome_paths(self, name: str) -> list[str]:
         # In this order, because the program may move the file from new/ to old/ meanwhile.

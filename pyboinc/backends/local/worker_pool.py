@@ -27,9 +27,7 @@ QUEUE_SECONDS = 0.1
 """The target duration of a worker's whole queue; a queue holds at least one instance."""
 
 _MAX_QUEUE_LENGTH = 64
-
-_LAST_INSTANCE_WEIGHT = 0.1
-"""The weight of the latest instance in the moving average of durations."""
+_LAST_INSTANCE_WEIGHT = 0.1  # in the moving average of durations
 
 _MAX_DEATHS_WITH_INSTANCE = 3
 """An instance counts as failed once this many workers have died while running it."""
@@ -64,8 +62,6 @@ class _Kill(Enum):
 
 @dataclass(slots=True)
 class _Assignment:
-    """An instance that was assigned to a lane."""
-
     request: RunRequest
     lane: Lane
     kill: _Kill | None = None
@@ -96,7 +92,6 @@ class WorkerPool:
     # Sharing the work.
 
     def has_idle(self) -> bool:
-        """Whether a worker has nothing to do."""
         return any(not lane.instance_count for lane in self.lanes)
 
     def lane_with_room(self) -> Lane | None:
@@ -111,7 +106,6 @@ class WorkerPool:
         return min(available, key=attrgetter("instance_count"), default=None)
 
     def assign(self, lane: Lane, request: RunRequest) -> None:
-        """Add an instance to the queue of *lane*."""
         self._assignments[request.name] = _Assignment(request, lane)
         lane.enqueue(request)
 
@@ -136,7 +130,6 @@ class WorkerPool:
     # Ending instances.
 
     def kill(self, name: str) -> None:
-        """End the instance *name*."""
         assignment = self._assignments[name]
         assignment.kill = _Kill.FOR_GOOD
         assignment.lane.worker.kill(name)

@@ -23,9 +23,7 @@ from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.scheduler_request import Request
 
 MAX_ACCOUNTS = MAX_HOSTS = 10_000
-
-HOST_PREFIX = "boinc-"
-"""The prefix of a real host's name; emulated hosts are called ``host-N``."""
+HOST_PREFIX = "boinc-"  # of a real host's name; emulated hosts are called host-N
 
 
 @dataclass(slots=True)
@@ -70,7 +68,6 @@ class Host:
 
     @property
     def description(self) -> str:
-        """The operating system and platform, for display."""
         return " ".join(filter(None, [self.system, self.platform]))
 
 
@@ -136,18 +133,9 @@ class Registry:
             return None
         return self._add_account(name, email=email.lower(), password=password_hash)
 
-    def _add_account(
-        self, name: str, email: str = "", password: str = "", client: int = 0
-    ) -> Account:
-        account = Account(
-            id=max(self.accounts, default=0) + 1,
-            key=secrets.token_hex(16),
-            name=name,
-            email=email,
-            password=password,
-            client=client,
-            created=self._clock(),
-        )
+    def _add_account(self, name: str, **details: Any) -> Account:
+        account_id = max(self.accounts, default=0) + 1
+        account = Account(account_id, secrets.token_hex(16), name, created=self._clock(), **details)
         self.accounts[account.id] = self._accounts_by_key[account.key] = account
         self._store.stage_statement(("account", account.id), _UPSERT_ACCOUNT, astuple(account))
         return account
@@ -171,9 +159,18 @@ class Registry:
 
         Return None if the host is new, the table is full, and no idle host can be evicted.
         """
-        host = self._find_known_host(account, request) or self._add_host(account, has_work)
-        if host is not None:
-            self._update_host(host, request)
+        host = self._find_known_host(account, request)
+        if host is None:
+            if len(self.hosts) >= MAX_HOSTS and not self._evict_host(has_work):
+                return None
+            host = Host(max(self.hosts, default=0) + 1, account.id)
+            self.hosts[host.id] = host
+        host.cpid, host.rpc_seqno = request.cpid, request.rpc_seqno
+        host.last_rpc = self._clock()
+        host.cpus, host.system = request.cpus, request.system
+        host.platform = request.platforms[0] if request.platforms else ""
+        host.version = request.version
+        self._store.stage_statement(("host", host.id), _UPSERT_HOST, astuple(host))
         return host
 
     def _find_known_host(self, account: Account, request: Request) -> Host | None:
@@ -194,13 +191,6 @@ class Registry:
                     return host
         return None
 
-    def _add_host(self, account: Account, has_work: Callable[[Host], object]) -> Host | None:
-        if len(self.hosts) >= MAX_HOSTS and not self._evict_host(has_work):
-            return None
-        host = Host(max(self.hosts, default=0) + 1, account.id)
-        self.hosts[host.id] = host
-        return host
-
     def _evict_host(self, has_work: Callable[[Host], object]) -> bool:
         """Evict the idle host that has been silent longest; return False if there is none."""
         newest_id = max(self.hosts)  # never evicted, so that its ID is not reused
@@ -216,20 +206,7 @@ class Registry:
         """Return the hosts of *account*, the oldest first."""
         return [host for host in self.hosts.values() if host.account == account.id]
 
-    def hosts_of_clients_above(self, count: int) -> list[Host]:
-        """Return the hosts of the managed clients whose numbers are greater than *count*."""
-        return [host for host in self.hosts.values() if self.accounts[host.account].client > count]
-
-    def _update_host(self, host: Host, request: Request) -> None:
-        host.cpid, host.rpc_seqno = request.cpid, request.rpc_seqno
-        host.last_rpc = self._clock()
-        host.cpus, host.system = request.cpus, request.system
-        host.platform = request.platforms[0] if request.platforms else ""
-        host.version = request.version
-        self._store.stage_statement(("host", host.id), _UPSERT_HOST, astuple(host))
-
     def host_named(self, name: str | None) -> Host | None:
-        """Return the host with this *name*; None if there is none."""
         number = (name or "").removeprefix(HOST_PREFIX)
         if not (number.isascii() and number.isdecimal()):
             return None

@@ -15,7 +15,6 @@ import re
 import shlex
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.app.versions import Version, slave_half, versions_in
 from pyboinc.app.versions.manifest import trusted_key_id
@@ -25,18 +24,8 @@ from pyboinc.errors import ConfigurationError
 
 _PLATFORM_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 FILE_NAME_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_.+-]{0,199}", re.ASCII)
-"""The file names allowed in an app version."""
-
-_DEFAULT_API_VERSION = "7.0.0"
-"""The version of BOINC's API that a program is assumed to use if it names none."""
-
-_MAX_KEY_OFFSET = 4096
-"""How many bytes at the start of a file are searched for the trusted key."""
-
-
-class BuiltVersion(NamedTuple):
-    directory: Path
-    version: AppVersion
+_DEFAULT_API_VERSION = "7.0.0"  # of BOINC's API, for a program that names none
+_MAX_KEY_OFFSET = 4096  # how far into a file the trusted key is looked for
 
 
 def make_script(public_key: str, python: str | None) -> bytes:
@@ -54,16 +43,16 @@ def make_script(public_key: str, python: str | None) -> bytes:
     return script.encode() + uncompressed_zip(slave_half.runnable_files(public_key))
 
 
-def built_versions(job_directory: Path, app: str) -> list[BuiltVersion]:
-    """Return the newest version of *app* for each platform; its files are not signed yet.
+def built_versions(job_directory: Path, app: str) -> list[tuple[Path, AppVersion]]:
+    """Return the newest version of *app* for each platform, unsigned, with its directory.
 
     Raises ``ConfigurationError`` if any version is invalid.
     """
     app_directory = job_directory / "apps" / app
-    newest: dict[str, BuiltVersion] = {}  # by platform
+    newest: dict[str, tuple[Path, AppVersion]] = {}  # by platform
     for version in sorted(versions_in(app_directory), key=lambda built: built.number):
         directory = app_directory / str(version)  # such as 1.0/x86_64-pc-linux-gnu
-        newest[version.platform] = BuiltVersion(directory, _read_version(app, version, directory))
+        newest[version.platform] = directory, _read_version(app, version, directory)
     return list(newest.values())
 
 
@@ -74,7 +63,13 @@ def _read_version(app: str, version: Version, directory: Path) -> AppVersion:
             f"{directory} is not named after a platform (plan classes are not served); move it out "
             "of apps/"
         )
-    root = _read_version_xml(directory)
+    try:
+        root = ElementTree.fromstring((directory / "version.xml").read_bytes())
+    except (OSError, ElementTree.ParseError) as error:
+        raise ConfigurationError(
+            f"{directory}/version.xml cannot be read ({error}); rebuild the version, or move "
+            "it out of apps/"
+        ) from None
     file_elements = root.findall("file")
     files = [_read_file_element(directory, element) for element in file_elements]
     main_flags = [element.find("main_program") is not None for element in file_elements]
@@ -89,16 +84,6 @@ def _read_version(app: str, version: Version, directory: Path) -> AppVersion:
         trusted_key=_find_trusted_key(directory, program.name),
         api_version=root.findtext("api_version", "").strip() or _DEFAULT_API_VERSION,
     )
-
-
-def _read_version_xml(directory: Path) -> ElementTree.Element:
-    try:
-        return ElementTree.fromstring((directory / "version.xml").read_bytes())
-    except (OSError, ElementTree.ParseError) as error:
-        raise ConfigurationError(
-            f"{directory}/version.xml cannot be read ({error}); rebuild the version, or move "
-            "it out of apps/"
-        ) from None
 
 
 def _read_file_element(directory: Path, element: ElementTree.Element) -> DownloadFile:

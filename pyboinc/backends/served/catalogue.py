@@ -16,11 +16,11 @@ from hashlib import md5, sha256
 from pathlib import Path
 
 from pyboinc import disk
+from pyboinc.backends.local.store import Store
 from pyboinc.backends.served.app_versions import FILE_NAME_PATTERN, built_versions, make_script
 from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.backends.served.keys import load_or_make_key
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
-from pyboinc.backends.served.stored_values import StoredValues
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id
 
@@ -33,9 +33,7 @@ would never download version N of the other.
 
 _FIRST_VERSION = 100
 _BUILT_DIRECTORY = "built"
-
 _SYSTEMS_WITHOUT_SHELL = ("windows", "android")
-"""Systems whose clients can't run the generated shell script."""
 
 _GENERATED_NAME_PATTERN = re.compile(
     "(pyb_slave_[0-9a-f]{32}[.]zip|pyboinc_[0-9a-f]{32}([.][a-z0-9_-]{1,64})?)"
@@ -67,42 +65,36 @@ class Catalogue:
 
     # Adding files.
 
-    def add_app_versions(self, app: str, python: str | None, stored: StoredValues) -> None:
+    def add_app_versions(self, app: str, python: str | None, store: Store) -> None:
         """Offer the built versions of *app*, or else a script that prefers this *python*."""
         for directory, version in built_versions(self._job_directory, app):
             files = tuple(self._add_built_file(directory, file) for file in version.files)
             self._built_versions[version.platform] = replace(version, files=files)
         if not self._built_versions:
-            self._add_script(python, stored)
+            self._add_script(python, store)
 
-    def _add_script(self, python: str | None, stored: StoredValues) -> None:
+    def _add_script(self, python: str | None, store: Store) -> None:
         public_key = self._archive_signer.public_key
         script = make_script(public_key, python)
         file = self._store_file(f"pyboinc_{_short_digest(script)}", script)
         signature = self.code_sign_key.sign(script)  # which clients check in place of the MD5
         program = replace(file, md5="", signature=signature, executable=True)
-        number = _script_version_number(script, stored)
+        number = _script_version_number(script, store)
         self._script_version = AppVersion(SCRIPT_APP, number, "", (program,), key_id(public_key))
 
     def _add_built_file(self, directory: Path, file: DownloadFile) -> DownloadFile:
-        """Make an immutable copy of a built *file* in *directory*; return it with its signature.
-
-        The signature is cached beside the copy, because reading and signing a whole Python
-        distribution per platform would add seconds to every start.  The first line of the cache
-        identifies the file and the key that it is valid for.
-        """
-        source = directory / file.name
-        copy = self._apps_directory / _BUILT_DIRECTORY / file.name
-        cache = copy.with_name(f"{file.name}.signature")
-        key_digest = _short_digest(self.code_sign_key.public.encode())
-        stamp = f"{file.size} {source.stat().st_mtime_ns} {key_digest}"
-        if cache.is_file() and copy.is_file():
-            cached_stamp, _, signature = cache.read_text("ascii", "replace").partition("\n")
-            if cached_stamp == stamp:
-                return replace(file, signature=signature)
-        signature = self.code_sign_key.sign(_copy_once(source, copy))
-        disk.publish(cache, f"{stamp}\n{signature}".encode())
-        return replace(file, signature=signature)
+        """Make an immutable copy of a built *file* in *directory*; return it with its signature."""
+        source, copy = directory / file.name, self._apps_directory / _BUILT_DIRECTORY / file.name
+        data = source.read_bytes()
+        if not copy.exists():
+            disk.make_directory(copy.parent)
+            disk.publish(copy, data)
+        elif copy.read_bytes() != data:
+            raise ConfigurationError(
+                f"{source} has changed, but clients that have the old file would never download it "
+                "again; build it with the next --version"
+            )
+        return replace(file, signature=self.code_sign_key.sign(data))
 
     def archive_file(self, digest: str, program: str, trusted_key_id: str) -> DownloadFile:
         """Return the code archive with this *digest*, signed for running its *program*.
@@ -166,29 +158,15 @@ def link_built_files(directory: Path, app: str) -> None:
                 os.link(version_directory / file.name, copies / file.name)
 
 
-def _script_version_number(script: bytes, stored: StoredValues) -> int:
+def _script_version_number(script: bytes, store: Store) -> int:
     """Return the script's version, which must grow when it changes, or clients keep the old one."""
     digest = sha256(script).hexdigest()
-    number = int(stored.setdefault(StoredValues.SCRIPT_VERSION, str(_FIRST_VERSION)))
-    if stored.setdefault(StoredValues.SCRIPT_DIGEST, digest) != digest:
+    number = int(store.served_value("version", str(_FIRST_VERSION)))
+    if store.served_value("program", digest) != digest:
         number += 1
-        stored.set(StoredValues.SCRIPT_DIGEST, digest)
-        stored.set(StoredValues.SCRIPT_VERSION, str(number))
+        sql = "replace into served values ('version', ?), ('program', ?)"
+        store.execute(sql, (str(number), digest))
     return number
-
-
-def _copy_once(source: Path, copy: Path) -> bytes:
-    """Copy *source* to *copy* and return its bytes; raise if an existing copy differs."""
-    data = source.read_bytes()
-    if not copy.exists():
-        disk.make_directory(copy.parent)
-        disk.publish(copy, data)
-    elif copy.read_bytes() != data:
-        raise ConfigurationError(
-            f"{source} has changed, but clients that have the old file would never download it "
-            "again; build it with the next --version"
-        )
-    return data
 
 
 def _short_digest(data: bytes) -> str:

@@ -27,20 +27,15 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc.config.table import count_cores
 from pyboinc.worker.processes import become_subreaper, die_with, kill_children
 
-_SHUTDOWN_SECONDS = 15.0
-"""How long the clients may take to exit; with running tasks they need seven seconds."""
-
-_POLL_SECONDS = 0.5
-"""The interval between checks for dead clients."""
-
-_MAX_DEATHS = 5
-"""A client that dies more often than this is not started again."""
+_SHUTDOWN_SECONDS = 15.0  # a client with running tasks needs seven seconds to exit
+_POLL_SECONDS = 0.5  # between checks for dead clients
+_MAX_DEATHS = 5  # a client that dies more often is not started again
 
 ClientVersion = tuple[int, int, int]
 
@@ -130,7 +125,7 @@ class Client:
     directory: Path
     program: str
     deaths: int = 0
-    process: subprocess.Popen[bytes] | None = field(default=None, repr=False)
+    process: subprocess.Popen[bytes] | None = None
 
     def prepare(self, url: str, key: str, cpus: int, version: ClientVersion | None) -> None:
         """Create the data directory, or reuse it if it belongs to the same project and key."""
@@ -158,7 +153,9 @@ class Client:
         """Start the client with a new password; it ends if the keeper is killed."""
         self.directory.chmod(0o700)
         (self.directory / "gui_rpc_auth.cfg").write_text(f"{secrets.token_hex(16)}\n")
-        port = _free_port()
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            _, port = probe.getsockname()
         (self.directory / "port").write_text(f"{port}\n")
         keeper_pid = os.getpid()
         command = [self.program, "--dir", str(self.directory), "--gui_rpc_port", str(port)]
@@ -174,7 +171,6 @@ class Client:
         )
 
     def restart_if_dead(self) -> None:
-        """Start the client again if it has died."""
         if self.process is None or self.process.poll() is None:
             return
         self.deaths += 1
@@ -191,13 +187,6 @@ class Client:
 def _url_to_file_name(url: str) -> str:
     """Escape *url* the way a BOINC client does for its file names."""
     return re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
-
-
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def _version_of(program: str) -> ClientVersion | None:

@@ -23,7 +23,7 @@ from pyboinc.backends.served.access_control import Audience, Route
 from pyboinc.backends.served.accounts_and_hosts import Registry
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.keys import same_secret
-from pyboinc.backends.served.project_thread import RunInProject
+from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.scheduler import Scheduler
 from pyboinc.backends.served.scheduler_reply import Reply, block, tag, write_reply
 from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, parse_request
@@ -51,19 +51,19 @@ _PASSWORD_HASH_PATTERN = re.compile("[0-9a-f]{32}", re.ASCII)
 
 
 class ClientRoutes:
-    """The request handlers; *run_in_project* runs a function in the thread that owns the state."""
+    """The request handlers for BOINC clients."""
 
     def __init__(
         self,
         project: ServedProject,
         dispatcher: Dispatcher,
-        run_in_project: RunInProject,
+        calls: ProjectThreadCalls,
         transfers: Transfers,
     ) -> None:
         self._project = project
-        self._run_in_project = run_in_project
+        self._run_in_project = calls.run
         self._transfers = transfers
-        self._uploads = UploadHandler(project, run_in_project)
+        self._uploads = UploadHandler(project, calls)
         self._scheduler = Scheduler(project, self._uploads.incoming, dispatcher)
 
     def routes(self, path: str) -> list[Route]:
@@ -147,7 +147,7 @@ def look_up_account(registry: Registry, query: Mapping[str, str]) -> str:
         return _error_xml(_NO_ACCOUNT, "no account with this e-mail address")
     if not same_secret(clean_line(query.get("passwd_hash")), account.password):
         return _error_xml(_BAD_PASSWORD, "bad password")
-    return _account_xml(account.key)
+    return block("account_out", tag("authenticator", account.key))
 
 
 def create_account(project: ServedProject, query: Mapping[str, str]) -> str:
@@ -169,11 +169,7 @@ def create_account(project: ServedProject, query: Mapping[str, str]) -> str:
     account = registry.add_personal_account(name, email, password)
     if account is None:
         return _error_xml(_NO_NEW_ACCOUNTS, "there are too many accounts; try again later")
-    return _account_xml(account.key)
-
-
-def _account_xml(key: str) -> str:
-    return block("account_out", tag("authenticator", key))
+    return block("account_out", tag("authenticator", account.key))
 
 
 def _error_xml(number: int, text: str) -> str:

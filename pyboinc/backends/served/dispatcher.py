@@ -26,26 +26,15 @@ _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's feeder has a similar limit."""
 
 _MAX_RESULTS_PER_CPU = 8
+_MAX_COUNTED_CPUS = 64  # of one host, when work is divided
+_ACTIVE_SECONDS = 600.0  # how long a host counts as active after its last request
+_LAST_JOB_WEIGHT = 0.1  # in the moving average of job durations
 
-_MAX_COUNTED_CPUS = 64
-"""The cap on a host's CPU count when work is divided."""
-
-_ACTIVE_SECONDS = 600.0
-"""How long a host counts as active after its last request."""
-
-_LAST_JOB_WEIGHT = 0.1
-"""The weight of the latest job in the moving average of job durations."""
-
-_REQUEST_SECONDS = 5.0
-"""The interval between routine requests of a client that works only for this project."""
-
-_REQUEST_SECONDS_OF_SHARED_HOST = 10.0
-"""The base interval for a client with other projects; divided by our resource share."""
-
+# The intervals between a client's routine requests.
+_REQUEST_SECONDS = 5.0  # if it works only for this project
+_REQUEST_SECONDS_OF_SHARED_HOST = 10.0  # otherwise, divided by our resource share
 _MAX_REQUEST_SECONDS = 600.0
-
-_GRACE_SECONDS = 15.0
-"""How long a host's next request is still expected after it was due."""
+_GRACE_SECONDS = 15.0  # how long a request is still expected after it was due
 
 
 class Pacing(NamedTuple):
@@ -90,21 +79,17 @@ class Dispatcher:
             unsent = self._emulator.unsent.take()
             if unsent is None:
                 break
-            if self.check_sendable(unsent, version) and self._suits(host, version, unsent.job):
-                sent.append(self._send_result(host, unsent))
-                held_seconds += self._assumed_seconds(unsent.job)
+            job, instance = unsent.job, unsent.result.instance
+            if self.check_sendable(unsent, version) and self._suits(host, version, job):
+                self._emulator.send(job, instance, host.name, Execution(platform=host.description))
+                self._held_results.add(job.results[instance])
+                sent.append(JobResult(job, job.results[instance]))
+                held_seconds += self._assumed_seconds(job)
             else:
                 skipped.append(unsent)
         for job, result in skipped:
             self._emulator.unsent.add(job, result)
         return sent
-
-    def _send_result(self, host: Host, unsent: JobResult) -> JobResult:
-        """Send one result to *host*, and return its updated state."""
-        job, instance = unsent.job, unsent.result.instance
-        self._emulator.send(job, instance, host.name, Execution(platform=host.description))
-        self._held_results.add(job.results[instance])
-        return JobResult(job, job.results[instance])
 
     def schedule_request(self, host: Host, resource_share: float, wants_work: bool) -> float:
         """Return the seconds until *host* should ask again, and expect it unless it is idle."""

@@ -76,7 +76,6 @@ def _parse_key(text: str) -> tuple[int, int] | None:
 
 
 def _padded_digest(data: bytes) -> int:
-    """Return the PKCS#1-padded MD5 of *data* as an integer."""
     digest = md5(data, usedforsecurity=False).hexdigest().encode()
     padding = b"\xff" * (_KEY_BYTES - 3 - len(digest))
     return int.from_bytes(b"\0\1" + padding + b"\0" + digest, "big")
@@ -122,7 +121,6 @@ def same_secret(text: str, secret: str) -> bool:
 
 
 def generate_key() -> Key:
-    """Generate a new RSA key."""
     from cryptography.hazmat.primitives.asymmetric import rsa
 
     private_key = rsa.generate_private_key(public_exponent=_EXPONENT, key_size=KEY_BITS)
@@ -152,7 +150,6 @@ def load_or_make_transfer_secret(path: Path) -> TransferSecret:
 def _read_or_create(path: Path, generate: Callable[[], bytes]) -> bytes:
     """Return the content of the secret file *path*, which only its owner can read."""
     if not path.exists():
-        disk.make_private_directory(path.parent)  # protects the file until its own mode is set
-        disk.publish(path, generate())
-        path.chmod(0o600)
+        disk.make_private_directory(path.parent)
+        disk.publish(path, generate(), private=True)
     return path.read_bytes()

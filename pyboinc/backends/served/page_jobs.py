@@ -38,12 +38,8 @@ from pyboinc.printed import printable_line
 Json = dict[str, Any]
 
 _MAX_JOBS_PER_PAGE = 200
-
-_MAX_LISTED_LENGTH = 100
-"""How many characters of an input or output a list of jobs shows."""
-
-_MAX_LISTED_BYTES = 1 << 16
-"""The largest input or output that a list of jobs shows at all."""
+_MAX_LISTED_LENGTH = 100  # how many characters of an input or output a list of jobs shows
+_MAX_LISTED_BYTES = 1 << 16  # the largest input or output that it shows at all
 
 
 class JobState(StrEnum):
@@ -130,23 +126,19 @@ class JobQueries:
             job_trickles = trickles.load_for_job(store, job.workunit.id)
         instances = live_attempts_of(job, self._slots_directory)
         texts = self._read_texts(job, MAX_VALUE_BYTES)
+        slots = [find_running_slot(job, result, self._slots_directory) for result in job.results]
+        reports = filter(None, map(running_progress.read_progress, slots))
         details = {
             "input": texts.input,
             "output": texts.output,
             "calls": texts.calls,
-            "fraction": self._fraction_done(job),
+            "fraction": max((report.fraction for report in reports), default=0.0),
             "quorum": job.workunit.min_quorum,
             "delay_bound": job.workunit.delay_bound,
             "input_bytes": job.details.size,
             "instances": [_describe_instance(instance, job_trickles) for instance in instances],
         }
         return self.program_names() | self._summary(job, instances) | details
-
-    def _fraction_done(self, job: StoredJob) -> float:
-        """Return the highest progress that a running instance of *job* has reported."""
-        slots = [find_running_slot(job, result, self._slots_directory) for result in job.results]
-        reports = filter(None, map(running_progress.read_progress, slots))
-        return max((report.fraction for report in reports), default=0.0)
 
     # What both have in common.
 

@@ -62,7 +62,7 @@ class Overview:
         with self._jobs.open_store() as store:
             running = self._jobs.running_instances(store)
             tally = store.tally(batch)
-            counts = running_progress.counts_of(tally, running_progress.progress_of(running))
+            counts = running_progress.counts_of(tally, running)
             now = max(time.time(), store.time_of_last_commit())  # the clock never goes back
             jobs_per_second = _recent_rate(store, batch, now) or counts.pace or None
             work_done = counts.done + counts.failed + min(counts.partial, counts.running)

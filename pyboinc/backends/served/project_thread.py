@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 from pyboinc.errors import PyboincError
 from pyboinc.worker import processes
@@ -23,18 +23,7 @@ from pyboinc.worker import processes
 _T = TypeVar("_T")
 
 _POLL_SECONDS = 0.05
-
-_MAX_CALLS_PER_TURN = 500
-"""How many queued calls are run before the main loop attends to its other work."""
-
-
-class RunInProject(Protocol):
-    """Runs a function in the project's thread, and returns its result after the commit.
-
-    This is the type of :meth:`ProjectThreadCalls.run`.
-    """
-
-    async def __call__(self, action: Callable[[], _T], /) -> _T: ...
+_MAX_CALLS_PER_TURN = 500  # before the main loop attends to its other work
 
 
 class ProjectThreadCalls:
@@ -43,8 +32,7 @@ class ProjectThreadCalls:
     def __init__(self) -> None:
         self._reader, self._writer = processes.wakeup_pipe()
         self._waiting: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
-        self._completions: list[Callable[[], None]] = []
-        """Callbacks that resolve the futures of finished calls after the next commit."""
+        self._completions: list[Callable[[], None]] = []  # resolve futures after the next commit
 
     # These methods run in the web server's thread.
 
@@ -67,7 +55,6 @@ class ProjectThreadCalls:
 
     @property
     def has_held_results(self) -> bool:
-        """Whether any results are waiting for a commit."""
         return bool(self._completions)
 
     def run_queued(self) -> None:

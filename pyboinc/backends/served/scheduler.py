@@ -10,15 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from pyboinc.backends.local.records import JobResult
+from pyboinc.backends.causes import cause_of_end
+from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS
+from pyboinc.backends.local import trickles
+from pyboinc.backends.local.records import JobResult, StoredJob
+from pyboinc.backends.local.uploads import has_md5
 from pyboinc.backends.served.accounts_and_hosts import Account, Host
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.incoming_uploads import IncomingUploads
 from pyboinc.backends.served.scheduler_reply import AppVersion, Reply
-from pyboinc.backends.served.scheduler_request import Request
-from pyboinc.backends.served.served_project import ServedProject
-from pyboinc.backends.served.task_reports import TaskReports
-from pyboinc.project import AbortRequest, Outcome, ServerState, abort_request
+from pyboinc.backends.served.scheduler_request import FinishedTask, Request
+from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
+from pyboinc.project import AbortRequest, ClientState, Outcome, Report, ServerState, abort_request
+from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
 _MAX_RESULTS_PER_REPLY = 50
 
@@ -37,7 +41,7 @@ class Scheduler:
         self._registry = project.registry
         self._held_results = project.held_results
         self._dispatcher = dispatcher
-        self._reports = TaskReports(project, incoming, dispatcher)
+        self._incoming = incoming
 
     def answer(self, request: Request) -> Reply:
         """Carry out one request, and return the reply."""
@@ -70,14 +74,67 @@ class Scheduler:
         elif request.hostid == 0:  # it has lost its state file
             self._held_results.detach(host)
 
+    # Reports.  Clients are untrusted, so each may report only the results of its own account.
+
     def _record_reports(self, host: Host, request: Request, reply: Reply) -> None:
         """Record and acknowledge the finished tasks and progress messages in *request*."""
         for task in request.finished_tasks:
-            self._reports.record_end(host, task)
+            self._record_end(host, task)
             reply.received_results.append(task.name)
         for trickle in request.trickles:
-            self._reports.record_trickle(host, trickle)
+            if result := self._project.find_result_of(host, trickle.task):
+                parsed = trickles.parse(result.instance, trickle.time, trickle.text)
+                trickles.stage(self._emulator.store, result.workunit, parsed)
             reply.has_received_trickles = True
+
+    def _record_end(self, host: Host, task: FinishedTask) -> None:
+        """Record how a *task* ended, unless that is already known."""
+        result = self._project.find_result_of(host, task.name)
+        if result is None or not may_be_reported(result):
+            return
+        self._held_results.remove(result)
+        job = self._emulator.job(result.workunit)
+        self._store_execution(host, job, result.instance, task)
+        if task.client_state == ClientState.FILES_UPLOADED and task.exit_status == 0:
+            self._dispatcher.record_duration(job, task.elapsed)
+            digest = self._take_output(result.name, task)
+            report = Report.success(result.instance, digest, host.name)
+        else:
+            is_known = min(ClientState) <= task.client_state <= max(ClientState)
+            state = ClientState(task.client_state) if is_known else ClientState.COMPUTE_ERROR
+            report = Report.error(result.instance, task.exit_status, state, host.name)
+        self._emulator.report(result.workunit, report, same_user=True)
+        self._incoming.remove(f"{result.name}{OUTPUT_SUFFIX}")
+
+    def _store_execution(
+        self, host: Host, job: StoredJob, instance: int, task: FinishedTask
+    ) -> None:
+        """Store how a task ran on *host*, and record the cause of a failure for the display."""
+        execution = job.executions[instance]
+        execution.elapsed = task.elapsed
+        execution.stderr = task.stderr
+        if not task.signal and (name := LIMITS_BY_EXIT_STATUS.get(task.exit_status)):
+            limit = getattr(job.workunit if name == "delay_bound" else job.details, name)
+            execution.stderr += self._emulator.batch_limits.exceeded_line(name, limit)
+        execution.signal = int(task.signal)
+        execution.platform = host.description
+        self._emulator.store.stage_result(job, instance)
+        cause = cause_of_end(execution.stderr, task.exit_status, task.signal)
+        if cause and task.exit_status not in (0, EXIT_ABORTED_BY_PROJECT):
+            self._emulator.first_errors.note(job.results[instance].name, cause)
+
+    def _take_output(self, result_name: str, task: FinishedTask) -> bytes | None:
+        """Collect the uploaded output and return its digest; None if missing or its MD5 differs."""
+        file_name, uploads = f"{result_name}{OUTPUT_SUFFIX}", self._emulator.uploads
+        if file_name not in task.files:
+            return None
+        self._incoming.hand_over(file_name, uploads, result_name)
+        if not has_md5(uploads.path(result_name), task.files[file_name], self._emulator.max_output):
+            uploads.delete(result_name)
+            return None
+        return self._emulator.outputs.register(result_name)
+
+    # Unfinished and new tasks.
 
     def _update_tasks(self, host: Host, request: Request, reply: Reply) -> None:
         """Put into *reply* which tasks the host should abort, start, and when to ask again."""
@@ -107,11 +164,8 @@ class Scheduler:
         self, host: Host, version: AppVersion, lost: list[JobResult], wants_work: bool, reply: Reply
     ) -> None:
         """Add to *reply* the *lost* results, and as many new ones as the host may get."""
-        resent = [
-            job_result
-            for job_result in lost[:_MAX_RESULTS_PER_REPLY]
-            if self._dispatcher.check_sendable(job_result, version)
-        ]
+        sendable = [entry for entry in lost if self._dispatcher.check_sendable(entry, version)]
+        resent = sendable[:_MAX_RESULTS_PER_REPLY]
         room = _MAX_RESULTS_PER_REPLY - len(resent)
         new = self._dispatcher.send(host, version, room) if wants_work else []
         if wants_work and not new:
@@ -122,7 +176,6 @@ class Scheduler:
         ]
 
     def _abort_request(self, host: Host, task_name: str) -> AbortRequest:
-        """Return whether the host should abort one of its unfinished tasks."""
         result = self._project.find_result_of(host, task_name)
         if result is None or result.outcome == Outcome.CLIENT_DETACHED:
             return AbortRequest.NOW

@@ -16,16 +16,12 @@ from pyboinc.project import AbortRequest
 FLOPS = 1e9
 """The CPU speed assumed in estimates; also BOINC's default for a CPU without benchmarks."""
 
-_SCHEDULER_VERSION = 721
-"""The BOINC release (7.21) whose scheduler this one imitates."""
+_SCHEDULER_VERSION = 721  # the BOINC release (7.21) whose scheduler this one imitates
 
 _ABORT_ELEMENTS = {
     AbortRequest.NOW: "result_abort",
     AbortRequest.IF_NOT_STARTED: "result_abort_if_not_started",
 }
-
-_APP_TITLE = "Python on BOINC"
-"""The application name that clients display."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,10 +44,7 @@ class DownloadFile:
 
 @dataclass(frozen=True, slots=True)
 class OutputFile:
-    """A file of at most *max_size* bytes that a task writes and the client uploads.
-
-    *certificate* authorises the upload.
-    """
+    """A file that a task writes, and that the client may upload with this *certificate*."""
 
     name: str
     max_size: int
@@ -175,7 +168,7 @@ def _work_lines(assignments: list[Assignment], version: AppVersion, url: str) ->
     yield block(
         "app",
         tag("name", version.app),
-        tag("user_friendly_name", _APP_TITLE),
+        tag("user_friendly_name", "Python on BOINC"),
         tag("non_cpu_intensive", 0),
     )
     inputs = {file.name: file for assignment in assignments for file in assignment.inputs}

@@ -28,15 +28,9 @@ from pyboinc.backends.served.tag_scanner import (
 from pyboinc.errors import RejectedRequest
 from pyboinc.project import ClientState
 
-MAX_REQUEST_SIZE = 10_000_000
-"""The maximum size of a request, in bytes."""
-
-MAX_ELEMENTS = 10_000
-"""The maximum number of finished tasks, unfinished tasks, or trickles in one request."""
-
-_MAX_TEXT_LENGTH = 65_536
-"""How many characters of a task's stderr or trickle are kept."""
-
+MAX_REQUEST_SIZE = 10_000_000  # bytes
+MAX_ELEMENTS = 10_000  # of each kind in one request: finished tasks, unfinished tasks, trickles
+_MAX_TEXT_LENGTH = 65_536  # of a task's stderr or trickle
 _MAX_ALTERNATIVE_PLATFORMS = 8
 _MAX_FILES_PER_RESULT = 100
 _MAX_CPUS = 100_000

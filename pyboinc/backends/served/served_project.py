@@ -24,11 +24,9 @@ from pyboinc.backends.served.addresses import Address
 from pyboinc.backends.served.catalogue import Catalogue
 from pyboinc.backends.served.held_results import HeldResults
 from pyboinc.backends.served.scheduler_reply import FLOPS, Assignment, DownloadFile, OutputFile
-from pyboinc.backends.served.stored_values import StoredValues
 from pyboinc.backends.served.transfers import FilePart
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
-from pyboinc.jobdir.spool import read_input
 from pyboinc.project import Outcome, Result, ServerState
 
 OUTPUT_SUFFIX = "_r0"
@@ -62,21 +60,20 @@ class ServedProject:
         self.transfer_secret = keys.load_or_make_transfer_secret(local / "keys" / "upload")
 
         # A random name keeps clients from confusing this project with an earlier one on its port.
-        stored = StoredValues(emulator.store)
-        url_name = stored.setdefault(StoredValues.URL_NAME, f"pyboinc_{secrets.token_hex(4)}")
+        url_name = emulator.store.served_value("word", f"pyboinc_{secrets.token_hex(4)}")
         self.name = f"PyBOINC {url_name.removeprefix('pyboinc_')}"
         self.url = urljoin(address.url, f"{url_name}/")
         self.local_url = urljoin(address.local_url, f"{url_name}/")
         self.path = f"/{url_name}/"
         self.public_path = urlsplit(self.url).path  # with any prefix that a proxy adds
         self.is_private = address.is_private
-        since = stored.setdefault(StoredValues.SECRET_URLS_SINCE, repr(emulator.now()))
+        since = emulator.store.served_value("secrets_since", repr(emulator.now()))
         self._secret_urls_since = float(since)
 
         # If all clients are on this computer, they can use this Python with its packages.
         python = sys.executable if self.is_private else None
         self.catalogue = Catalogue(directory, signing_key)
-        self.catalogue.add_app_versions(app, python, stored)
+        self.catalogue.add_app_versions(app, python, emulator.store)
 
     # Looking up the names that clients send.
 
@@ -106,7 +103,7 @@ class ServedProject:
             is_allowed = self._was_sent_without_secret(job)
         if not is_allowed:
             return None
-        self._read_input(job)  # verifies the checksum
+        job.details.read_input(self._spool)  # verifies the checksum
         return FilePart(self._spool.path, job.details.offset, job.details.size)
 
     def _find_job(self, name: re.Match[str] | None) -> StoredJob | None:
@@ -146,7 +143,7 @@ class ServedProject:
         return self.catalogue.archive_file(digest, job.details.slave, key_id)
 
     def _input_file(self, job: StoredJob) -> DownloadFile:
-        data = self._read_input(job)
+        data = job.details.read_input(self._spool)
         name = f"{job.workunit.name}.in"
         return DownloadFile(
             name,
@@ -160,13 +157,6 @@ class ServedProject:
         name, max_size = f"{result.name}{OUTPUT_SUFFIX}", self.emulator.max_output
         certificate = self.transfer_secret.upload_certificate(name, max_size)
         return OutputFile(name, max_size, certificate)
-
-    def _read_input(self, job: StoredJob) -> bytes:
-        """Return a job's input; raises if it was altered on disk."""
-        details = job.details
-        return read_input(
-            self._spool, details.sequence, details.offset, details.size, details.crc32
-        )
 
 
 def may_be_reported(result: Result) -> bool:

@@ -63,7 +63,7 @@ class ServedServer(Server):
         dispatcher = Dispatcher(
             project, options.clients, self._validator.tolerates_rounding, self._pacing
         )
-        self._web = WebServer(project, dispatcher, self._calls.run, certificate)
+        self._web = WebServer(project, dispatcher, self._calls, certificate)
         self._web.start(listener)
         log.info("serving BOINC clients at %s", project.url)
         if self._master is not None:
@@ -76,8 +76,9 @@ class ServedServer(Server):
     def _open_accounts(self) -> ProjectAccess:
         """Provide accounts for volunteers, and for the clients that PyBOINC starts itself."""
         project, client_count = self._project, self._options.clients
-        for host in project.registry.hosts_of_clients_above(client_count):
-            project.held_results.detach(host)  # an earlier run started more clients than this one
+        for host in project.registry.hosts.values():
+            if project.registry.accounts[host.account].client > client_count:
+                project.held_results.detach(host)  # an earlier run started more clients
         volunteer_key = project.registry.volunteer_account().key
         client_keys = [project.registry.client_account(n).key for n in range(1, client_count + 1)]
         return ProjectAccess(project.url, volunteer_key, project.local_url, client_keys)
@@ -85,7 +86,7 @@ class ServedServer(Server):
     def _expire_overdue(self) -> None:
         """Enforce the deadlines of clients, now and then once a second."""
         self._project.held_results.expire_overdue()
-        self._timers.call_later(1.0, self._expire_overdue)
+        self._timers.enter(1.0, 0, self._expire_overdue)
 
     def _stop_services(self) -> None:
         """Let the web server finish its open requests, and save a snapshot of its page."""
@@ -118,7 +119,7 @@ class ServedServer(Server):
         host_count = options.clients + (options.hosts if options.workers else 0)
         if not host_count or quorum <= host_count or quorum in self._warned_quorums:
             return
-        if self._expects_volunteers():
+        if options.is_open:
             self._warned_quorums.add(quorum)
             say(
                 f"pyboinc: a quorum of {quorum} needs as many hosts, and there are {host_count}; "
@@ -131,9 +132,6 @@ class ServedServer(Server):
                 f"a quorum of {quorum} needs as many hosts, and there are {host_count} clients; "
                 f"give --boinc-clients {quorum} or more"
             )
-
-    def _expects_volunteers(self) -> bool:
-        return self._options.is_open
 
 
 class SupervisedServer(ServedServer):
@@ -164,14 +162,7 @@ class SupervisedServer(ServedServer):
     def _is_owner_alive(self) -> bool:
         return os.getppid() == self._parent_pid
 
-    def _expects_volunteers(self) -> bool:
-        return True
-
-
-def main(arguments: list[str]) -> int:
-    options = ServedOptions.from_json(arguments[0])
-    return run_server(ServedServer if options.lifeline is None else SupervisedServer, options)
-
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    options = ServedOptions.from_json(sys.argv[1])
+    sys.exit(run_server(ServedServer if options.lifeline is None else SupervisedServer, options))

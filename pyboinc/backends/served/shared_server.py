@@ -46,14 +46,9 @@ from pyboinc.printed import shell_quote
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
 
-_INTRODUCTION_SECONDS = 1.0
-"""How long a master may take to send its first message after it has connected."""
-
-_RECONNECT_SECONDS = 0.5
-"""How long to wait for a master to reconnect after the project process dies."""
-
-_SHUTDOWN_SECONDS = 30.0
-"""How long the project process may take to exit before it is killed, which loses nothing."""
+_INTRODUCTION_SECONDS = 1.0  # for a master that has connected to send its first message
+_RECONNECT_SECONDS = 0.5  # for a master to reconnect after the project process has died
+_SHUTDOWN_SECONDS = 30.0  # for the project process to exit; killing it then loses nothing
 
 _MASTER_OPTIONS = ("batch", "seed", "preload", "modules", "archives")
 """The options that each master chooses; all others belong to the server."""
@@ -77,7 +72,8 @@ class SharedServer:
         self._path = path
         self._settings = settings
         # The options that a master with these settings would use, before it has a batch.
-        self._options = ServedBackend(JobDirectory(path, read_only=True), settings).options()
+        options = ServedBackend(JobDirectory(path, read_only=True), settings).options()
+        self._options = replace(options, is_open=True)
         self._discovery = ServerDiscovery(path)
         self._clients = ManagedClients(path, settings.boinc_clients)
         self._announcer = Announcer(path, settings.quiet)

@@ -13,12 +13,8 @@ from aiohttp import web
 from pyboinc.backends.served import connections
 from pyboinc.backends.served.connections import Connections, service_unavailable
 
-MAX_HELD_BYTES = 100_000_000
-"""The limit on the total size of all request bodies held in memory."""
-
-ALWAYS_ACCEPTED_BYTES = 100_000
-"""Requests up to this size, which most are, are exempt from :data:`MAX_HELD_BYTES`."""
-
+MAX_HELD_BYTES = 100_000_000  # of all request bodies in memory together
+ALWAYS_ACCEPTED_BYTES = 100_000  # requests up to this size, which most are, may exceed that
 _CHUNK_SIZE = 1 << 18
 
 

@@ -17,19 +17,17 @@ from __future__ import annotations
 import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from enum import Enum, auto
+from functools import partial
 
 from pyboinc.backends.local.uploads import has_md5
 from pyboinc.backends.served.incoming_uploads import IncomingUploads
-from pyboinc.backends.served.project_thread import RunInProject
+from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.scheduler_reply import block, tag
 from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
 from pyboinc.backends.served.tag_scanner import clean_line, first_contents, to_integer
 from pyboinc.project import ServerState
 
 MAX_HEADER_SIZE = 16_384
-"""The maximum size of the header that precedes the file's bytes."""
-
 _OUTPUT_NAME_PATTERN = re.compile("[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}" + OUTPUT_SUFFIX, re.ASCII)
 _DATA_TAG = b"<data>\n"
 _HEADER_ELEMENTS = ("name", "xml_signature", "max_nbytes", "nbytes", "md5_cksum", "offset")
@@ -64,23 +62,14 @@ class _Upload:
         )
 
 
-class _Admission(Enum):
-    """The project's decision on an upload with a valid header."""
-
-    RESERVED = auto()
-    ALREADY_REPORTED = auto()  # the client is repeating an upload after a broken connection
-    UNEXPECTED = auto()
-    NO_ROOM = auto()
-
-
 class UploadHandler:
-    """Handles upload requests; *run_in_project* runs a function in the project's thread."""
+    """Checks upload requests, and stores their files in :attr:`incoming`."""
 
-    def __init__(self, project: ServedProject, run_in_project: RunInProject) -> None:
+    def __init__(self, project: ServedProject, calls: ProjectThreadCalls) -> None:
         self.incoming = IncomingUploads(project.directory / ".pyboinc" / "local" / "incoming")
         self._project = project
         self._emulator = project.emulator
-        self._run_in_project = run_in_project
+        self._run_in_project = calls.run
         self._names_in_progress: set[str] = set()
         self._remove_unneeded(is_short_of_room=False)
 
@@ -109,13 +98,9 @@ class UploadHandler:
         """Check and store an upload that consists of *chunk* and *chunks*; return the reply."""
         if problem := self._header_error(upload):
             return _reply(_PERMANENT_ERROR, problem)
-        match await self._run_in_project(lambda: self._admit(upload.name, upload.size)):
-            case _Admission.ALREADY_REPORTED:
-                return _reply(_SUCCESS)
-            case _Admission.UNEXPECTED:
-                return _reply(_PERMANENT_ERROR, "this file is not expected")
-            case _Admission.NO_ROOM:
-                return _reply(_TRANSIENT_ERROR, "there is no room for it now")
+        reserve = partial(self._reserve_or_reply, upload.name, upload.size)
+        if early_reply := await self._run_in_project(reserve):
+            return early_reply
         if upload.name in self._names_in_progress:
             return _reply(_TRANSIENT_ERROR, "it is already being uploaded")
         self._names_in_progress.add(upload.name)
@@ -162,21 +147,21 @@ class UploadHandler:
 
     # These methods run in the project's thread.
 
-    def _admit(self, name: str, size: int) -> _Admission:
-        """Reserve *size* bytes for the file *name*, if it is wanted and fits on the disk."""
+    def _reserve_or_reply(self, name: str, size: int) -> bytes | None:
+        """Reserve room for a file, or return the reply if it is unwanted or does not fit."""
         result = self._project.find_result(name.removesuffix(OUTPUT_SUFFIX))
         if result is None or result.server_state == ServerState.UNSENT:
-            return _Admission.UNEXPECTED
-        if not may_be_reported(result):
-            return _Admission.ALREADY_REPORTED
+            return _reply(_PERMANENT_ERROR, "this file is not expected")
+        if not may_be_reported(result):  # the client repeats an upload after a broken connection
+            return _reply(_SUCCESS)
         if self.incoming.reserve(name, size):
-            return _Admission.RESERVED
+            return None
         self._remove_unneeded(is_short_of_room=True)
         if self.incoming.reserve(name, size):
-            return _Admission.RESERVED
+            return None
         cause = "its output waits for room on the server's disk"
         self._emulator.first_errors.note(result.name, cause)
-        return _Admission.NO_ROOM
+        return _reply(_TRANSIENT_ERROR, "there is no room for it now")
 
     def _remove_unneeded(self, is_short_of_room: bool) -> None:
         """Remove files that can't be reported; if room is short, also finished jobs' files."""

@@ -28,7 +28,7 @@ from pyboinc.backends.served.client_routes import ClientRoutes
 from pyboinc.backends.served.connections import Connections
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.pages import Pages
-from pyboinc.backends.served.project_thread import RunInProject
+from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
 
@@ -40,16 +40,20 @@ class WebServer:
         self,
         project: ServedProject,
         dispatcher: Dispatcher,
-        run_in_project: RunInProject,
+        calls: ProjectThreadCalls,
         certificate: Certificate | None = None,
     ) -> None:
         self._project = project
         self._connections = Connections(certificate)
         transfers = Transfers(self._connections)
-        self._client_routes = ClientRoutes(project, dispatcher, run_in_project, transfers)
+        client_routes = ClientRoutes(project, dispatcher, calls, transfers)
         self.pages = Pages(project, transfers)
         self.app = web.Application()
-        add_routes(self.app, project, self._routes())
+        self.routes = [Route(("GET",), "/", self._redirect_to_project, Audience.ANYBODY)]
+        # A proxy may forward the full path, or strip its own prefix.
+        for path in sorted({project.path, project.public_path}):
+            self.routes += client_routes.routes(path) + self.pages.routes(path)
+        add_routes(self.app, project, self.routes)
         self._stopping = asyncio.Event()
         self._loop = asyncio.new_event_loop()
         self._thread: threading.Thread | None = None
@@ -73,13 +77,6 @@ class WebServer:
     async def _serve(self, listener: socket) -> None:
         async with self._connections.serve(self.app, listener):
             await self._stopping.wait()
-
-    def _routes(self) -> list[Route]:
-        routes = [Route(("GET",), "/", self._redirect_to_project, Audience.ANYBODY)]
-        # A proxy may forward the full path, or strip its own prefix.
-        for path in sorted({self._project.path, self._project.public_path}):
-            routes += self._client_routes.routes(path) + self.pages.routes(path)
-        return routes
 
     async def _redirect_to_project(self, request: web.Request) -> web.StreamResponse:
         if not self._project.is_private:
