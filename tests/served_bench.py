@@ -17,9 +17,8 @@ from fake_client import FakeClient
 from served_masters import put_keys
 
 from pyboinc import codec
-from pyboinc.app.output_rules import OutputValidator
+from pyboinc.app.output_rules import OutputValidator, UserRules
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.app.user_rules import UserRules
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.local import recovery, reruns
 from pyboinc.backends.local.emulator import Emulator

@@ -16,8 +16,7 @@ from hypothesis import strategies as st
 
 from pyboinc.app import archive_size
 from pyboinc.app.bundle import pack
-from pyboinc.app.file_changes import describe_changes_since
-from pyboinc.app.program_files import find_program_files
+from pyboinc.app.program_files import describe_changes_since, find_program_files
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 

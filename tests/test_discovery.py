@@ -297,7 +297,7 @@ def test_the_jobs_own_directories_hold_no_modules(job: Job) -> None:
     found = ProgramModules(job(files), "app_slave.py")
 
     assert found.local == {}
-    assert found.external.packages == ["new", "old"]
+    assert found.external == ["new", "old"]
 
 
 def test_names_are_matched_in_their_exact_case(job: Job) -> None:
@@ -344,7 +344,7 @@ def test_a_module_in_both_directories_is_refused(job: Job) -> None:
 def test_our_own_slow_module_is_loaded_ahead(job: Job, names: str, ahead: list[str]) -> None:
     """Emulator: a slave that imports all of PyBOINC's names is as quick as others."""
     directory = job({"app_slave.py": f"from pyboinc import {names}"})
-    assert ProgramModules(directory, "app_slave.py").external.preload == ahead
+    assert ProgramModules(directory, "app_slave.py").preload == ahead
 
 
 def test_foreign_modules_are_told_apart(job: Job) -> None:
@@ -362,8 +362,8 @@ def test_foreign_modules_are_told_apart(job: Job) -> None:
 
     found = ProgramModules(directory, "app_slave.py")
 
-    assert found.external.packages == ["numpy", "sklearn", "scipy"]
-    assert found.external.preload == [
+    assert found.external == ["numpy", "sklearn", "scipy"]
+    assert found.preload == [
         "random",
         "xml.etree",
         "numpy",
@@ -380,7 +380,7 @@ def test_a_local_module_goes_before_an_installed_one(job: Job) -> None:
     found = ProgramModules(job({"app_slave.py": "import numpy", "numpy.py": ""}), "app_slave.py")
 
     assert list(found.local) == ["numpy"]
-    assert found.external.packages == []
+    assert found.external == []
 
 
 def test_a_mere_directory_does_not_hide_an_installed_module(job: Job) -> None:
@@ -390,7 +390,7 @@ def test_a_mere_directory_does_not_hide_an_installed_module(job: Job) -> None:
     found = ProgramModules(job({**files, "data/part.py": ""}), "app_slave.py")
 
     assert list(found.local) == ["data.part"]
-    assert found.external.packages == ["numpy"]
+    assert found.external == ["numpy"]
 
 
 def test_a_local_namesake_of_the_standard_library_is_refused(job: Job) -> None:
@@ -455,13 +455,11 @@ def test_a_program_that_is_not_there_is_named(job: Job, name: str, says: str) ->
 
 
 @pytest.mark.parametrize("text", ["#!/bin/sh\necho 1", "\x7fELF\0\0"])
-def test_a_program_in_another_language_is_started_by_a_slave(job: Job, text: str) -> None:
-    """A message says how; a script for Python may have any name."""
+def test_a_program_in_another_language_is_refused(job: Job, text: str) -> None:
+    """But a script for Python may have any name."""
     directory = job({"solver": text, "slave": "#!/usr/bin/env python3\nimport os"})
 
-    with pytest.raises(
-        ConfigurationError, match=r"solver is not a Python .*run\(\[\"./solver\"\]\)"
-    ):
+    with pytest.raises(ConfigurationError, match="solver.*: not valid Python"):
         ProgramModules(directory, "solver")
     assert list(ProgramModules(directory, "slave").files.contents) == ["slave"]
 

@@ -16,9 +16,8 @@ from typing import Any
 import pytest
 
 from pyboinc import codec, disk
-from pyboinc.app.output_rules import OutputValidator
+from pyboinc.app.output_rules import OutputValidator, UserRules
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.app.user_rules import UserRules
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
 from pyboinc.backends.local import job_maker, recovery, reruns

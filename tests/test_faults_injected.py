@@ -14,9 +14,8 @@ import pytest
 from source import SIMULATOR
 
 from pyboinc import codec, config, disk
-from pyboinc.app.output_rules import OutputValidator
+from pyboinc.app.output_rules import OutputValidator, UserRules
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.app.user_rules import UserRules
 from pyboinc.backends.local import LocalBackend, instances, records
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store

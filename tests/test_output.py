@@ -18,8 +18,7 @@ import pytest
 from cli_apps import wait_for
 from masters import Place
 
-from pyboinc.app.function_jobs import program_name
-from pyboinc.app.shown_values import texts_of_job
+from pyboinc.app.shown_values import program_name, texts_of_job
 from pyboinc.slave import stdout
 
 SLAVE = """

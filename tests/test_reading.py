@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from masters import Place
 
-from pyboinc.app import file_digests
+from pyboinc.app import content_key, file_digests
 from pyboinc.reuse.call_reads import first_change
 from pyboinc.reuse.call_recorder import CallRecorder, _ReportingArgv
 from pyboinc.reuse.database_rows import committed_rows
@@ -89,8 +89,9 @@ def test_files_are_read_once_to_see_whether_they_have_changed(
         read.append(file.name)
         return file_digest(file, name)
 
-    monkeypatch.setattr(file_digests, "file_digest", digest)
-    monkeypatch.setattr(file_digests, "_cache", file_digests._DigestCache())
+    monkeypatch.setattr(content_key, "file_digest", digest)
+    monkeypatch.setattr(file_digests, "_used", {})
+    monkeypatch.setattr(file_digests, "_saved", {})
     path = tmp_path / "data"
     path.write_text("1")
     keys = [file_digests.file_fingerprint(str(path)) for _ in range(2)]
@@ -112,8 +113,9 @@ def test_a_file_that_was_changed_just_before_it_was_read(
         monkeypatch.setattr(file_digests, "_RECENT_NANOSECONDS", 0)  # as if that took some seconds
         return file_digest(file, name)
 
-    monkeypatch.setattr(file_digests, "file_digest", digest)
-    monkeypatch.setattr(file_digests, "_cache", file_digests._DigestCache())
+    monkeypatch.setattr(content_key, "file_digest", digest)
+    monkeypatch.setattr(file_digests, "_used", {})
+    monkeypatch.setattr(file_digests, "_saved", {})
     path = tmp_path / "data"
     path.write_text("1")
     assert len({file_digests.file_fingerprint(str(path)) for _ in range(3)}) == 1
@@ -171,10 +173,10 @@ def path_bytes(path: Path) -> bytes:
 LARGE = """
 from pathlib import Path
 from pyboinc import pyboinc_call, pyboinc_master
-from pyboinc.app import file_digests
+from pyboinc.app import content_key, file_digests
 read = []
-digest = file_digests.file_digest
-file_digests.file_digest = lambda file, name: read.append(file.name) or digest(file, name)
+digest = content_key.file_digest
+content_key.file_digest = lambda file, name: read.append(file.name) or digest(file, name)
 file_digests._RECENT_NANOSECONDS = file_digests._MIN_BYTES_SAVED = 0
 
 def make_calls():

@@ -18,9 +18,8 @@ import pytest
 from masters import PATIENCE, SLAVE, TYPES, Place
 from variants import swept
 
-from pyboinc.app.output_rules import OutputValidator
+from pyboinc.app.output_rules import OutputValidator, UserRules, load_user_rules
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.app.user_rules import UserRules, load_user_rules
 from pyboinc.backends.local.records import Tally
 from pyboinc.backends.local.store import Store
 from pyboinc.codec import encode

@@ -18,10 +18,7 @@ class ArchiveTooLarge(ConfigurationError):
 
 
 def check_size(program: str, sizes: Mapping[str, int]) -> None:
-    """Raise :class:`ArchiveTooLarge` if the files of *program* are too large.
-
-    *sizes* maps each file name to its size in bytes.
-    """
+    """Raise :class:`ArchiveTooLarge` if the *sizes* of *program*'s files add up to too much."""
     if sum(sizes.values()) > MAX_ARCHIVE_BYTES:
         largest = max(sizes, key=lambda name: sizes[name])
         raise ArchiveTooLarge(

@@ -55,7 +55,6 @@ def _parse(source: bytes) -> ast.Module:
 
 
 def _runs_on_import(statement: ast.stmt) -> bool:
-    """Return False for a function definition or an ``if __name__`` block, and True otherwise."""
     if isinstance(statement, ast.If):
         return "__name__" not in ast.unparse(statement.test)
     return not isinstance(statement, FUNCTION_NODES)

@@ -28,7 +28,6 @@ class Bundle:
 
     #: the SHA-256 of *data*, in hexadecimal
     digest: str
-    #: the bytes of the zip file
     data: bytes
     #: the path of the slave, relative to both the job directory and the archive
     slave: str
@@ -58,10 +57,9 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
     """
     program = find_program_files(job_directory, slave, include)
     files, modules = program.files, program.modules
-    outside = find_outside_files(program)
+    generated_files, outside_notes = find_outside_files(program)
     check_size(slave, files.sizes())
 
-    generated_files = dict(outside.digest_members)
     module_names = list(modules.local)
     if package := modules.root_package:  # each module is importable with and without this prefix
         generated_files[PACKAGE_FILE] = package.encode()
@@ -78,8 +76,8 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
         slave=program.name,
         members=tuple(sorted(files.contents)),
         modules=(*module_names, *directories),
-        external=tuple(modules.external.packages),
-        preload=tuple(modules.external.preload),
+        external=tuple(modules.external),
+        preload=tuple(modules.preload),
         data_files=tuple(sorted(files.contents.keys() - source_files)),
-        notes=(*program.notes, *outside.notes),
+        notes=(*program.notes, *outside_notes),
     )

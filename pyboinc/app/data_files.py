@@ -8,13 +8,24 @@ from __future__ import annotations
 
 import ast
 import os
-from collections.abc import Iterable, Sequence, Set
-from itertools import islice
-from pathlib import Path
+import re
+import stat
+from collections.abc import Iterable, Iterator, Sequence, Set
+from itertools import islice, takewhile
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+from unicodedata import normalize
 
-from pyboinc.app.file_finder import FileFinder
 from pyboinc.app.path_expressions import PathExpression, PathUse, paths_in_script, visit_paths
-from pyboinc.app.path_patterns import UNKNOWN, has_wildcard, is_specific
+from pyboinc.app.path_patterns import (
+    ANY_DEPTH,
+    MODULE_DIRECTORY,
+    UNKNOWN,
+    has_wildcard,
+    is_specific,
+)
+from pyboinc.app.send_policy import is_pyboinc_file
+from pyboinc.users_files import is_users_file
 
 #: If a program refers to more files outside the job directory, none is checked for changes.
 MAX_FILES_COMPARED = 1_000
@@ -27,7 +38,7 @@ class DataFiles:
     """
 
     def __init__(self, root: Path, working_directories: Sequence[Path]) -> None:
-        self._finder = FileFinder(root, working_directories)
+        self._finder = _FileFinder(root, working_directories)
         self._read_inside: dict[str, Path] = {}
         self._read_outside: dict[str, Path] = {}
         self._written: set[str] = set()
@@ -112,3 +123,111 @@ def _is_stdout_or_stderr(path: Path) -> bool:
         except OSError:  # the descriptor is closed, or the file was just removed
             continue
     return False
+
+
+class _FoundFile(NamedTuple):
+    #: the path as the source spells it; macOS stores accents in another Unicode normal form
+    name: str
+    #: the path as it is on disk
+    path: Path
+
+
+class _FileFinder:
+    """Matches patterns inside and outside the job directory *root*.
+
+    A relative pattern may start from any of the program's possible *working_directories*.  Each
+    method takes the *module*, or script, in which the pattern was found.
+    """
+
+    def __init__(self, root: Path, working_directories: Sequence[Path]) -> None:
+        self._root = root
+        self._working_directories = working_directories
+        self._listings: dict[Path, frozenset[str]] = {}
+
+    def inside(self, pattern: str, module: Path) -> Iterator[_FoundFile]:
+        """Yield the matches in the job directory, named relative to it."""
+        if pattern.startswith("/"):
+            return  # volunteers' computers do not have this path
+        for path in self._resolve(pattern, module):
+            if path != self._root and path.is_relative_to(self._root):
+                parts = path.relative_to(self._root).parts
+                yield from self._below(_FoundFile("", self._root), parts)
+
+    def outside(self, pattern: str, module: Path) -> Iterator[_FoundFile]:
+        """Yield the user's files that *pattern* reaches by an absolute path or through ``..``."""
+        if pattern.startswith(("/", "~/")):
+            yield from self._match_absolute(pattern)
+        elif not has_wildcard(pattern):
+            for path in self._resolve(pattern, module):
+                is_outside = not path.is_relative_to(self._root)
+                if is_outside and path.is_file() and is_users_file(str(path)):
+                    yield _FoundFile(os.path.relpath(path, self._root), path)
+
+    def _resolve(self, pattern: str, module: Path) -> list[Path]:
+        """Return the absolute forms that the relative *pattern* may have."""
+        if MODULE_DIRECTORY in pattern:
+            relative = pattern.rpartition(MODULE_DIRECTORY)[2].lstrip("/")
+            return [Path(os.path.normpath(module.parent / relative))]
+        return [Path(os.path.normpath(start / pattern)) for start in self._working_directories]
+
+    def _match_absolute(self, pattern: str) -> Iterator[_FoundFile]:
+        parts = PurePosixPath(os.path.normpath(os.path.expanduser(pattern))).parts
+        known_parts = [*takewhile(lambda part: not has_wildcard(part), parts[:-1])]
+        directory, rest = Path(*known_parts), parts[len(known_parts) :]
+        if ANY_DEPTH in pattern:
+            return  # too broad: most matches would not be this program's data
+        if any(map(has_wildcard, rest)) and (len(known_parts) < 2 or _is_shared(directory)):
+            return  # likewise for a wildcard directly in / or /tmp
+        for name, path in self._below(_FoundFile(str(directory), directory), rest):
+            is_inside = path.is_relative_to(self._root)
+            is_ours = is_inside and is_pyboinc_file(path.relative_to(self._root).as_posix())
+            if is_users_file(str(path)) and not is_ours:
+                if pattern.startswith("~"):
+                    name = "~" + name.removeprefix(os.path.expanduser("~"))
+                yield _FoundFile(name, path)
+
+    def _below(self, directory: _FoundFile, parts: Sequence[str]) -> Iterator[_FoundFile]:
+        part, rest = parts[0], parts[1:]
+        if part == ANY_DEPTH:  # it may stand for no directory at all
+            yield from self._below(directory, rest or [UNKNOWN])
+        for name, name_on_disk in self._matching_names(directory.path, part):
+            entry = _FoundFile(os.path.join(directory.name, name), directory.path / name_on_disk)
+            if part == ANY_DEPTH:
+                if entry.path.is_dir() and not entry.path.is_symlink():
+                    yield from self._below(entry, parts)
+            elif rest:
+                if entry.path.is_dir():
+                    yield from self._below(entry, rest)
+            elif entry.path.is_file():
+                yield entry
+
+    def _matching_names(self, directory: Path, part: str) -> Iterator[tuple[str, str]]:
+        """Yield the entries of *directory* that match *part*, as spelt in source and on disk."""
+        listing = self._listing(directory)
+        if part in listing:
+            yield part, part
+        elif UNKNOWN in part or part == ANY_DEPTH:
+            regex = re.compile(re.escape(part).replace(UNKNOWN, ".*"), re.DOTALL)
+            for entry in sorted(listing):
+                if not entry.startswith(".") and (part == ANY_DEPTH or regex.fullmatch(entry)):
+                    yield entry, entry
+        elif not part.isascii():
+            for entry in sorted(listing):
+                if normalize("NFC", entry) == normalize("NFC", part):
+                    yield part, entry
+
+    def _listing(self, directory: Path) -> frozenset[str]:
+        if directory not in self._listings:
+            try:
+                self._listings[directory] = frozenset(os.listdir(directory))
+            except OSError:  # it does not exist, or can't be read
+                self._listings[directory] = frozenset()
+        return self._listings[directory]
+
+
+def _is_shared(directory: Path) -> bool:
+    """Return whether *directory* is shared by all users, like ``/tmp`` (it has the sticky bit)."""
+    try:
+        return bool(directory.stat().st_mode & stat.S_ISVTX)
+    except OSError:
+        return False

@@ -18,7 +18,6 @@ from pyboinc.codec import generators
 from pyboinc.codec.class_checks import slots_of
 
 _MAX_VALUE_CHARACTERS = 60
-"""Longer values are truncated in messages."""
 
 _PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 
@@ -72,7 +71,6 @@ def _differences_of_objects(old: Any, new: Any, path: str, seen: _SeenPairs) -> 
 
 
 def _differences_of_items(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
-    """Yield the differences between two sequences, with a fast path for equal scalars."""
     for index, (old_item, new_item) in enumerate(zip(old, new, strict=False)):
         is_plain = type(old_item) in _PLAIN_TYPES and type(old_item) is type(new_item)
         if not (is_plain and _is_same(old_item, new_item)):
@@ -98,7 +96,6 @@ def _is_same(old: Any, new: Any) -> bool:
 
 
 def _random_state(value: Any) -> Any:
-    """Return the state of a Python or numpy random generator, or None for any other value."""
     if isinstance(value, Random):
         return value.getstate()
     if generators.is_generator_class(type(value)):

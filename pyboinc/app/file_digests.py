@@ -10,12 +10,11 @@ import json
 import os
 import time
 from contextlib import suppress
-from hashlib import file_digest, sha256
+from hashlib import sha256
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc import disk
-from pyboinc.app.content_key import content_key
+from pyboinc.app.content_key import content_key, hash_file
 
 _MIN_BYTES_SAVED = 16_000_000
 """Digests of smaller files are quick to compute, and are not saved between runs."""
@@ -29,53 +28,40 @@ _TICK_SECONDS = 0.01
 _CACHE_FILE = "large_files.json"
 
 
-class _Entry(NamedTuple):
-    inode: int
-    size: int
-    mtime_ns: int
-    ctime_ns: int
-    digest: str
+# By path: the file's inode, size, modification time, change time and digest.
+_used: dict[str, tuple[int, int, int, int, str]] = {}  # in this run
+_saved: dict[str, tuple[int, int, int, int, str]] = {}
 
 
-class _DigestCache:
-    """The digests of files, by path."""
-
-    def __init__(self) -> None:
-        self._used: dict[str, _Entry] = {}  # in this run
-        self._saved: dict[str, _Entry] = {}
-
-    def digest_of(self, path: str) -> str:
-        """Return the SHA-256 of a file, from the cache if the file is unchanged."""
-        status = os.stat(path)
-        metadata = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
-        # Decide this first: hashing may take so long that a recent change no longer looks recent.
-        age = time.time_ns() - max(status.st_mtime_ns, status.st_ctime_ns)
-        is_recent = age <= _RECENT_NANOSECONDS
-        entry = self._used.get(path) or self._saved.get(path)
-        if entry is None or entry != (*metadata, entry.digest):
-            entry = _Entry(*metadata, _compute_digest(path, status))
-        if not is_recent:
-            self._used[path] = entry
-        return entry.digest
-
-    def load(self, directory: Path) -> None:
-        """Load the digests that an earlier run saved in *directory*, if they are readable."""
-        if not self._saved:
-            with suppress(OSError, ValueError, TypeError, AttributeError):
-                stored = json.loads((directory / _CACHE_FILE).read_bytes())
-                self._saved = {path: _Entry(*fields) for path, fields in stored.items()}
-
-    def save(self, directory: Path) -> None:
-        """Save in *directory* the digests of the large files that this run has used."""
-        large = {path: used for path, used in self._used.items() if used.size >= _MIN_BYTES_SAVED}
-        if large and large != self._saved:
-            disk.publish(directory / _CACHE_FILE, json.dumps(large).encode())
-            self._saved = large
+def _cached_digest(path: str) -> str:
+    status = os.stat(path)
+    metadata = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    # Decide this first: hashing may take so long that a recent change no longer looks recent.
+    age = time.time_ns() - max(status.st_mtime_ns, status.st_ctime_ns)
+    is_recent = age <= _RECENT_NANOSECONDS
+    entry = _used.get(path) or _saved.get(path)
+    if entry is None or entry[:-1] != metadata:
+        entry = (*metadata, _compute_digest(path, status))
+    if not is_recent:
+        _used[path] = entry
+    return entry[-1]
 
 
-_cache = _DigestCache()
-load_digests = _cache.load
-save_digests = _cache.save
+def load_digests(directory: Path) -> None:
+    """Load the digests that an earlier run saved in *directory*, if they are readable."""
+    if not _saved:
+        with suppress(OSError, ValueError, TypeError, AttributeError):
+            stored = json.loads((directory / _CACHE_FILE).read_bytes())
+            _saved.update({path: tuple(entry) for path, entry in stored.items()})
+
+
+def save_digests(directory: Path) -> None:
+    """Save in *directory* the digests of the large files that this run has used."""
+    large = {path: entry for path, entry in _used.items() if entry[1] >= _MIN_BYTES_SAVED}
+    if large and large != _saved:
+        disk.publish(directory / _CACHE_FILE, json.dumps(large).encode())
+        _saved.clear()
+        _saved.update(large)
 
 
 def file_fingerprint(path: str) -> str | None:
@@ -86,7 +72,7 @@ def file_fingerprint(path: str) -> str | None:
     try:
         if not os.path.isfile(path):
             return None  # reading a pipe or a device could consume its data, or block forever
-        return content_key(path, _cache.digest_of)
+        return content_key(path, _cached_digest)
     except OSError:
         return None
 
@@ -94,8 +80,7 @@ def file_fingerprint(path: str) -> str | None:
 def _compute_digest(path: str, status: os.stat_result) -> str:
     descriptor = find_open_descriptor(status)
     if descriptor is None:
-        with open(path, "rb") as file:
-            return file_digest(file, "sha256").hexdigest()
+        return hash_file(path)
     digest, offset = sha256(), 0
     while data := os.pread(descriptor, 1 << 20, offset):
         digest.update(data)

@@ -39,7 +39,8 @@ def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[
     for node, is_deferred in walk_runtime_code(tree):
         anchors = [package, f"{outer_package}.{package}".strip(".")]
         if isinstance(node, ast.Call):  # as in import_module(".name", "package")
-            anchors = [_package_argument(node) or package]
+            arguments = node.args[1:2] + keyword_arguments(node, "package")
+            anchors = [literal_text(next(iter(arguments), None)) or package]
         for imported in _imports_by(node, evaluator):
             if module := _absolute_name(imported.module, anchors):
                 imports.append(imported._replace(module=module, is_deferred=is_deferred))
@@ -77,11 +78,6 @@ def _imports_by_listing(search_path: ast.expr, evaluator: PathEvaluator) -> Iter
             yield Import(evaluator.imported_modules.get(name, name), loads_any_submodule=True)
         case ast.Name(id="__path__"):
             yield Import(".", loads_any_submodule=True)
-
-
-def _package_argument(call: ast.Call) -> str | None:
-    arguments = call.args[1:2] + keyword_arguments(call, "package")
-    return literal_text(arguments[0]) if arguments else None
 
 
 def _absolute_name(module: str, anchors: list[str]) -> str | None:

@@ -9,11 +9,11 @@ from itertools import takewhile
 from pathlib import Path
 from unicodedata import normalize
 
-from pyboinc.app.file_names import has_control_characters
 from pyboinc.app.masters import is_master
 from pyboinc.app.send_policy import (
     PRIVATE_KEY_REASON,
     RequestedBy,
+    has_control_characters,
     is_pyboinc_file,
     reason_not_to_send,
 )
@@ -55,7 +55,10 @@ class IncludedFiles:
             else:
                 prefix = _literal_prefix(relative_pattern)
                 reason = reason_not_to_send(name, path, RequestedBy.PATTERN, prefix)
-                reason = reason or _reason_not_needed(self._root, path)
+                if not reason and has_control_characters(path.name):  # such as a Mac's "Icon\r"
+                    reason = "its name has a control character"
+                if not reason and is_master(self._root, path):
+                    reason = "it is a master"
             if reason:
                 self.files_left_out[path] = reason
             else:
@@ -90,19 +93,14 @@ def _shortened_to_hidden_directory(name: str) -> str:
     return match[0] if match else name
 
 
-def _reason_not_needed(root: Path, path: Path) -> str | None:
-    """Return why no host needs the file, or None if one may need it."""
-    if has_control_characters(path.name):  # such as "Icon\r", which Macs put into directories
-        return "its name has a control character"
-    return "it is a master" if is_master(root, path) else None
-
-
 def _matching_files(root: Path, pattern: str) -> list[Path]:
     """Return the sorted files that match *pattern*, or that are in directories that match it."""
     try:
         matches = [root / pattern]
         if not matches[0].exists():
-            matches = _glob_all_spellings(root, pattern)
+            # The disk may store accents in either Unicode normal form.
+            spellings = {pattern, normalize("NFC", pattern), normalize("NFD", pattern)}
+            matches = [path for spelling in spellings for path in root.glob(spelling)]
     except (ValueError, NotImplementedError) as error:
         raise ConfigurationError(f"include {pattern!r} is not a pattern: {error}") from None
     files = set()
@@ -136,9 +134,3 @@ def _literal_prefix(relative_pattern: str) -> str:
     parts = relative_pattern.split("/")
     literal_parts = takewhile(lambda part: not _WILDCARD_PATTERN.search(part), parts)
     return "".join(f"{part}/" for part in literal_parts)
-
-
-def _glob_all_spellings(root: Path, pattern: str) -> list[Path]:
-    """Return the matches of *pattern*, whichever Unicode normal form the disk uses for accents."""
-    spellings = {pattern, *(normalize(form, pattern) for form in ("NFC", "NFD"))}
-    return [path for spelling in spellings for path in root.glob(spelling)]

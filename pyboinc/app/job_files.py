@@ -7,8 +7,10 @@ the directory of the program that submits jobs, and a slave is a program that co
 from __future__ import annotations
 
 import os
+import stat
 from pathlib import Path
 
+from pyboinc.app import archive_size
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import suggest_name
 
@@ -37,21 +39,7 @@ def program_path(root: Path, program: str) -> Path:
         other_programs = sorted(file.relative_to(root).as_posix() for file in files)
         hint = f"; {suggest_name(program, other_programs)}" if other_programs else ""
         raise ConfigurationError(f"{program} {problem} in the job directory {root}{hint}")
-    if path.suffix != ".py" and _is_not_python(path):
-        raise ConfigurationError(
-            f"{program} is not a Python program; call a Python slave that starts it with "
-            f'subprocess.run(["./{path.relative_to(root)}"]), and it will be sent as well'
-        )
     return path
-
-
-def _is_not_python(path: Path) -> bool:
-    """Return whether a program is a binary, or a script for an interpreter other than Python."""
-    with path.open("rb") as file:
-        start = file.read(1024)
-    is_binary = b"\0" in start
-    first_line = start.partition(b"\n")[0]
-    return is_binary or (first_line.startswith(b"#!") and b"python" not in first_line)
 
 
 def read_inside(root: Path, path: Path) -> bytes:
@@ -71,3 +59,50 @@ def unreadable_file_error(path: Path, error: OSError) -> ConfigurationError:
     """Return the error for a file or directory that is needed, but can't be read."""
     cause = error.strerror
     return ConfigurationError(f"{path} cannot be read: {cause}; fix that and run the command again")
+
+
+class FileSet:
+    """Files of the job directory *root*, by their relative paths; *program* is for messages."""
+
+    def __init__(self, root: Path, program: Path) -> None:
+        self.root = root
+        self.program_name = self.name_of(program)
+        self.contents: dict[str, bytes] = {}
+        self.executable: set[str] = set()
+        self._total_bytes = 0
+
+    def name_of(self, path: Path) -> str:
+        """Return *path* relative to the job directory, with forward slashes."""
+        return path.relative_to(self.root).as_posix()
+
+    def add(self, path: Path, name: str | None = None) -> bytes:
+        """Read *path*, add it (under *name*, if given) and return its content.
+
+        Raises ``ArchiveTooLarge`` before reading a file that would make the set too large.
+        """
+        name = name or self.name_of(path)
+        size = os.stat(path).st_size if os.path.isfile(path) else 0
+        self._total_bytes += size
+        if self._total_bytes > archive_size.MAX_ARCHIVE_BYTES:
+            archive_size.check_size(self.program_name, {**self.sizes(), name: size})
+        data = self.contents[name] = read_inside(self.root, path)
+        # File systems such as FAT mark every file as executable, so a module also needs a shebang.
+        if path.stat().st_mode & stat.S_IXUSR and (path.suffix != ".py" or data.startswith(b"#!")):
+            self.executable.add(name)
+        return data
+
+    def merge(self, other: FileSet) -> None:
+        """Add the files of *other* that are not here yet."""
+        for name, data in other.contents.items():
+            self.contents.setdefault(name, data)
+        self.executable |= other.executable
+
+    def rename(self, name: str, new_name: str) -> None:
+        self.contents[new_name] = self.contents.pop(name)
+        if name in self.executable:
+            self.executable.remove(name)
+            self.executable.add(new_name)
+
+    def sizes(self) -> dict[str, int]:
+        """Return the size of each file in bytes."""
+        return {name: len(data) for name, data in self.contents.items()}

@@ -8,7 +8,8 @@ a master writes *before* submitting its jobs may hold their parameters, and must
 from __future__ import annotations
 
 import ast
-from collections.abc import Iterator, Sequence, Set
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.app.data_files import DataFiles
@@ -35,13 +36,19 @@ def add_master_outputs(data: DataFiles, root: Path, slave_modules: Sequence[Modu
         # The master may take the path of its output from a module that the slave imports too.
         if names := write_only_names([tree, *(module.tree for module in slave_modules)]):
             for module in slave_modules:
-                data.add_writes(_paths_assigned_to(names, module.tree), module.path)
+                evaluator = PathEvaluator(module.tree)
+                for name, value in _values_by_name(module.tree):
+                    if name in names:
+                        output = PathExpression(PathUse.WRITTEN, evaluator.evaluate(value))
+                        data.add_writes([output], module.path)
 
         # We can't tell when the master's modules write.  A file that the slave asks for by its
         # exact name is taken to hold parameters, so only matches of wildcards can be excluded.
         if data.has_wildcard_matches():
-            for module in _modules_imported_by(master, root):
-                data.add_writes(paths_in(module.tree), module.path, data.read_by_exact_name)
+            with suppress(ConfigurationError):  # if this master is run, it will report the error
+                _master_itself, *imported = ProgramModules(root, master.name).parsed
+                for module in imported:
+                    data.add_writes(paths_in(module.tree), module.path, data.read_by_exact_name)
 
 
 def _without_early_writes(body: list[ast.stmt], is_loop: bool) -> list[ast.stmt]:
@@ -59,22 +66,6 @@ def _without_early_writes(body: list[ast.stmt], is_loop: bool) -> list[ast.stmt]
 def _may_write_parameters(statement: ast.stmt) -> bool:
     is_action = isinstance(statement, ast.Expr | ast.With | ast.For | ast.If)
     return is_action and called_names(statement).isdisjoint(MASTER_FUNCTIONS | _LOG_FUNCTIONS)
-
-
-def _modules_imported_by(master: Path, root: Path) -> list[Module]:
-    try:
-        _master_itself, *imported = ProgramModules(root, master.name).parsed
-    except ConfigurationError:
-        return []  # if this master is run, it will report the error
-    return imported
-
-
-def _paths_assigned_to(names: Set[str], tree: ast.Module) -> Iterator[PathExpression]:
-    """Yield the values of the variables and dictionary keys in *names*, as written paths."""
-    evaluator = PathEvaluator(tree)
-    for name, value in _values_by_name(tree):
-        if name in names:
-            yield PathExpression(PathUse.WRITTEN, evaluator.evaluate(value))
 
 
 def _values_by_name(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:

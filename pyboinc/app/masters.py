@@ -26,7 +26,6 @@ def masters_in(root: Path) -> Iterator[tuple[Path, ast.Module]]:
 
 
 def _tree_of_master(root: Path, path: Path) -> ast.Module | None:
-    """Return the syntax tree of a master; None for any other file."""
     if path.suffix != ".py":
         return None
     try:

@@ -1,4 +1,8 @@
-"""Finds the file that Python would import for the name of a module, without importing it."""
+"""Finds the file that Python would import for the name of a module, without importing it.
+
+The job directory may itself be a package, the *root package*: after ``python -m campaign.master``
+its modules import each other as ``campaign.model``.  Hosts get only its content, and that name.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +22,6 @@ from pyboinc.app.send_policy import is_hidden
 from pyboinc.app.syntax import walk_runtime_code
 from pyboinc.errors import ConfigurationError
 from pyboinc.users_files import is_users_file
-
-_COMPILED_SUFFIXES = (".so", ".pyd")
 
 #: Subdirectories of a job directory that never hold the user's modules; new/ and old/ hold outputs.
 _RESERVED_NAMES = frozenset({".pyboinc", "new", "old", ".venv", "__pycache__"})
@@ -56,7 +58,6 @@ class ModuleSearch:
 
     @property
     def directories(self) -> tuple[Path, ...]:
-        """All directories that are searched, in order."""
         return (*self.working_directories, *self.extra_directories)
 
     def follow_sys_path_changes(self, tree: ast.Module, module: Path) -> None:
@@ -98,6 +99,37 @@ class ModuleSearch:
                 " master would confuse their classes; rename one of them"
             )
 
+    def root_package_in(self, module: str) -> str | None:
+        """Return the beginning of the name *module* that refers to the job directory, if any.
+
+        For the directory /home/lab/campaign and the module lab.campaign.model it is "lab.campaign".
+        """
+        parts = module.split(".")
+        top_level = parts[0]
+        for length, ancestor in enumerate(self.root.parents[: len(parts)], start=1):
+            if ancestor.joinpath(*parts[:length]) == self.root:
+                is_other_module = (
+                    top_level in sys.stdlib_module_names
+                    or self.find(top_level) is not None
+                    or is_installed(top_level, excluding=(*self.directories, ancestor))
+                )
+                return None if is_other_module else ".".join(parts[:length])
+        return None
+
+    def check_not_in_parent_package(self, module: str) -> None:
+        """Raise if *module* comes from a package around the job directory."""
+        top_level = module.partition(".")[0]
+        package = next((path for path in self.root.parents if path.name == top_level), None)
+        if package is None or is_installed(top_level, excluding=[package.parent]):
+            return
+        path = package.parent.joinpath(*module.split("."))
+        if path.is_dir() or path.with_suffix(".py").is_file():
+            raise ConfigurationError(
+                f"{self._program} imports {module}, which is outside the job directory {self.root}"
+                f" and would not be sent; move the master into {package}, or install {top_level}"
+                " as a package"
+            )
+
     def find(self, name: str, directories: tuple[Path, ...] | None = None) -> FoundModule | None:
         """Find the module or package *name* in *directories*, by default the whole search path."""
         if directories is None:
@@ -118,16 +150,13 @@ class ModuleSearch:
             return FoundModule(directory / name / "__init__.py", (directory / name,))
         if f"{name}.py" in entries:
             return FoundModule(directory / f"{name}.py", ())
-        self._refuse_compiled(directory, name, entries)
-        return None
-
-    def _refuse_compiled(self, directory: Path, name: str, entries: Iterable[str]) -> None:
         for entry in entries:
-            if entry.startswith(f"{name}.") and entry.endswith(_COMPILED_SUFFIXES):
+            if entry.startswith(f"{name}.") and entry.endswith((".so", ".pyd")):
                 raise ConfigurationError(
                     f"{self._program} imports {name}, which is compiled ({directory / entry}): it"
                     " runs on computers like this one only; install it as a package instead"
                 )
+        return None
 
     def names_in(self, directory: Path) -> frozenset[str]:
         """Return the names in *directory* that may be modules, in their exact case."""
@@ -169,3 +198,13 @@ def users_path_entries_below(root: Path) -> list[Path]:
         if is_users_file(str(path)) and not is_hidden(path.relative_to(root).as_posix()):
             directories.append(path)
     return directories
+
+
+def package_name_at(directory: Path) -> str:
+    """Return the dotted name of *directory* as a package, including its parent packages."""
+    names = [directory.name]
+    for parent in directory.parents:
+        if not parent.joinpath("__init__.py").exists():
+            break
+        names.insert(0, parent.name)
+    return ".".join(names)

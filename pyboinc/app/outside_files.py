@@ -10,17 +10,15 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.app.data_files import MAX_FILES_COMPARED
 from pyboinc.app.file_digests import file_fingerprint
-from pyboinc.app.file_names import problem_with_name
 from pyboinc.app.program_files import ProgramFiles
 from pyboinc.app.program_modules import ProgramModules
-from pyboinc.app.send_policy import is_secret
+from pyboinc.app.send_policy import is_secret, problem_with_name
 from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.files import OUTSIDE_DIRECTORY
@@ -32,51 +30,38 @@ _MAX_NOTES = 3
 _VOLATILE_SUFFIX_PATTERN = re.compile(r"\.(db|sqlite3?|lock|pid)", re.IGNORECASE)
 
 
-class OutsideFiles(NamedTuple):
-    """What a slave uses from outside the job directory."""
-
-    #: the archive members that hold the digests of these files
-    digest_members: dict[str, bytes]
-    #: warnings for the user
-    notes: list[str]
-
-
-class _OutsideModule(NamedTuple):
-    """A top-level module or package."""
-
-    name: str
-    file: Path
-
-    @property
-    def location(self) -> Path:
-        """The directory of a package, or the file of a plain module."""
-        return self.file.parent if self.file.name == "__init__.py" else self.file
-
-
-def find_outside_files(slave: ProgramFiles) -> OutsideFiles:
-    """Return what *slave* uses from outside, or from inside by an absolute path."""
+def find_outside_files(slave: ProgramFiles) -> tuple[dict[str, bytes], list[str]]:
+    """Return the archive members with the digests of what *slave* uses outside, and warnings."""
     if slave.modules.is_master_only:
-        return OutsideFiles({}, [])
+        return {}, []
     seen_modules: set[str] = set()
     modules = _new_outside_modules(slave.modules, seen_modules)
     files = _files_used(slave, modules, seen_modules)
-    notes = _notes(slave.name, slave.data.files_read_outside(), modules)
-    return OutsideFiles(_digest_members(files), notes)
+    return _digest_members(files), _notes(slave.name, slave.data.files_read_outside(), modules)
+
+
+def _location(module_file: Path) -> Path:
+    """Return the directory of a package, or the file of a plain module."""
+    return module_file.parent if module_file.name == "__init__.py" else module_file
 
 
 def _files_used(
-    program: ProgramFiles, modules: Iterable[_OutsideModule], seen_modules: set[str]
+    program: ProgramFiles, modules: Mapping[str, Path], seen_modules: set[str]
 ) -> dict[str, Path]:
     """Return the outside data of *program*, its outside *modules*, and all that those use.
 
     Data is named as in the source ("/data/a.csv", "~/a.csv"), modules as imported ("lib/fit.py").
     """
     files = {}
-    for module in modules:
-        root = module.location.parent
-        files[module.file.relative_to(root).as_posix()] = module.file
+    for module, file in modules.items():
+        root = _location(file).parent
+        files[file.relative_to(root).as_posix()] = file
         try:
-            library = _read_as_program(module, program.modules)
+            library = ProgramFiles(ProgramModules(root, str(file)))  # as if in a job directory
+            for imported in program.modules.needed_on_hosts:
+                if imported.module.partition(".")[0] == module:
+                    library.modules.follow(imported)
+            library.add_referenced_files()
         except ConfigurationError:
             continue  # its dependencies can't be determined, so track only the module itself
         for name in library.files.contents:
@@ -88,26 +73,15 @@ def _files_used(
     return files | _data_to_track(program)
 
 
-def _read_as_program(module: _OutsideModule, importer: ProgramModules) -> ProgramFiles:
-    """Collect the files of *module*, as if the directory around it were a job directory."""
-    modules = ProgramModules(module.location.parent, str(module.file))
-    library = ProgramFiles(modules)
-    for imported in importer.external.needed_on_hosts:
-        if imported.module.partition(".")[0] == module.name:
-            modules.follow(imported)
-    library.add_referenced_files()
-    return library
-
-
-def _new_outside_modules(program: ProgramModules, seen_modules: set[str]) -> list[_OutsideModule]:
-    """Return the outside modules that *program* imports, adding them to *seen_modules*."""
-    modules = []
-    for imported in program.external.needed_on_hosts:
+def _new_outside_modules(program: ProgramModules, seen_modules: set[str]) -> dict[str, Path]:
+    """Return the files of *program*'s outside modules by name, adding them to *seen_modules*."""
+    modules = {}
+    for imported in program.needed_on_hosts:
         name = imported.module.partition(".")[0]
         if name not in seen_modules:
             seen_modules.add(name)
             if file := _find_users_module(name, program.search.outside_directories):
-                modules.append(_OutsideModule(name, file))
+                modules[name] = file
     return modules
 
 
@@ -156,7 +130,7 @@ def _digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
     return members
 
 
-def _notes(slave: str, data: Mapping[str, Path], modules: Iterable[_OutsideModule]) -> list[str]:
+def _notes(slave: str, data: Mapping[str, Path], modules: Mapping[str, Path]) -> list[str]:
     notes = [
         f"{slave} names {name}, which no volunteer has: put it, or a copy, beside the slave, and"
         f" refer to it as {path.name}"
@@ -165,7 +139,7 @@ def _notes(slave: str, data: Mapping[str, Path], modules: Iterable[_OutsideModul
     notes += [
         f"{slave} imports {path}, which volunteers have only if it is installed there: put it,"
         " or a copy, beside the slave"
-        for path in sorted(module.location for module in modules)
+        for path in sorted(map(_location, modules.values()))
     ]
     if len(notes) > _MAX_NOTES:
         count = f"{len(notes) - _MAX_NOTES}" if len(notes) <= MAX_FILES_COMPARED else "many"

@@ -13,7 +13,6 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
-from typing import NamedTuple
 
 from pyboinc.errors import NoMasterHere
 from pyboinc.in_slave import IN_SLOT, master_only_stub
@@ -23,15 +22,6 @@ _MAX_ERROR_CHARACTERS = 200
 _imports_in_progress = 0
 
 
-class ImportAttempt(NamedTuple):
-    """The result of :func:`import_tolerantly`."""
-
-    #: the module, as far as it was executed; None if it was not found
-    module: ModuleType | None
-    #: what went wrong, if anything
-    error: str | None = None
-
-
 def check_master_may_start() -> None:
     """Raise ``NoMasterHere`` in a process that computes a job, or during a tolerant import."""
     if IN_SLOT in os.environ or _imports_in_progress:
@@ -39,8 +29,10 @@ def check_master_may_start() -> None:
         refuse()
 
 
-def import_tolerantly(name: str, spec: ModuleSpec | None = None) -> ImportAttempt:
-    """Import the module *name*, by its *spec* if Python can't find it.
+def import_tolerantly(
+    name: str, spec: ModuleSpec | None = None
+) -> tuple[ModuleType | None, str | None]:
+    """Import *name*; return the module as far as it was executed, and what went wrong.
 
     A module that fails is not left in ``sys.modules``, so that the program's own import of it still
     raises.  Its parent package stays there in any case, because submodules need it.
@@ -49,20 +41,21 @@ def import_tolerantly(name: str, spec: ModuleSpec | None = None) -> ImportAttemp
     package = name.rpartition(".")[0]
     if package and package not in sys.modules:
         stand_in = module_from_spec(ModuleSpec(package, None, is_package=True))
-        sys.modules[package] = import_tolerantly(package).module or stand_in
+        parent, _error = import_tolerantly(package)
+        sys.modules[package] = parent or stand_in
     _imports_in_progress += 1
     module = None
     try:
         spec = spec or find_spec(name)
         if spec is None:
-            return ImportAttempt(None, f"there is no module {name} here")
+            return None, f"there is no module {name} here"
         module = sys.modules[name] = module_from_spec(spec)
         if spec.loader is not None:
             spec.loader.exec_module(module)
-        return ImportAttempt(sys.modules.get(name, module))
+        return sys.modules.get(name, module), None
     except (Exception, SystemExit, NoMasterHere) as error:  # noqa: BLE001  # from the user's code
         sys.modules.pop(name, None)
-        return ImportAttempt(module, f"{type(error).__name__}: {first_line(error)}")
+        return module, f"{type(error).__name__}: {first_line(error)}"
     finally:
         _imports_in_progress -= 1
 
@@ -80,5 +73,6 @@ def import_as_package(directory: Path, package: str) -> None:
         spec = spec_from_file_location(package, init_file) if init_file.exists() else None
         spec = spec or ModuleSpec(package, None, is_package=True)
         spec.submodule_search_locations = [str(directory)]
-        if module := import_tolerantly(package, spec).module:
+        module, _error = import_tolerantly(package, spec)
+        if module:
             sys.modules[package] = module

@@ -73,8 +73,10 @@ class PathEvaluator:
         """The module that each imported name may be: "a.b" for ``c`` in ``import a.b as c``."""
         modules: dict[str, str] = {}
         for node in ast.walk(self._tree):
-            if isinstance(node, ast.Import | ast.ImportFrom):
-                prefix = _import_prefix(node)
+            if isinstance(node, ast.Import):
+                modules |= {alias.asname or alias.name: alias.name for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                prefix = "." * node.level + (f"{node.module}." if node.module else "")
                 modules |= {alias.asname or alias.name: prefix + alias.name for alias in node.names}
         return modules
 
@@ -160,7 +162,6 @@ class PathEvaluator:
         return []
 
     def _listed_paths(self, call: ast.Call) -> Iterable[str]:
-        """Return patterns for the files that one of the LISTING_FUNCTIONS lists."""
         function, receiver = last_name(call.func), receiver_of(call)
         argument = call.args[0] if call.args else None
         if function not in ("glob", "iglob", "rglob"):
@@ -208,7 +209,6 @@ class PathEvaluator:
 
 
 def _distinct_or_unknown(values: Iterable[str]) -> tuple[str, ...]:
-    """Return *values* without duplicates, or just UNKNOWN if there are none or too many."""
     distinct = tuple(dict.fromkeys(values))
     return distinct if 0 < len(distinct) <= MAX_VALUES else (UNKNOWN,)
 
@@ -239,15 +239,7 @@ def _parameters(arguments: ast.arguments) -> Iterator[tuple[str, ast.expr | None
             yield starred.arg, None
 
 
-def _import_prefix(node: ast.Import | ast.ImportFrom) -> str:
-    """Return what precedes the imported names in their modules: ".a." for ``from .a import b``."""
-    if isinstance(node, ast.Import):
-        return ""
-    return "." * node.level + (f"{node.module}." if node.module else "")
-
-
 def _parent(path: str) -> str:
-    """Return the directory of *path*, which may be unknown."""
     if path == UNKNOWN:
         return path
     if path == MODULE_DIRECTORY or path.rpartition("/")[2] in ("", ".", ".."):

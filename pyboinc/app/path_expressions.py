@@ -2,6 +2,7 @@
 
 Examples are ``open("power.txt")`` and ``np.load(HERE / "tables" / f"{name}.npy")``.  The program is
 never executed.  Any string counts as a path that is read, unless the call around it says otherwise.
+Functions are recognised by their last name, because their modules can be imported under any alias.
 """
 
 from __future__ import annotations
@@ -13,17 +14,41 @@ from enum import Enum, auto
 from itertools import chain, islice, product
 from typing import NamedTuple
 
-from pyboinc.app import shell_paths
-from pyboinc.app.file_calls import path_updated, path_written
 from pyboinc.app.path_evaluator import LISTING_FUNCTIONS, MAX_VALUES, PathEvaluator
 from pyboinc.app.path_patterns import MODULE_DIRECTORY, UNKNOWN
-from pyboinc.app.syntax import last_name, operands_of
+from pyboinc.app.syntax import keyword_arguments, last_name, literal_text, operands_of, receiver_of
 
 #: Functions of ``os`` and ``subprocess`` that run a command.
 COMMAND_FUNCTIONS = frozenset(
     {"system", "popen", "run", "Popen", "call", "check_call", "check_output", "getoutput"}
 )
 _READING_PATTERN = re.compile("read|load|open")
+
+# For shell commands.  A word is the text between quotes, or a run of ordinary characters.
+_WORD_PATTERN = re.compile(r"""(?<=")[^"]+(?=")|(?<=')[^']+(?=')|[^\s"'=<>;|&()]+""")
+_OUTPUT_FILE_PATTERN = re.compile(r"""(?:>|(?:^|\s)(?:-o|--?out\w*)[\s=])\s*([^\s"'<>;|&()]+)""")
+_COMMENT_PATTERN = re.compile(r"(^|\s)#.*")
+_SUBSTITUTION_PATTERN = re.compile(
+    r"\$\((?:cd|dirname|pwd|readlink|realpath)\b[^()]*\)"  # $(dirname "$0")
+    r"|`dirname [^`]*`"
+    r"|\$\{[^}]*\}|\$[\w@*#]\w*"  # ${OUT}, $1
+)
+
+#: Methods that write to the path that they are called on.
+_WRITING_METHODS = frozenset({"write_text", "write_bytes", "touch", "mkdir"})
+#: Functions and methods that write to their first argument.
+_WRITING_FUNCTION_PATTERN = re.compile(
+    r"save\w*|imsave|imwrite|to_\w+|write_\w+|makedirs|mkdir|\w*FileHandler|basicConfig"
+)
+#: Keyword names that those functions use for their path parameter.
+_PATH_PARAMETERS = frozenset({"file", "filename", "fname", "path", "path_or_buf", "excel_writer"})
+#: Functions of ``os`` and ``shutil`` that overwrite or remove their last argument.
+_OS_FUNCTIONS = frozenset(
+    {"copy", "copy2", "copyfile", "move", "rename", "replace", "remove", "unlink"}
+)
+#: A mode of ``open``, such as "wb", or of ``tarfile.open``, such as "w:gz".
+_WRITING_MODE_PATTERN = re.compile(r"[wxa][rwxabt+U]{0,3}([:|]\w*)?")
+_UPDATING_MODES = frozenset({"r+", "r+b", "rb+", "r+t", "rt+", "+r"})
 
 
 class PathUse(Enum):
@@ -102,7 +127,7 @@ def _paths_in_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExp
             yield PathExpression(PathUse.REMOVED, evaluator.evaluate(written or receiver))
         case "mkdir" | "makedirs", _:
             yield PathExpression(PathUse.MADE_DIRECTORY, evaluator.evaluate(written))
-    if updated := path_updated(call):
+    if updated := _path_updated(call):
         yield PathExpression(PathUse.UPDATED, evaluator.evaluate(updated))
     if written:
         yield PathExpression(PathUse.WRITTEN, evaluator.evaluate(written))
@@ -114,18 +139,51 @@ def _paths_in_command(command: ast.expr, evaluator: PathEvaluator) -> Iterator[P
     """Yield a command's words as paths read, then its ``> x`` and ``-o x`` as paths written."""
     arguments = command.elts if isinstance(command, ast.List | ast.Tuple) else [command]
     choices = [evaluator.evaluate(argument) for argument in arguments]
-    words = [word for text in chain(*choices) for word in shell_paths.words_in(text)]
+    words = [word for text in chain(*choices) for word in _WORD_PATTERN.findall(text)]
     yield PathExpression(PathUse.READ, words)
     lines = map(" ".join, islice(product(*choices), MAX_VALUES))
-    outputs = [word for line in lines for word in shell_paths.output_files_in(line)]
+    outputs = [word for line in lines for word in _OUTPUT_FILE_PATTERN.findall(line)]
     yield PathExpression(PathUse.WRITTEN, outputs)
 
 
 def paths_in_script(script: str) -> Iterator[PathExpression]:
     """Yield each word of a shell *script* as a path, which may be relative to the script."""
-    for command in shell_paths.commands_in(script):
-        written = shell_paths.output_files_in(command)
-        for word in {*shell_paths.words_in(command), *written}:
+    for line in script.splitlines():
+        command = _COMMENT_PATTERN.sub("", line)
+        for _ in range(2):  # twice, because $(cd "$(dirname "$0")" && pwd) is nested
+            command = _SUBSTITUTION_PATTERN.sub(UNKNOWN, command)
+        written = _OUTPUT_FILE_PATTERN.findall(command)
+        for word in {*_WORD_PATTERN.findall(command), *written}:
             path = word.removeprefix(f"{UNKNOWN}/")
             use = PathUse.WRITTEN if word in written else PathUse.READ
             yield PathExpression(use, (path, f"{MODULE_DIRECTORY}/{path}"))
+
+
+def path_written(call: ast.Call) -> ast.expr | None:
+    """Return the path that *call* writes to, as in ``open(path, "w")`` or ``path.touch()``."""
+    name = last_name(call.func) or ""
+    receiver = receiver_of(call)
+    if receiver is not None and name in _WRITING_METHODS:
+        return receiver
+    arguments = call.args + keyword_arguments(call, *_PATH_PARAMETERS)
+    if not arguments:
+        return None
+    first_argument = arguments[0]
+    if _WRITING_FUNCTION_PATTERN.fullmatch(name):
+        return first_argument
+    if name in _OS_FUNCTIONS and last_name(receiver) in ("os", "shutil"):
+        return call.args[-1] if call.args else first_argument
+    for argument in keyword_arguments(call, "mode") + call.args[:2]:
+        if _WRITING_MODE_PATTERN.fullmatch(literal_text(argument)):
+            # The mode comes first in path.open("w"), and second in open(path, "w").
+            return receiver if argument is first_argument else first_argument
+    return None
+
+
+def _path_updated(call: ast.Call) -> ast.expr | None:
+    """Return the path of a file that *call* reads and changes, as in ``open(path, "r+")``."""
+    arguments = call.args + keyword_arguments(call, "mode")
+    for position, argument in enumerate(arguments):
+        if literal_text(argument) in _UPDATING_MODES:
+            return receiver_of(call) if position == 0 else arguments[0]
+    return None

@@ -16,7 +16,6 @@ ANY_DEPTH = "\1"
 #: Stands for the directory of the module that contains the path.
 MODULE_DIRECTORY = "\2"
 
-#: Longer strings are assumed not to be paths.
 _MAX_PATH_CHARACTERS = 500
 
 _DOUBLE_STAR_PATTERN = re.compile(r"(?<![^/])\*\*(?![^/])")  # ** as a whole part of a path

@@ -66,7 +66,6 @@ def paths_looked_for(tree: ast.AST) -> set[str]:
 
 
 def _calls_allowed_to_miss_a_file(tree: ast.AST) -> Iterator[ast.Call]:
-    """Yield the calls inside a ``try`` that catches the error for a missing file."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Try) and any(map(_catches_missing_file, node.handlers)):
             for statement in node.body:
@@ -74,6 +73,5 @@ def _calls_allowed_to_miss_a_file(tree: ast.AST) -> Iterator[ast.Call]:
 
 
 def _catches_missing_file(handler: ast.ExceptHandler) -> bool:
-    """Return whether *handler* catches the error for a missing file."""
     names = ast.unparse(handler.type) if handler.type else "OSError"
     return re.search(r"\b(FileNotFoundError|OSError|IOError|Exception)\b", names) is not None

@@ -71,7 +71,6 @@ class _Placeholder(Rebuilder):
         self.slots: dict[str, Any] = {}
 
     def new(self, args: tuple[Any, ...]) -> _Placeholder:
-        """Return a placeholder for an instance of this class."""
         return _Placeholder(self.name, args)
 
     def call(self, context: LoadContext, args: tuple[Any, ...]) -> _Placeholder:
@@ -79,16 +78,13 @@ class _Placeholder(Rebuilder):
         return _Placeholder(self.name, args)
 
     def fill(self, instance: _Placeholder, state: Any, context: LoadContext) -> None:
-        """Store the *state* of *instance* exactly as its class serialised it."""
         context.mark_filled(instance)
         instance.state = state
 
     def extend(self, instance: _Placeholder, items: Iterable[Any]) -> None:
-        """Store the items of a list-like *instance*."""
         instance.contents.append(list(items))
 
     def update(self, instance: _Placeholder, pairs: Iterable[tuple[Any, Any]]) -> None:
-        """Store the keys and values of a dict-like *instance*."""
         instance.contents.append(dict(pairs))
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
@@ -96,7 +92,6 @@ class _Placeholder(Rebuilder):
         return ()
 
     def children(self, instance: _Placeholder) -> Sequence[Any]:
-        """Return the values that *instance* contains."""
         return [instance.args, instance.contents, instance.state]
 
     @recursive_repr()
@@ -125,7 +120,6 @@ class _PlaceholderRegistry(Registry):
     """A registry that resolves every class and function to a placeholder."""
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder:
-        """Return a placeholder for the class or function *name*."""
         return _Placeholder(name)
 
     def persistent_load(self, name: str) -> Any:
@@ -138,5 +132,4 @@ class _PlaceholderRegistry(Registry):
         return _Placeholder(f"<{without_digest.rpartition('-')[2]}>")
 
     def bound_method(self, instance: Any, name: str) -> Any:
-        """Return a placeholder for a bound method."""
         return _Placeholder(f"{instance!r}.{name}")

@@ -8,12 +8,12 @@ scripts and other programs whose paths appear in its source.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
+from hashlib import sha256
 from pathlib import Path
 
 from pyboinc.app.archive_size import ArchiveTooLarge, check_member_count
 from pyboinc.app.data_files import DataFiles
-from pyboinc.app.file_names import problem_with_name
 from pyboinc.app.include_patterns import IncludedFiles
 from pyboinc.app.master_outputs import add_master_outputs
 from pyboinc.app.masters import is_master
@@ -23,6 +23,7 @@ from pyboinc.app.send_policy import (
     PRIVATE_KEY_REASON,
     RequestedBy,
     is_pyboinc_file,
+    problem_with_name,
     reason_not_to_send,
 )
 from pyboinc.app.user_classes import TYPES_FILE
@@ -33,7 +34,6 @@ from pyboinc.slave.files_left import STAYS_THERE
 _SHELL_SHEBANG_PATTERN = re.compile(rb"#![^\n]*\b(ba|da|k|z)?sh\b")
 
 _MAX_UNSENT_SHOWN = 5
-"""How many unsent files get a note of their own; the rest are only counted."""
 
 
 def find_program_files(
@@ -134,7 +134,11 @@ class ProgramFiles:
             return
         _check_may_be_sent(name, path, is_matched_by_include)
         if path.suffix == ".py":
-            self._add_started_program(name_on_disk)
+            program = ProgramModules(self.files.root, name_on_disk)
+            if program.contains_master:
+                raise ConfigurationError("it is a master")
+            self._programs.append(program)
+            self.files.merge(program.files)
         else:
             self._add_data_or_script(path, name)
         self.referenced_files.append(name)
@@ -143,13 +147,6 @@ class ProgramFiles:
         content = self.files.add(path, name)
         if path.suffix == ".sh" or _SHELL_SHEBANG_PATTERN.match(content):
             self.data.add_script(content.decode(errors="replace"), path)
-
-    def _add_started_program(self, name: str) -> None:
-        program = ProgramModules(self.files.root, name)
-        if program.contains_master:
-            raise ConfigurationError("it is a master")
-        self._programs.append(program)
-        self.files.merge(program.files)
 
     def _add_notes(self, unsent: dict[str, str]) -> None:
         for name, reason in list(unsent.items())[:_MAX_UNSENT_SHOWN]:
@@ -177,3 +174,33 @@ def _check_may_be_sent(name: str, path: Path, is_matched_by_include: bool) -> No
 
 def _format_names(names: Iterable[str]) -> str:
     return shorten_list([printable_line(name) for name in names], max_shown=3)
+
+
+def describe_changes_since(
+    recorded: Mapping[str, str],
+    job_directory: Path,
+    programs: Iterable[str],
+    include: Sequence[str] = (),
+) -> list[str]:
+    """Describe each file of *programs* that differs from the SHA-256 digests in *recorded*.
+
+    A newly found data file is not a change, because earlier jobs either failed without it or did
+    not need it.  Neither is a file that still exists but is no longer sent.
+    """
+    current: dict[str, str] = {}
+    data_files: set[str] = set()
+    for program in programs:
+        found = find_program_files(job_directory, program, include)
+        current |= {name: sha256(data).hexdigest() for name, data in found.files.contents.items()}
+        data_files.update(found.referenced_files)
+    changes = []
+    for name in sorted(recorded.keys() | current.keys()):
+        if name not in recorded:
+            if name not in data_files:
+                changes.append(f"{name} is new")
+        elif name not in current:
+            if not (job_directory / name).exists():
+                changes.append(f"{name} is gone")
+        elif recorded[name] != current[name]:
+            changes.append(f"{name} changed")
+    return changes

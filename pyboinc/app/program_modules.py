@@ -8,22 +8,26 @@ modules are read, and their own imports followed in turn.
 from __future__ import annotations
 
 import ast
+import sys
 from collections.abc import Set
 from itertools import accumulate
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.external_imports import ALWAYS_AVAILABLE, ExternalImports
-from pyboinc.app.file_set import FileSet
 from pyboinc.app.imports import Import, imports_in, names_in_all
-from pyboinc.app.job_files import program_path
+from pyboinc.app.job_files import FileSet, program_path
 from pyboinc.app.masters import MASTER_FUNCTIONS, masters_in
-from pyboinc.app.module_search import ModuleSearch
-from pyboinc.app.root_package import check_not_in_parent_package, package_name_at, root_package_in
+from pyboinc.app.module_search import ModuleSearch, package_name_at
 from pyboinc.app.syntax import called_names, parse
 from pyboinc.errors import ConfigurationError
 
 _SLAVE_FUNCTIONS = frozenset({"pyboinc_get_input", "pyboinc_return_output"})
+
+#: Top-level modules that every host has, and that no local file can replace.
+_ALWAYS_AVAILABLE = frozenset({"pyboinc", "__future__", "__main__"})
+
+#: ``from pyboinc import Job`` loads ``pyboinc.backends``, which takes longer than a short job.
+_SLOW_NAMES_OF_PYBOINC = frozenset({"*", "Job", "Failure"})
 
 
 class Module(NamedTuple):
@@ -47,7 +51,13 @@ class ProgramModules:
         self._program = program_path(self.root, program)
         self.search = ModuleSearch(self.root, self._program)
         self.files = FileSet(self.root, self._program)
-        self.external = ExternalImports()
+        #: the top-level names of the installed modules that are imported
+        self.external: list[str] = []
+        #: the imports of installed modules that the program needs on a host
+        self.needed_on_hosts: list[Import] = []
+        #: what the program imports at startup, and a parent process can import ahead of it.  Some
+        #: names may not be modules: ``from numpy import array`` gives numpy and numpy.array.
+        self.preload: list[str] = []
         #: the program, followed by the local modules in the order in which they are imported
         self.parsed: list[Module] = []
         #: the file of each local module, by the module's full name
@@ -62,7 +72,6 @@ class ProgramModules:
 
     @property
     def slave_modules(self) -> list[Module]:
-        """The parsed modules that do not belong to a master."""
         return [module for module in self.parsed if not module.belongs_to_master]
 
     @property
@@ -91,16 +100,16 @@ class ProgramModules:
         """Set :attr:`root_package` if any master in the job directory imports from that package."""
         for _, tree in masters_in(self.root):
             for imported in imports_in(tree, "", package_name_at(self.root)):
-                if package := root_package_in(imported.module, self.search):
+                if package := self.search.root_package_in(imported.module):
                     self._add_root_package(package, by_master=False)
 
     def follow(self, imported: Import, by_master: bool = False) -> None:
         """Add the local modules that *imported* refers to, or record the import as external."""
         top_level = imported.module.partition(".")[0]
-        if package := root_package_in(imported.module, self.search):
+        if package := self.search.root_package_in(imported.module):
             self._add_root_package(package, by_master)
             self._follow_in_root(imported, package, by_master)
-        elif top_level not in ALWAYS_AVAILABLE and self.search.is_local(top_level):
+        elif top_level not in _ALWAYS_AVAILABLE and self.search.is_local(top_level):
             if top_level not in self.local:
                 self.search.check_unambiguous(top_level)
             self._add_local(imported.module, by_master)
@@ -108,8 +117,24 @@ class ProgramModules:
                 self._add_local(f"{imported.module}.{name}", by_master)
         elif not imported.loads_any_submodule:  # a computed name may not be a package at all
             if not by_master:
-                check_not_in_parent_package(imported.module, self.root, self._program)
-            self.external.add(imported, is_needed_on_hosts=not by_master)
+                self.search.check_not_in_parent_package(imported.module)
+            self._add_external(imported, by_master)
+
+    def _add_external(self, imported: Import, by_master: bool) -> None:
+        top_level = imported.module.partition(".")[0]
+        if top_level in _ALWAYS_AVAILABLE:
+            if top_level == "pyboinc" and not _SLOW_NAMES_OF_PYBOINC.isdisjoint(imported.names):
+                self.preload.append("pyboinc.backends")
+            return
+        if top_level not in sys.stdlib_module_names:
+            if top_level not in self.external:
+                self.external.append(top_level)
+            if not by_master:
+                self.needed_on_hosts.append(imported)
+        if not imported.is_deferred:
+            names = [imported.module]
+            names += [f"{imported.module}.{name}" for name in imported.names if name != "*"]
+            self.preload += [name for name in names if name not in self.preload]
 
     def _read(self, path: Path, package: str, by_master: bool) -> None:
         """Read a module of *package*, and all that it imports."""

@@ -17,6 +17,7 @@ any other file                       yes   yes      yes               yes
 
 from __future__ import annotations
 
+import os
 import re
 from enum import Flag, auto
 from pathlib import Path, PurePosixPath
@@ -121,3 +122,22 @@ def has_private_key(path: Path) -> bool:
         return False
     as_ascii = start.replace(b"\0", b"")  # UTF-16 and UTF-32 pad ASCII with zero bytes
     return _PRIVATE_KEY_PATTERN.search(as_ascii) is not None
+
+
+def problem_with_name(name: str) -> str | None:
+    """Return why *name* is not a portable file name and how to fix it, or None if it is."""
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        better = os.fsencode(name).decode("cp1252", "replace")
+        return f"its name is not in UTF-8, as happens with old ZIP files; rename it to {better!r}"
+    if "\\" in name:
+        return "its name has a backslash, which separates directories on Windows; rename it"
+    if has_control_characters(name):
+        return "its name has a control character; rename it"
+    return None
+
+
+def has_control_characters(name: str) -> bool:
+    """Return whether *name* could look like another name, or like two lines, on a terminal."""
+    return re.search("[\0-\x1f\x7f-\x9f\u2028\u2029]", name) is not None

@@ -11,18 +11,26 @@ The ``cryptography`` package is slow to import, so each function imports it on d
 from __future__ import annotations
 
 import os
+from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING
 from unicodedata import normalize
+from zipfile import ZipFile
 
 from pyboinc import disk
-from pyboinc.app.archive_inspection import program_in
+from pyboinc.app.bundle import FUNCTION_SUFFIX
+from pyboinc.app.send_policy import has_control_characters
 from pyboinc.errors import ConfigurationError, RejectedArchive
+from pyboinc.printed import printable_line
 from pyboinc.slave.archive import MIN_KEY_BITS, modulus_of, public_key_text, seal, signed_part
+from pyboinc.slave.files import EXECUTOR_DIRECTORY
 from pyboinc.typed.files import decode_text
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
+
+DEFAULT_SLAVE = "app_slave.py"
+"""The program to run if the archive contains this file and no other program is specified."""
 
 
 def generate() -> RSAPrivateKey:
@@ -99,7 +107,6 @@ def _decrypt_key_file(path: Path, passphrase: str) -> object:
 
 
 def _can_sign(key: RSAPrivateKey) -> bool:
-    """Return whether a signature made with *key* verifies against its own public key."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import padding
@@ -179,3 +186,57 @@ def sign_archive(zipped: bytes, slave: str, private_key: RSAPrivateKey) -> bytes
     signed = signed_part(zipped, program_in(zipped, slave))
     signature = private_key.sign(signed, padding.PKCS1v15(), hashes.SHA256())
     return seal(signed, signature, public_key(private_key))
+
+
+def checked_names(zipped: bytes) -> list[str]:
+    """Return the file names in the zip archive *zipped*; raise if it must not be signed.
+
+    The signer approves the archive from a printed list of these names, so no name may contain
+    control characters that could erase or forge a line of that list.
+    """
+    try:
+        with ZipFile(BytesIO(zipped)) as archive:
+            names = archive.namelist()
+            for member in archive.infolist():
+                archive.read(member)  # raises an error if its checksum is wrong
+    except Exception as error:  # noqa: BLE001  # zipfile raises many types for damaged data
+        raise ConfigurationError(
+            f"the file to sign is not a slave's archive, or is damaged; copy it again ({error!r})"
+        ) from None
+    for name in names:
+        if has_control_characters(name):
+            raise ConfigurationError(
+                f"the archive is not signed: the name {printable_line(name)} in it has a control"
+                " character; rename that file, and pack the slave again"
+            )
+    return names
+
+
+def program_in(zipped: bytes, slave: str = "") -> str:
+    """Return the name of the program to run in the archive *zipped*.
+
+    In order of preference: *slave*, ``app_slave.py``, the only file that returns an output, or the
+    only Python file.
+    """
+    names = checked_names(zipped)
+    if slave and slave not in names:
+        raise ConfigurationError(
+            f"the archive has no program {slave!r} to run; it contains {', '.join(names)}"
+        )
+    if slave or DEFAULT_SLAVE in names:
+        return slave or DEFAULT_SLAVE
+    sources = [
+        name for name in names if name.endswith(".py") and not name.startswith(EXECUTOR_DIRECTORY)
+    ]
+    with ZipFile(BytesIO(zipped)) as archive:
+        programs = [
+            name
+            for name in sources
+            if name.endswith(FUNCTION_SUFFIX) or b"pyboinc_return_output" in archive.read(name)
+        ]
+    if len(programs) == 1 or len(sources) == 1:
+        return (programs or sources)[0]
+    raise ConfigurationError(
+        "it is not clear which program of the archive is to be run; name it: --slave PROGRAM, one "
+        f"of {', '.join(programs or sources or names)}"
+    )

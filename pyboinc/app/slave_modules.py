@@ -11,19 +11,12 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 from types import ModuleType
-from typing import NamedTuple
 
 from pyboinc.app.partial_import import import_as_package, import_tolerantly
 from pyboinc.app.syntax import module_level_nodes, names_bound
 
-
-class _Binding(NamedTuple):
-    """A module-level name that may refer to a class."""
-
-    #: ``*`` for a star import
-    name: str
-    #: the module that the name is imported from; None if it is defined in place
-    imported_from: str | None
+_Bindings = set[tuple[str, str | None]]
+"""The names in a module that may be classes, each with the module it is imported from, if any."""
 
 
 class SlaveModules:
@@ -35,7 +28,7 @@ class SlaveModules:
         self._names: set[str] = set()
         #: the modules whose import was tried; None for one that was not found
         self._imported: dict[str, ModuleType | None] = {}
-        self._bindings_cache: dict[str, set[_Binding] | None] = {}
+        self._bindings_cache: dict[str, _Bindings | None] = {}
         #: the error message of each failed import, by module name
         self.errors: dict[str, str] = {}
 
@@ -60,7 +53,7 @@ class SlaveModules:
         """Import every module that may define a class."""
         for name in sorted(self._names):
             bindings = self._bindings(name) or set()
-            defines_classes = any(binding.imported_from is None for binding in bindings)
+            defines_classes = any(source is None for _name, source in bindings)
             if defines_classes and name not in self._imported:
                 self._import(name)
 
@@ -77,7 +70,7 @@ class SlaveModules:
             return True  # the source can't be read, so only an import can tell
         names = (class_name.partition(".")[0], "*")
         # An import from another of these modules counts: the class may have been moved there.
-        sources = [binding.imported_from for binding in bindings if binding.name in names]
+        sources = [source for name, source in bindings if name in names]
         return any(source is None or self._may_be_one_of_ours(source) for source in sources)
 
     def _may_be_one_of_ours(self, module: str) -> bool:
@@ -109,13 +102,13 @@ class SlaveModules:
                 return package if self._read_bindings(package) is None else None
         return None
 
-    def _bindings(self, module: str) -> set[_Binding] | None:
+    def _bindings(self, module: str) -> _Bindings | None:
         if module not in self._bindings_cache:
             name = module.removeprefix(self._root_package_in(module) or "").lstrip(".")
             self._bindings_cache[module] = self._read_bindings(name)
         return self._bindings_cache[module]
 
-    def _read_bindings(self, module: str) -> set[_Binding] | None:
+    def _read_bindings(self, module: str) -> _Bindings | None:
         """Return the names in *module* that may be classes; None if its source can't be read."""
         for directory in self._search_directories:
             path = directory.joinpath(*module.split("."))
@@ -127,11 +120,11 @@ class SlaveModules:
         return None
 
 
-def _bindings_in(tree: ast.Module) -> set[_Binding]:
-    bindings: set[_Binding] = set()
+def _bindings_in(tree: ast.Module) -> _Bindings:
+    bindings: _Bindings = set()
     for node in module_level_nodes(tree):
         if isinstance(node, ast.ImportFrom):
-            bindings.update(_Binding(name, node.module or ".") for name in names_bound(node))
+            bindings.update((name, node.module or ".") for name in names_bound(node))
         elif isinstance(node, ast.ClassDef | ast.Name):  # as in Point = namedtuple(...)
-            bindings.update(_Binding(name, None) for name in names_bound(node))
+            bindings.update((name, None) for name in names_bound(node))
     return bindings

@@ -8,7 +8,6 @@ from hashlib import sha256
 from typing import Any
 
 _FIELDS_WITHOUT_EFFECT = frozenset({"ctx", "kind", "type_comment", "type_ignores"})
-"""Fields of a syntax tree that don't affect what the program does."""
 
 
 @lru_cache(maxsize=512)

@@ -122,7 +122,6 @@ def names_used_by(start: Iterable[ast.AST], modules: Iterable[ast.Module]) -> se
 
 
 def _definitions_by_name(modules: Iterable[ast.Module]) -> dict[str, list[ast.stmt]]:
-    """Return the module-level statements that bind each name."""
     definitions = defaultdict(list)
     for statement in chain.from_iterable(map(module_level_nodes, modules)):
         if not isinstance(statement, ast.stmt):

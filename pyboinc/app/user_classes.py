@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from pyboinc import codec
 from pyboinc.app.slave_modules import SlaveModules
@@ -23,11 +23,6 @@ from pyboinc.slave.calls import portable_paths
 TYPES_FILE = "app_types.py"
 
 _T = TypeVar("_T")
-
-
-class _ClassName(NamedTuple):
-    module: str
-    qualified_name: str
 
 
 class UserClasses:
@@ -83,8 +78,9 @@ class UserClasses:
             try:
                 return action(registry)
             except (RejectedResult, EncodeError) as error:
-                missed = [name for name in registry.missed_classes if name.module in self._modules]
-                if not any(self._modules.try_import_for(*name) for name in missed):
+                unknown = registry.missed_classes
+                missed = [(module, name) for module, name in unknown if module in self._modules]
+                if not any(self._modules.try_import_for(module, name) for module, name in missed):
                     self._explain_missing_import(error, missed)
                     raise
             self._registry = None
@@ -97,7 +93,7 @@ class UserClasses:
             self._registry = registry
         return self._registry
 
-    def _explain_missing_import(self, error: Exception, missed: Iterable[_ClassName]) -> None:
+    def _explain_missing_import(self, error: Exception, missed: Iterable[tuple[str, str]]) -> None:
         """If a failed import caused *error*, record that, or raise an error that says so."""
         if isinstance(error.__cause__, NotInstalled):
             self.import_errors[error.__cause__.library] = "it is not installed"
@@ -116,7 +112,7 @@ class _Registry(codec.Registry):
         self, classes: Mapping[tuple[str, str], type], trusted: Iterable[type] = ()
     ) -> None:
         super().__init__(classes, trusted)
-        self.missed_classes: set[_ClassName] = set()
+        self.missed_classes: set[tuple[str, str]] = set()
         self._job_directory = ""
 
     def extend(self, classes: Mapping[tuple[str, str], type], job_directory: Path) -> None:
@@ -134,5 +130,5 @@ class _Registry(codec.Registry):
         """Return how to rebuild a class; if it is unknown, remember that and return None."""
         rebuilder = super().find_rebuilder(module, name) or result_rebuilder(module, name)
         if rebuilder is None:
-            self.missed_classes.add(_ClassName(module, name))
+            self.missed_classes.add((module, name))
         return rebuilder

@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
-from pyboinc.app.file_calls import path_written
+from pyboinc.app.path_expressions import path_written
 from pyboinc.app.syntax import FUNCTION_NODES, last_name
 
 _PATH_FUNCTIONS = frozenset(
@@ -34,6 +34,8 @@ _HARMLESS_FUNCTIONS = frozenset(
     | {"print", "debug", "info", "warning"}
 )
 """Functions and methods that take a path without reading the file."""
+
+_LOOKUPS = ("get", "getenv")  # config.get("key"), os.getenv("KEY")
 
 
 class _Variable(NamedTuple):
@@ -116,7 +118,7 @@ class _ValueFlow:
                 return local if local in self._locals else _Variable(name)
             case ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(value=str(name))):
                 return _Variable(name)
-            case ast.Call(args=[ast.Constant(value=str(key)), *_]) if _is_lookup(node):
+            case ast.Call(func, [ast.Constant(str(key)), *_]) if last_name(func) in _LOOKUPS:
                 return _Variable(key)
             case ast.Call():
                 return _Variable("return", last_name(node.func))
@@ -159,8 +161,3 @@ class _ValueFlow:
             if argument is operand:
                 return _Variable(parameter, function)
         return _Variable(keyword, function) if keyword in parameters else _Use.READ
-
-
-def _is_lookup(call: ast.Call) -> bool:
-    """Return whether *call* is like ``config.get("key")`` or ``os.getenv("KEY")``."""
-    return last_name(call.func) in ("get", "getenv")

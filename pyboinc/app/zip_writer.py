@@ -7,7 +7,7 @@ compressed, because the bytes would then depend on the zlib version.
 from __future__ import annotations
 
 import struct
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from pathlib import PurePosixPath
 from zlib import crc32
 
@@ -27,7 +27,8 @@ def uncompressed_zip(files: Mapping[str, bytes], executable: Collection[str] = (
     The files named in *executable* are marked as executable.  Entries are sorted and dated
     1980-01-01.  Each directory gets an entry, which zipimport needs to find namespace packages.
     """
-    entries = {f"{parent}/": b"" for name in files for parent in _parent_directories(name)}
+    parents = {parent for name in files for parent in PurePosixPath(name).parents}
+    entries = {f"{parent}/": b"" for parent in parents if parent.name}
     entries.update(files)
     check_member_count(len(entries))
     body = []
@@ -48,11 +49,6 @@ def uncompressed_zip(files: Mapping[str, bytes], executable: Collection[str] = (
     # signature, two disk numbers, entries on this disk and in all, size, offset, comment length
     end = struct.pack("<4s4H2LH", b"PK\5\6", 0, 0, count, count, central_size, offset, 0)
     return b"".join([*body, *central_directory, end])
-
-
-def _parent_directories(name: str) -> Iterable[str]:
-    """Return the paths of all directories that contain the member *name*."""
-    return (parent.as_posix() for parent in PurePosixPath(name).parents if parent.name)
 
 
 def _zip_headers(name: str, data: bytes, offset: int, mode: int) -> tuple[bytes, bytes]:

@@ -15,8 +15,7 @@ from typing import NamedTuple
 
 import click
 
-from pyboinc.app.function_jobs import program_name
-from pyboinc.app.shown_values import JobTexts, texts_of_job
+from pyboinc.app.shown_values import JobTexts, program_name, texts_of_job
 from pyboinc.backends import WITHDRAWN, Attempt
 from pyboinc.backends.pace import span_text
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag

@@ -17,8 +17,7 @@ import click
 
 from pyboinc import disk, slave
 from pyboinc.app import bundle
-from pyboinc.app.function_jobs import program_name
-from pyboinc.app.shown_values import texts_of_job, tracebacks_in
+from pyboinc.app.shown_values import program_name, texts_of_job, tracebacks_in
 from pyboinc.cli import replay_in_program
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read

@@ -18,7 +18,7 @@ import click
 
 from pyboinc import config, disk
 from pyboinc.app import signing
-from pyboinc.app.archive_inspection import program_in
+from pyboinc.app.signing import program_in
 from pyboinc.app.versions import slave_half
 from pyboinc.cli.keygen import PRIVATE_KEY_FILE, passphrase_flag, read_passphrase
 from pyboinc.cli.options import confirm, echo

@@ -33,11 +33,9 @@ _INTERNAL_PREFIXES = (
 )
 
 
-def _unknown_variables(environ: Mapping[str, str]) -> Iterator[str]:
-    """Yield the names of all variables that PyBOINC does not know."""
-    for name in environ:
-        if name not in BY_VARIABLE and not name.startswith(_INTERNAL_PREFIXES):
-            yield name
+def _unknown_variables(environ: Mapping[str, str]) -> list[str]:
+    foreign = [name for name in environ if not name.startswith(_INTERNAL_PREFIXES)]
+    return [name for name in foreign if name not in BY_VARIABLE]
 
 
 def settings_from_environment(environ: Mapping[str, str]) -> dict[str, GivenValue]:

@@ -28,7 +28,6 @@ class ProgramFlags(NamedTuple):
     name: str
     """The file name; empty if the process is not running a user's script, as in a notebook."""
     flags: frozenset[str] = frozenset()
-    """The string literals in the source that look like flags."""
 
     def may_accept(self, flag: str) -> bool:
         """Return whether *flag* is one of these flags, possibly abbreviated or as in ``-n5``."""
@@ -74,7 +73,6 @@ def _read_sources(main: str, include_unimported: bool) -> list[str]:
 
 
 def _modules_in(directories: Iterable[str]) -> set[str]:
-    """Return the user's modules and packages in *directories*, up to a limit per directory."""
     files: set[str] = set()
     for directory in directories:
         for pattern in "*.py", "*/__init__.py":
@@ -93,12 +91,8 @@ def _mentions_module(sources: Iterable[str], file: str) -> bool:
 
 
 def _read_source(file: str) -> str:
-    """Return the content of *file* decoded as Latin-1, or an empty string if it can't be read.
-
-    Latin-1 never fails to decode, and is sufficient for finding ASCII flags.
-    """
     try:
-        with open(file, encoding="latin-1") as program:
+        with open(file, encoding="latin-1") as program:  # never fails, and flags are ASCII
             return program.read()
     except OSError:
         return ""

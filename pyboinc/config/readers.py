@@ -31,8 +31,6 @@ MAX_COUNT = 1_000_000
 """The upper bound for counts that have no natural limit, such as the number of runs."""
 
 _MAX_PORT = 65_535
-_WORDS_FOR_TRUE = frozenset({"1", "true", "yes", "on"})
-_WORDS_FOR_FALSE = frozenset({"0", "false", "no", "off"})
 
 _EXAMPLES = {"b": "64MB", "d": "3d", "gflop": "3600 GFLOP", "%": "20%"}
 """Example values for error messages, keyed by a unit that identifies the kind of quantity."""
@@ -95,9 +93,9 @@ def probability(value: object) -> float:
 def boolean(value: object) -> bool:
     """Read a boolean: true/false, yes/no, on/off or 1/0."""
     text = str(value).strip().lower()  # works for True, 1 and numpy's True as well
-    if text in _WORDS_FOR_TRUE:
+    if text in ("1", "true", "yes", "on"):
         return True
-    if text in _WORDS_FOR_FALSE:
+    if text in ("0", "false", "no", "off"):
         return False
     raise ValueError("is neither true nor false; give 1/0, true/false, yes/no or on/off")
 
@@ -214,18 +212,16 @@ def faults(value: object) -> dict[FaultKind, float]:
         if not isinstance(value, Mapping):
             raise ValueError("is not a set of faults; give for example crash=0.05,late=0.02")
         given = {kind_named(str(name)): number for name, number in value.items()}
-        probabilities = {kind: _fault_probability(kind, number) for kind, number in given.items()}
+        probabilities = {}
+        for kind, number in given.items():
+            try:
+                probabilities[kind] = probability(number)
+            except ValueError as error:
+                raise ValueError(f"is invalid: fault {kind}: {number!r} {error}") from None
         check_probabilities(probabilities)
     except ConfigurationError as error:
         raise ValueError(f"is invalid: {error}") from None
     return probabilities
-
-
-def _fault_probability(kind: FaultKind, value: object) -> float:
-    try:
-        return probability(value)
-    except ValueError as error:
-        raise ValueError(f"is invalid: fault {kind}: {value!r} {error}") from None
 
 
 def latency(value: object) -> Latency:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.config import limits, readers
@@ -26,7 +27,6 @@ _CONFIG_FILE_PATTERN = re.compile(
 _TOOL_TABLE_PATTERN = re.compile(rb"^\s*\[tool\.\W?pyboinc\b", re.MULTILINE)
 
 _NAMES_IN_LIMITS = (*limits.LIMIT_READERS, "max_output")
-"""The settings allowed in the [limits] table."""
 
 
 def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
@@ -46,8 +46,9 @@ def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
     ignored = [
         name for name in names if name != chosen and (name in variants or _has_similar_name(name))
     ]
-    if "pyproject.toml" in names and _has_tool_table(directory / "pyproject.toml"):
-        ignored.append("[tool.pyboinc] in pyproject.toml")
+    with suppress(OSError):
+        if _TOOL_TABLE_PATTERN.search((directory / "pyproject.toml").read_bytes()):
+            ignored.append("[tool.pyboinc] in pyproject.toml")
     ignored += _files_in_current_directory(directory)
     path = directory / chosen
     notes = [f"{name} is not read: the settings are in {path}" for name in ignored]
@@ -64,13 +65,6 @@ def _names_in(directory: Path) -> list[str]:
 def _has_similar_name(name: str) -> bool:
     match = _CONFIG_FILE_PATTERN.fullmatch(name)
     return match is not None and find_misspelt(match[1], ["pyboinc"]) is not None
-
-
-def _has_tool_table(path: Path) -> bool:
-    try:
-        return _TOOL_TABLE_PATTERN.search(path.read_bytes()) is not None
-    except OSError:
-        return False
 
 
 def _files_in_current_directory(job_directory: Path) -> list[str]:

@@ -13,7 +13,6 @@ from pyboinc.typed.characters import plain_characters
 _WIDTH = 100
 _TEXT_COLUMN = 26
 _HELP_WORDS = ("-h", "-help", "-?", "/?", "help")
-"""Arguments that request help when they are the only argument."""
 
 
 def asks_for_help(argv: Sequence[str]) -> bool:

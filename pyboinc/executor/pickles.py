@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.function_jobs import PICKLE_MARK, SEAL_BYTES
+from pyboinc.app.shown_values import PICKLE_MARK, SEAL_BYTES
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import RejectedResult
 from pyboinc.reuse.object_keys import closure_of

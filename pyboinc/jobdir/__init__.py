@@ -144,10 +144,7 @@ class JobDirectory(OutcomeDirectories):
         self.master_lock.acquire()
         if create_new_and_old:
             ownership.claim_job_directory(self.path)
-        self._remove_temporaries()
-
-    def _remove_temporaries(self) -> None:
-        """Remove the temporary files of killed masters, which is safe while we hold the lock."""
+        # Temporary files can only be those of killed masters, now that we hold the lock.
         disk.remove_temporaries(self.path, self.checkpoint.name)
         for name in ("", "bundles", "quarantine", "variables"):
             disk.remove_temporaries(self.state / name)

@@ -24,7 +24,6 @@ class ArchiveStore:
         self._directory = directory
 
     def path_of(self, digest: str) -> Path:
-        """Return the path of an archive."""
         return self._directory / f"{digest}.zip"
 
     def add(self, digest: str, data: bytes, imports: Collection[str] = ()) -> None:
@@ -36,7 +35,6 @@ class ArchiveStore:
         write_if_changed(self.path_of(digest), data)
 
     def read(self, digest: str) -> bytes:
-        """Return the content of an archive."""
         return disk.read_bounded(self.path_of(digest), MAX_STORED_BYTES)
 
     def imports_of(self, digest: str) -> list[str]:

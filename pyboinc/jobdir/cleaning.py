@@ -88,7 +88,6 @@ def _is_plain_file(path: Path) -> bool:
 
 
 def _unused_path(path: Path) -> Path:
-    """Return *path* if it does not exist, or else an unused path with a numeric suffix."""
     candidate, number = path, 1
     while os.path.lexists(candidate):
         number += 1

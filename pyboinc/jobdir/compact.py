@@ -179,7 +179,6 @@ class JobSet:
             self.add(job)
 
     def add(self, job: int) -> None:
-        """Add a job."""
         missing = job + 1 - len(self._marks)
         if missing > 0:
             self._marks += bytes(missing)

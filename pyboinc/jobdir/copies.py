@@ -52,7 +52,6 @@ def original_of(directory: JobDirectory) -> Path | None:
 
 
 def _has_same_batch(original: Path, directory: JobDirectory) -> bool:
-    """Return whether *original* still exists and holds the same batch as *directory*."""
     try:
         record = disk.read_bounded(original / ".pyboinc" / "run.json", ownership.MAX_RECORD_BYTES)
         return bool(json.loads(record)["token"] == directory.run_record.token)

@@ -224,7 +224,6 @@ class Journal(_State):
         self._is_synced = True
 
     def close(self) -> None:
-        """Close the file."""
         self._log.close()
 
 

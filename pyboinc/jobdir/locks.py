@@ -10,22 +10,20 @@ from __future__ import annotations
 import fcntl
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.disk import close, crash_point, wrap_os_errors
 from pyboinc.errors import DirectoryBusy
-from pyboinc.jobdir.descriptors import close_in_forks, open_standard_descriptors
 
 _MAX_HOLDER_BYTES = 300  # enough for a process ID and a host name
 _SECONDS_BEFORE_ATTEMPTS = (0.0, 0.01, 0.05)
 
+_closed_in_forks: dict[int, os.stat_result] = {}
+"""The descriptors that forked children must not keep, each with the status of its file.
 
-class _Holder(NamedTuple):
-    """The process that holds a lock; the defaults stand for "unknown"."""
-
-    pid: int = 0
-    hostname: str = ""
+The status reveals a descriptor that was closed and whose number was reused for another file.
+"""
 
 
 def take_lock(path: Path) -> int:
@@ -33,10 +31,15 @@ def take_lock(path: Path) -> int:
 
     Raises :class:`DirectoryBusy`, naming the holder's process ID, if it is already locked.
     """
-    open_standard_descriptors()
+    # If stderr is closed (``2>&-``), the lock would get its number, and children would write to it.
+    for standard_descriptor in range(3):
+        try:
+            os.fstat(standard_descriptor)
+        except OSError:
+            os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
     descriptor = try_lock_exclusive(path)
     if descriptor is None:
-        pid, hostname = _read_holder(path) or _Holder()
+        pid, hostname = _read_holder(path) or (0, "")
         where = f" on {hostname}" if hostname not in ("", os.uname().nodename) else ""
         stop = f"^C, or kill -INT {pid}{where}" if pid else "^C"
         raise DirectoryBusy(
@@ -71,7 +74,6 @@ def try_lock_exclusive(path: Path) -> int | None:
 
 
 def _try_open_locked(path: Path, shared: bool) -> int | None:
-    """Open and lock the file *path*; return its descriptor, or None on a conflicting lock."""
     with wrap_os_errors("lock", path):
         crash_point("lock", path)
         while True:
@@ -106,11 +108,11 @@ def _try_flock(descriptor: int, shared: bool) -> bool:
 def lock_holder(path: Path) -> int | None:
     """Return the ID of the process that holds the lock *path*: 0 if unknown, None if free."""
     holder = _read_holder(path)
-    return None if holder is None else holder.pid
+    return None if holder is None else holder[0]
 
 
-def _read_holder(path: Path) -> _Holder | None:
-    """Return the process that holds the lock *path*, or None if it is free."""
+def _read_holder(path: Path) -> tuple[int, str] | None:
+    """Return the process ID and host name in the lock *path*, or None if it is free."""
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -121,6 +123,29 @@ def _read_holder(path: Path) -> _Holder | None:
     except BlockingIOError:
         pid_text, _, hostname = os.read(descriptor, _MAX_HOLDER_BYTES).partition(b"\n")
         pid = int(pid_text) if pid_text.isdigit() else 0
-        return _Holder(pid, hostname.decode("utf-8", "replace").strip())
+        return pid, hostname.decode("utf-8", "replace").strip()
     finally:
         close(descriptor)
+
+
+def close_in_forks(descriptor: int) -> None:
+    """Close *descriptor* in every child forked from this process.
+
+    An open lock or connection signals that this process is alive.  A child that outlives it, such
+    as a pool worker started by the user's code, would otherwise keep the descriptor open.
+    """
+    _closed_in_forks[descriptor] = os.fstat(descriptor)
+
+
+def _close_after_fork() -> None:
+    """Replace the parent's descriptors with /dev/null, so that their numbers are not reused."""
+    null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+    for descriptor, status in _closed_in_forks.items():
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(descriptor), status):
+                os.dup2(null, descriptor, inheritable=False)
+    os.close(null)
+    _closed_in_forks.clear()
+
+
+os.register_at_fork(after_in_child=_close_after_fork)

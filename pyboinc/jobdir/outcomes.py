@@ -25,7 +25,6 @@ from pyboinc.jobdir.run_record import RunRecord
 
 OUTPUT, ERROR = KINDS
 MAX_FAILURE_BYTES = 4 << 20
-"""The maximum size of a failure report."""
 
 _GZIP_MAGIC = b"\x1f\x8b"
 _WINDOW_BITS_FOR_GZIP = 31  # this value makes zlib expect a gzip header

@@ -59,7 +59,9 @@ def known_batches(job_directory: Path) -> set[str]:
     checkpoints = [parent / "pyboinc_checkpoint" for parent in (job_directory, *earlier)]
     records = [parent / "run.json" for parent in (job_directory / ".pyboinc", *earlier)]
     batches = [_read_text(checkpoint).partition("\n")[0] for checkpoint in checkpoints]
-    batches += map(_batch_of_record, records)
+    for record in records:
+        with suppress(ValueError, KeyError, TypeError):
+            batches.append(str(json.loads(_read_text(record))["batch"] or ""))
     return {batch for batch in batches if re.fullmatch(_BATCH_ID, batch)}
 
 
@@ -67,12 +69,6 @@ def set_aside_directories(job_directory: Path) -> list[Path]:
     """Return the directories that hold earlier batches: ``.pyboinc/previous/N``."""
     parent = job_directory / ".pyboinc" / "previous"
     return [parent / name for name in disk.listing_if_any(parent)]
-
-
-def _batch_of_record(path: Path) -> str:
-    with suppress(ValueError, KeyError, TypeError):
-        return str(json.loads(_read_text(path))["batch"] or "")
-    return ""
 
 
 def _read_text(path: Path) -> str:

@@ -20,15 +20,10 @@ from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.log import say
 
 MAX_FILES_OF_ONE_NAME = 12
-"""The maximum number of files kept for one outcome name."""
-
 MAX_BYTES_KEPT = 1 << 30
-"""The maximum total size of the outcomes kept."""
-
 _BYTES_PER_BLOCK = 512  # the unit of st_blocks
 _MAX_NAME_BYTES = 200
 _MAX_FILES_SHOWN = 10
-"""The number of files that are reported by name when many are refused together."""
 
 
 class Quarantine:
@@ -59,9 +54,6 @@ class Quarantine:
         moved = [path for path, target in targets.items() if _try_move(path, target)]
         if moved:
             disk.sync_directory(self._path)
-            self._report(moved, reason)
-
-    def _report(self, moved: Sequence[Path], reason: str) -> None:
         for path in moved[:_MAX_FILES_SHOWN]:
             say(f"pyboinc: set {path.name!a} aside in {self._path}: {reason!a}")
         if len(moved) > _MAX_FILES_SHOWN:
@@ -114,7 +106,6 @@ class Quarantine:
 
 
 def _try_move(path: Path, target: Path) -> bool:
-    """Move *path* to *target*, and return whether it arrived there."""
     try:
         disk.move("quarantine", path, target)
     except FileNotFoundError:  # another process just removed it
@@ -141,5 +132,4 @@ def _disk_usage(path: Path) -> int | None:
 
 
 def _path_of_reason(kept: Path) -> Path:
-    """Return the path of the file that says why *kept* was refused."""
     return kept.with_name(f"{kept.name}.reason")

@@ -29,9 +29,7 @@ from pyboinc.errors import DirectoryDamaged
 
 _USUAL_HEADER_BYTES = 512
 _MAX_HEADER_BYTES = 65536
-
 _CHUNK_BYTES = 1 << 20
-"""The number of bytes read at a time."""
 
 _JSON = json.JSONEncoder(separators=(",", ":"), default=float)
 
@@ -56,9 +54,7 @@ class SpooledCall:
     offset: int
     """The position of the input in the spool, in bytes."""
     size: int
-    """The length of the input in bytes."""
     crc32: str
-    """The CRC-32 of the input."""
 
     @property
     def end(self) -> int:
@@ -174,7 +170,6 @@ class Spool:
 
     @property
     def path(self) -> Path:
-        """The path of the file."""
         return self._log.path
 
     def sync(self) -> None:
@@ -224,7 +219,6 @@ class Spool:
         return read_input(self._log, call.sequence, call.offset, call.size, call.crc32)
 
     def close(self) -> None:
-        """Close the file."""
         self._log.close()
 
 

@@ -10,7 +10,6 @@ from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, RejectedResult
 
 MAX_STORED_BYTES = 128_000_000
-"""The maximum size of a file that is read back."""
 
 
 def read_verified(path: Path, digest: str, description: str) -> bytes:

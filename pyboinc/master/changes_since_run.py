@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Container
 
 from pyboinc.app.bundle import FUNCTION_SUFFIX, pack
-from pyboinc.app.file_changes import describe_changes_since
+from pyboinc.app.program_files import describe_changes_since
 from pyboinc.jobdir import JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import jobs_in
 from pyboinc.master.failure_advice import is_safe_relative_path

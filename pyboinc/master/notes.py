@@ -9,7 +9,7 @@ from zipfile import ZipFile
 
 from pyboinc.app.argument_readers import environment_variables_read, reads_arguments
 from pyboinc.app.bundle import Bundle
-from pyboinc.app.user_rules import load_user_rules
+from pyboinc.app.output_rules import load_user_rules
 from pyboinc.app.versions import operating_system_of
 from pyboinc.backends import Backend
 from pyboinc.codec.agreement import bitwise

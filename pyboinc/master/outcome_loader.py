@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from pyboinc import codec
-from pyboinc.app.user_rules import UserRules, load_user_rules
+from pyboinc.app.output_rules import UserRules, load_user_rules
 from pyboinc.backends import Backend, Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.disk import crash_point
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult

@@ -11,8 +11,8 @@ import sys
 from collections.abc import Iterable
 
 from pyboinc.app.bundle import Bundle, pack
+from pyboinc.app.output_rules import load_user_rules
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.app.user_rules import load_user_rules
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.package_versions import installed_versions
 

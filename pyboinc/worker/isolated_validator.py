@@ -18,9 +18,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import NoReturn
 
-from pyboinc.app.output_rules import OutputValidator
+from pyboinc.app.output_rules import OutputValidator, UserRules, load_user_rules
 from pyboinc.app.user_classes import TYPES_FILE, UserClasses
-from pyboinc.app.user_rules import UserRules, load_user_rules
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say

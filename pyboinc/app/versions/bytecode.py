@@ -15,9 +15,6 @@ from collections.abc import Mapping
 _UNCHECKED_PYC_FLAGS = (1).to_bytes(4, "little")
 """The .pyc flags that make Python use the file without checking its source (PEP 552)."""
 
-_MARSHAL_VERSION = 2
-"""A marshal format version whose output does not depend on reference counts."""
-
 
 def add_pycache(files: Mapping[str, bytes]) -> dict[str, bytes]:
     """Return *files* together with their compiled forms in ``__pycache__``.
@@ -56,7 +53,7 @@ def _compile_to_pyc(path: str, source: bytes) -> bytes | None:
         warnings.simplefilter("ignore")
         try:
             code = compile(source, path, "exec", dont_inherit=True, optimize=0)
-            data = marshal.dumps(code, _MARSHAL_VERSION)
+            data = marshal.dumps(code, 2)  # version 2 does not depend on reference counts
         except (SyntaxError, ValueError):
             return None
     header = importlib.util.MAGIC_NUMBER + _UNCHECKED_PYC_FLAGS + importlib.util.source_hash(source)

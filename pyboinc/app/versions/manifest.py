@@ -50,7 +50,6 @@ def version_xml(
 
 
 def _top_level_modules(package_files: Iterable[str]) -> list[str]:
-    """Return the top-level modules that a program can import from these files in site-packages."""
     names = set()
     for path in package_files:
         if path.endswith((".py", ".pyc", ".pyd", ".so")):

@@ -12,7 +12,6 @@ import os
 import re
 import sys
 import tarfile
-from collections.abc import Iterator
 from dataclasses import dataclass
 from hashlib import sha256
 from http.client import HTTPException
@@ -75,7 +74,6 @@ _CHECKSUM_LINE_PATTERN = re.compile(
     re.ASCII,
 )
 _TIMEOUT_SECONDS = 60
-"""A download fails if no data arrives for this long."""
 
 
 class DownloadFailed(ConfigurationError):
@@ -94,17 +92,6 @@ class Archive:
     release: str
 
 
-def _parse_checksums(sums: str) -> dict[tuple[str, str], Archive]:
-    """Return the archives listed in a SHA256SUMS file, keyed by Python version and target."""
-    return {
-        (line["python"], line["target"]): Archive(
-            line["name"], line["digest"], line["version"], line["release"]
-        )
-        for line in map(_CHECKSUM_LINE_PATTERN.fullmatch, sums.splitlines())
-        if line
-    }
-
-
 class Runtimes:
     """Downloads Python runtimes into the user's cache, optionally from a *mirror*.
 
@@ -120,7 +107,11 @@ class Runtimes:
         self._sums = _PINNED
         if self._local_mirror is not None and (self._local_mirror / CHECKSUMS_FILE).is_file():
             self._sums = self._local_mirror / CHECKSUMS_FILE
-        self._archives = _parse_checksums(self._sums.read_text("utf-8", "replace"))
+        lines = self._sums.read_text("utf-8", "replace").splitlines()
+        self._archives: dict[tuple[str, str], Archive] = {}
+        for line in filter(None, map(_CHECKSUM_LINE_PATTERN.fullmatch, lines)):
+            archive = Archive(line["name"], line["digest"], line["version"], line["release"])
+            self._archives[line["python"], line["target"]] = archive
 
     def find_archive(self, platform: str) -> Archive:
         """Return the archive for the BOINC *platform* that matches the running Python's version."""
@@ -147,14 +138,21 @@ class Runtimes:
             with urlopen(url, timeout=_TIMEOUT_SECONDS) as response:
                 data = response.read()
         except (OSError, HTTPException, ValueError) as error:
-            raise DownloadFailed(f"{url} cannot be fetched ({_describe_error(error)})") from None
+            reason = error if isinstance(error, HTTPError) else getattr(error, "reason", error)
+            cause = getattr(reason, "strerror", None) or reason
+            raise DownloadFailed(f"{url} cannot be fetched ({cause})") from None
         _check_digest(archive, data, url)
         disk.make_directory(cached.parent)
         disk.publish(cached, data)
 
     def read_files(self, archive: Archive) -> dict[str, bytes]:
         """Return the contents of a fetched *archive*, keyed by path without the top directory."""
-        return dict(_members(self._read(archive)))
+        files = {}
+        with tarfile.open(fileobj=io.BytesIO(self._read(archive)), mode="r:gz") as unpacked:
+            for member in unpacked:
+                if member.isreg() and (content := unpacked.extractfile(member)):
+                    files[member.name.partition("/")[2]] = content.read()
+        return files
 
     def _read(self, archive: Archive) -> bytes:
         path = self._local_path(archive)
@@ -179,14 +177,6 @@ class Runtimes:
         return in_release if in_release.is_file() else self._local_mirror / archive.name
 
 
-def _describe_error(error: Exception) -> str:
-    """Return a short, readable description of a connection error."""
-    if isinstance(error, HTTPError):
-        return f"HTTP {error.code}"
-    reason = getattr(error, "reason", None) or error
-    return str(getattr(reason, "strerror", None) or reason)
-
-
 def _local_mirror(mirror: str) -> Path | None:
     """Return the local directory that *mirror* refers to, or None if it is empty or a web URL."""
     parts = urlsplit(mirror)
@@ -203,18 +193,8 @@ def _local_mirror(mirror: str) -> Path | None:
 
 
 def _check_digest(archive: Archive, data: bytes, source: object) -> None:
-    """Raise ``ConfigurationError`` if *data*, read from *source*, lacks the digest of *archive*."""
     if sha256(data).hexdigest() != archive.digest:
         raise ConfigurationError(
             f"{source} is not the file that was published (its {len(data):,} bytes have another "
             "sha256), and nothing of it was used: fetch it again, or use another mirror"
         )
-
-
-def _members(archive: bytes) -> Iterator[tuple[str, bytes]]:
-    """Yield the path and content of each regular file in a tar archive, skipping links."""
-    with tarfile.open(fileobj=io.BytesIO(archive), mode="r:gz") as unpacked:
-        for member in unpacked:
-            content = unpacked.extractfile(member) if member.isreg() else None
-            if content is not None:
-                yield member.name.partition("/")[2], content.read()

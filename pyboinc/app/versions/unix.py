@@ -126,7 +126,6 @@ def _needed_stdlib_files(cpython: Mapping[str, bytes]) -> Iterator[tuple[str, by
 
 
 def _tar(tree: Mapping[str, bytes]) -> bytes:
-    """Return a reproducible tar archive of *tree*, which maps paths to contents."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
         # Python complains on stderr if this directory is missing.

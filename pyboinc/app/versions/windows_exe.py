@@ -44,12 +44,7 @@ def build_exe(
     *runtime* maps paths to contents for a Windows CPython of the running Python's version:
     ``python.exe``, ``python311.dll``, ``DLLs/_ssl.pyd``, ``Lib/os.py`` and so on, as in the
     ``install_only`` archives of python-build-standalone.  Unneeded files are dropped.
-
-    *packages* maps paths in ``site-packages``, such as ``numpy/__init__.py``, to contents.  All of
-    these files are included.
-
-    *public_key* is the text that ``signing.read_public_key`` returns.  Raises
-    ``ConfigurationError`` if *runtime* is not a Windows CPython.
+    *packages* does the same for ``site-packages``, all of whose files are included.
     """
     python_dlls = [name for name in runtime if _PYTHON_DLL_PATTERN.fullmatch(name)]
     if len(python_dlls) != 1 or "python.exe" not in runtime or "Lib/os.py" not in runtime:
@@ -83,7 +78,6 @@ def _time_zones() -> dict[str, bytes]:
 
 
 def _is_stdlib_module(path: str) -> bool:
-    """Return whether *path* is a standard library module that a job may need."""
     first, *parts = PurePosixPath(path).with_suffix("").parts
     is_needed = OMITTED_FROM_STDLIB.isdisjoint(parts) and "tests" not in parts
     return first == "Lib" and path.endswith(".py") and is_needed

@@ -17,7 +17,7 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Any
 
-from pyboinc.app.user_rules import load_user_rules
+from pyboinc.app.output_rules import load_user_rules
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable
 from pyboinc.backends.lab.inbox import Inbox

@@ -23,7 +23,7 @@ from pyboinc.backends.local.server_process import RestartLimit, ServerOptions, S
 from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.jobdir import JobDirectory, copies
-from pyboinc.jobdir.descriptors import close_in_forks
+from pyboinc.jobdir.locks import close_in_forks
 from pyboinc.log import say
 from pyboinc.worker.channel import Channel, open_channel
 

@@ -21,9 +21,8 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.function_jobs import program_name
 from pyboinc.app.placeholders import MAX_VALUE_BYTES
-from pyboinc.app.shown_values import JobTexts, texts_of_job
+from pyboinc.app.shown_values import JobTexts, program_name, texts_of_job
 from pyboinc.backends import Attempt
 from pyboinc.backends.local import running_progress, trickles
 from pyboinc.backends.local.attempts import failure_of, find_running_slot, live_attempts_of

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyboinc.app.module_search import package_name_at
 from pyboinc.app.program_modules import ProgramModules
-from pyboinc.app.root_package import package_name_at
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, known_batches, names_of_outcomes
 from pyboinc_simulator.campaign.program_data import (
@@ -33,7 +33,7 @@ class Program:
     def modules_to_preload(self) -> list[str]:
         """Return the installed modules that the program imports at its start."""
         try:
-            return ProgramModules(self.path.parent, self.path.name).external.preload
+            return ProgramModules(self.path.parent, self.path.name).preload
         except PyboincError:
             return []  # running the program reports the error
 
