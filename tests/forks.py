@@ -144,8 +144,8 @@ def _start(command: Sequence[str], beside: str) -> None:
 def program(command: Sequence[str]) -> Callable[[], object]:
     """What Python does when it is called by *command*: a program's file, or ``-m`` and a module."""
     from pyboinc import config
-    from pyboinc.master.random_start import restore_initial_random_states
     from pyboinc.reuse.listener import LISTENER
+    from pyboinc.reuse.random_states import restore_initial_random_states
 
     sys.modules["__main__"] = main = ModuleType("__main__")
     if command[1] == "-m":

@@ -134,7 +134,7 @@ def test_a_class_that_the_slave_knows(calls: Calls, directory: JobDirectory) -> 
 
     calls.record_call("one_slave.py", Input(5), {})
     assert type(calls.input_of(0)) is Input
-    assert calls.decode(codec.encode(Input(6)), codec.Budget(bytes=1000)).number == 6
+    assert calls.classes.decode(codec.encode(Input(6)), codec.Budget(bytes=1000)).number == 6
     again = Calls(directory, ())
     other = Input(5)
     other.number = int("5")
@@ -146,15 +146,19 @@ def test_a_class_that_the_slave_knows(calls: Calls, directory: JobDirectory) -> 
 def test_how_large_an_output_may_be(calls: Calls) -> None:
     """Outputs: what is loaded is as large as the caller allows, less or more than usually."""
     data = codec.encode("x" * 100)
-    assert calls.decode(data, codec.Budget(bytes=len(data))) == calls.decode(data) == "x" * 100
+    assert (
+        calls.classes.decode(data, codec.Budget(bytes=len(data)))
+        == calls.classes.decode(data)
+        == "x" * 100
+    )
     with pytest.raises(RejectedResult):
-        calls.decode(data, codec.Budget(bytes=len(data) - 1))
+        calls.classes.decode(data, codec.Budget(bytes=len(data) - 1))
     large = bytes(68_000_000)
     more = codec.Budget(bytes=69_000_000)
     data = codec.encode(large, "large", codec.Registry({}), more)
-    assert calls.decode(data, more) == large
+    assert calls.classes.decode(data, more) == large
     with pytest.raises(RejectedResult):
-        calls.decode(data)
+        calls.classes.decode(data)
 
 
 def test_names_the_packages_that_inputs_need(calls: Calls) -> None:

@@ -17,7 +17,7 @@ from scipy._lib._util import _FunctionWrapper
 
 from pyboinc import close_to
 from pyboinc.codec import EncodeError, Registry, RejectedResult, decode, encode, same_value
-from pyboinc.reuse.value_keys import key_of_value
+from pyboinc.reuse.known_jobs import key_of_value
 
 Names = dict[tuple[str, str], Callable[..., Any]]
 

@@ -41,7 +41,7 @@ from pyboinc.codec import (
     table_checks,
     tables,
 )
-from pyboinc.reuse.value_keys import key_of_value
+from pyboinc.reuse.known_jobs import key_of_value
 
 VALUES = codec_tables.values()
 HERE = Path(__file__).parent

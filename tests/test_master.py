@@ -29,7 +29,7 @@ from pyboinc.errors import (
 )
 from pyboinc.jobdir import JobDirectory, OutcomeFile, previous
 from pyboinc.jobdir.compact import HandledLog
-from pyboinc.master import handlers, master
+from pyboinc.master import master, outcome_handling
 from pyboinc.master.batch import OUTCOMES_PER_COMMIT
 from pyboinc.master.progress import Display
 from pyboinc.reuse import reachable_variables
@@ -422,7 +422,7 @@ def _with_default(output: int, job: Job | None = None) -> Job | None:
 )
 def test_who_gets_the_job(handler: Callable[..., object], wants: bool) -> None:
     """Handlers: a second parameter is given the job if it must be given, or is called so."""
-    assert handlers.wants_job(handler) == wants
+    assert outcome_handling.wants_job(handler) == wants
 
 
 def test_handle_error_gets_failures(project: Project, directory: Path) -> None:

@@ -9,7 +9,7 @@ import pytest
 from masters import Place, crash
 from variants import swept
 
-from pyboinc.master import random_start
+from pyboinc.reuse import random_states
 from pyboinc.reuse.reachable_variables import UNSET, reachable_variables
 from pyboinc.reuse.variable_values import ids_within, may_vary_between_runs
 
@@ -656,7 +656,7 @@ def test_a_variable_that_is_off_asks_for_no_new_draws(
 ) -> None:
     """With PYBOINC_FRESH=0 the batch is resumed, so the program must draw what it drew before."""
     monkeypatch.setenv("PYBOINC_FRESH", value)
-    assert random_start._asks_for_new_draws() == is_fresh
+    assert random_states._asks_for_new_draws() == is_fresh
 
 
 def test_an_unbound_name_is_not_recorded() -> None:

@@ -17,7 +17,7 @@ from test_codec_properties import values
 
 from pyboinc.app.source_digests import source_digest
 from pyboinc.codec import Registry, decode, same_value
-from pyboinc.reuse.value_keys import key_of_value
+from pyboinc.reuse.known_jobs import key_of_value
 
 CLASSES = Registry.from_modules([codec_types])
 
@@ -78,7 +78,7 @@ def test_a_key_is_the_same_in_each_process() -> None:
     """Values: the next run has another hash seed, and its sets another order."""
     program = (
         "import codec_types as t; from pyboinc.codec import Registry, decode, encode\n"
-        "from pyboinc.reuse.value_keys import key_of_value\n"
+        "from pyboinc.reuse.known_jobs import key_of_value\n"
         "classes = Registry.from_modules([t])\n"
         "words = t.Plain([{'word%d' % i for i in range(2000)}, frozenset({'a', ('b', 'c')})])\n"
         "for value in [words, *t.plain_values().values(), *t.class_values().values()]:\n"

@@ -24,7 +24,7 @@ from pyboinc.cli.keygen import PRIVATE_KEY_FILE, passphrase_flag, read_passphras
 from pyboinc.cli.options import confirm, echo
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.jobdir import JobDirectory, check_archive
-from pyboinc.master.changes_since_run import find_relevant_slave_changes
+from pyboinc.master.changed_slaves import find_relevant_slave_changes
 from pyboinc.printed import printable, printable_line
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, key_id, open_archive
 from pyboinc.slave.calls import LIBRARY_DIRECTORY, SUMMARY_FILE

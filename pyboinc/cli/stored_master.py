@@ -13,7 +13,7 @@ from pyboinc.errors import (
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.caller import absolute_path
-from pyboinc.master.changes_since_run import find_relevant_slave_changes
+from pyboinc.master.changed_slaves import find_relevant_slave_changes
 from pyboinc.master.failure_advice import suggested_settings
 from pyboinc.master.next_command import (
     MASTERS_COMMAND,

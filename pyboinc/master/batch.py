@@ -42,10 +42,7 @@ from pyboinc.master.uncalled import UncalledJobs
 from pyboinc.printed import exit_on_broken_pipe
 
 OUTCOMES_PER_COMMIT = 64
-"""The maximum number of outcomes handled between two commits."""
-
 WAIT_SECONDS = 0.2
-"""The longest time that the master waits for the backend before it checks new/ again."""
 
 _runs_with_fresh: dict[Path, object] = {}
 """Maps a job directory to the program run in which ``--fresh`` started a new batch there.
@@ -54,7 +51,6 @@ Later masters in the same run resume that batch instead of discarding it again.
 """
 
 OutcomeHandler = Callable[[OutcomeFile, Any], object]
-"""A callback that receives an outcome's file and the output or failure loaded from it."""
 
 
 class BatchOwner(Protocol):
@@ -83,8 +79,12 @@ class Batch:
     def __init__(
         self, path: Path, arguments: Mapping[str, Any], caller: Caller, owner: BatchOwner
     ) -> None:
+        if config.asks_for_help(sys.argv[1:]):
+            with exit_on_broken_pipe():
+                print(config.usage(sys.argv[0]))
+            sys.exit()
         self.caller = caller
-        self.settings = _load_settings_or_show_help(path, arguments)
+        self.settings = config.load(path, arguments=arguments, argv=config.original_arguments())
         self.directory = JobDirectory(path)
         self.calls = Calls(self.directory, self.settings.include)
         self.display = Display(self.settings)
@@ -100,7 +100,6 @@ class Batch:
 
     @property
     def backend(self) -> Backend:
-        """The connection to the project that runs the jobs."""
         assert self._backend is not None, "the batch is not open"
         return self._backend
 
@@ -119,7 +118,10 @@ class Batch:
                 raise self._interruption_error() from None
             finally:
                 error = sys.exc_info()[1]
-                self._release()
+                self.display.close()
+                if self._backend is not None:
+                    self._backend.close()
+                cleaning.remove_if_unused(self.directory)
                 log.info("ends phase %d%s", self.phase, f" by {error!r}" if error else "")
         # A ^C that arrived after the last result must still prevent the next phase.
         if self.interrupts.is_stop_requested:
@@ -141,9 +143,7 @@ class Batch:
         master_faults.install(settings.fault_plan(record.seed), record.restarts)
         self.uncalled = UncalledJobs(directory, self.backend)
         self._submitter = Submitter(directory, self.backend, self.uncalled, self._show_jobs_made)
-        self.outcomes = OutcomeLoader(
-            directory, self.calls, self.backend, self._submitter, self.tell
-        )
+        self.outcomes = OutcomeLoader(self._submitter, self.calls.classes, self.tell)
         self.outcomes.forget_removed_failures()
 
     def reopen(self) -> None:
@@ -155,13 +155,6 @@ class Batch:
             archives, program = self.calls.archives, self.caller.program
             update_slaves(directory, archives, self.settings, program, self.phase)
             save_replacements(directory, self.backend)
-
-    def _release(self) -> None:
-        """Close the display and the backend, and clean up if no batch was started."""
-        self.display.close()
-        if self._backend is not None:
-            self._backend.close()
-        cleaning.remove_if_unused(self.directory)
 
     def _interruption_error(self) -> Interrupted:
         record = self.directory.record  # None, for example, if another master holds the lock
@@ -269,17 +262,13 @@ class Batch:
         return True
 
     def call_handler(self, arrival: OutcomeFile, outcome: Any, handle: OutcomeHandler) -> None:
-        """Call *handle* with one outcome.  All handler calls go through this method."""
         crash_point("handle", arrival.file)
         handle(arrival, outcome)
         self.handled.add(arrival.sequence)
         crash_point("handled", arrival.file)
 
     def commit(self, handled: Sequence[OutcomeFile] = ()) -> None:
-        """Persist new calls, submit them as jobs, and move the *handled* outcomes to old/.
-
-        The module docstring explains why the order matters.
-        """
+        """Persist new calls, submit them as jobs, and move the *handled* outcomes to old/."""
         directory = self.directory
         if not self.calls.archives.are_saved():
             self.calls.archives.save_to_run_record()
@@ -309,10 +298,11 @@ class Batch:
         late_arrivals = self.collect_due_outcomes()
         if not late_arrivals:
             called = self.directory.program.jobs_up_to(self.phase)
-            self.outcomes.reissue_missing([job for job in called if job not in self.handled])
+            missing = [job for job in called if job not in self.handled]
+            self.tell(f"the outcomes of {len(missing)} jobs are gone; doing them again")
+            self._submitter.reissue(missing)
 
     def wait(self, seconds: float = WAIT_SECONDS) -> None:
-        """Wait up to *seconds* for activity in the backend, then update the display."""
         self.stop_if_requested()
         self.backend.wait(seconds)
         self._owner.show()
@@ -325,26 +315,14 @@ class Batch:
             self._owner.show()
 
     def stop_if_requested(self) -> None:
-        """Raise ``KeyboardInterrupt`` if the user or the program has asked to stop."""
         if self.interrupts.is_stop_requested or self.must_stop:
             raise KeyboardInterrupt
 
     def tell(self, note: str | None) -> None:
-        """Show *note* to the user, unless it is empty."""
         if note:
             self.display.note(note)
 
     def tell_once(self, note: str) -> None:
-        """Show *note* unless it was shown before; most phases would repeat the same notes."""
         if note not in self._notes_shown:
             self._notes_shown.add(note)
             self.tell(note)
-
-
-def _load_settings_or_show_help(path: Path, arguments: Mapping[str, Any]) -> config.Settings:
-    """Return the settings for the job directory *path*; for ``--help``, print them and exit."""
-    if config.asks_for_help(sys.argv[1:]):
-        with exit_on_broken_pipe():
-            print(config.usage(sys.argv[0]))
-        sys.exit()
-    return config.load(path, arguments=arguments, argv=config.original_arguments())

@@ -151,7 +151,6 @@ class BatchOpener:
         directory.begin(record)
 
     def _check_backend_and_directory(self) -> None:
-        """Raise if the batch belongs to another backend, or the directory is a copy."""
         directory, settings, record = self.directory, self.settings, self.directory.run_record
         command = master_command(directory, self.program)
         if record.backend != settings.backend:
@@ -223,7 +222,6 @@ class BatchOpener:
         return flags
 
     def _banner(self) -> str:
-        """Return the banner that is printed at the start of a run."""
         directory, record = self.directory, self.directory.run_record
         total, handled = len(directory.program), directory.journal.handled
         if not total:

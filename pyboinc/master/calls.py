@@ -7,16 +7,17 @@ other, because a changed program reuses earlier jobs: its call 0 may be job 17.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from typing import Any
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from typing import Any, NamedTuple
 
-from pyboinc import codec
-from pyboinc.app.bundle import Bundle
+from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.config.limits import read_limits
+from pyboinc.errors import RejectedResult, ReplayMismatch
 from pyboinc.jobdir import JobDirectory
-from pyboinc.master.call_replay import Call, CallReplay, may_be_renamed
 from pyboinc.master.slave_archives import SlaveArchives
 from pyboinc.reuse.known_jobs import KnownJobs
 
@@ -71,7 +72,7 @@ class Calls:
         self.archives.preload_for_input(data)
         spool, call_jobs = self._directory.spool, self._directory.program
         if self.position < len(call_jobs):
-            self.replay.check(self.position, Call(archive.slave, limits, data))
+            self.replay.check(self.position, _Call(archive.slave, limits, data))
             return self._advance()
         job = None
         if len(call_jobs) < len(spool):  # some earlier jobs belong to no call
@@ -100,7 +101,7 @@ class Calls:
     def _earlier_jobs(self) -> KnownJobs:
         if self._known_jobs is None:
             slaves = self._directory.spool.archives
-            renamed = [slave for slave in slaves if may_be_renamed(slave, self._directory)]
+            renamed = [slave for slave in slaves if _may_be_renamed(slave, self._directory)]
             self._known_jobs = KnownJobs(self._directory, self.classes, renamed)
         return self._known_jobs
 
@@ -121,10 +122,89 @@ class Calls:
         self._directory.spool.truncate(journal.job_count)
 
     def input_of(self, index: int) -> Any:
-        """Return the decoded input of the call at *index*."""
         spool = self._directory.spool
-        return self.decode(spool.data(spool.call(self._directory.program.job_of(index))))
+        return self.classes.decode(spool.data(spool.call(self._directory.program.job_of(index))))
 
-    def decode(self, data: bytes, budget: codec.Budget = codec.DEFAULT) -> Any:
-        """Load an input or output; raises :class:`RejectedResult`."""
-        return self.classes.decode(data, budget)
+
+class _Call(NamedTuple):
+    """The arguments of a ``pyboinc_call``, with the input encoded."""
+
+    slave: str
+    limits: Mapping[str, Any]
+    data: bytes
+
+    def digest(self) -> bytes:
+        return sha256(f"{self.slave} {sorted(self.limits.items())} ".encode() + self.data).digest()
+
+
+def _may_be_renamed(slave: str, directory: JobDirectory) -> bool:
+    """Whether the file of a previously called *slave* no longer exists under that name."""
+    return not (slave.endswith(FUNCTION_SUFFIX) or (directory.path / slave).exists())
+
+
+class CallReplay:
+    """Checks that a restarted program's handlers repeat the calls recorded in *directory*.
+
+    Each must match in slave, limits and input.  The calls for one result may come in a different
+    order, as when the handler iterates over a set.
+    """
+
+    def __init__(self, directory: JobDirectory, classes: UserClasses) -> None:
+        self._directory = directory
+        self._classes = classes
+        self.allow_any_order(until=0)
+
+    def allow_any_order(self, until: int) -> None:
+        """Let the calls from the next one up to the index *until* come in any order."""
+        self._unordered_end = until
+        self._jobs_by_digest: dict[bytes, list[int]] = defaultdict(list)  # filled when needed
+
+    def check(self, index: int, call: _Call) -> None:
+        """Raise :class:`ReplayMismatch` unless *call* may be the program's call at *index*."""
+        call_jobs = self._directory.program
+        difference = self._difference(self._call_of_job(call_jobs.job_of(index)), call)
+        if difference is None:
+            return
+        other_index = self._find_later(index, call)
+        if other_index is None:
+            raise ReplayMismatch(
+                f"call {index} differs from the recorded one: {difference}. A restarted master "
+                "must make the same calls again: seed random numbers, and do not read the clock "
+                "in handle_result. Fix that, or start over with --fresh"
+            )
+        call_jobs.swap(index, other_index)
+
+    def _call_of_job(self, job: int) -> _Call:
+        spooled = self._directory.spool.call(job)
+        return _Call(spooled.slave, spooled.limits, self._directory.spool.data(spooled))
+
+    def _difference(self, old: _Call, new: _Call) -> str | None:
+        if old.slave != new.slave and not _may_be_renamed(old.slave, self._directory):
+            return f"it called {old.slave} then, and {new.slave} now"
+        if old.limits != new.limits:
+            return f"its limits were {old.limits} then, and are {new.limits} now"
+        if old.data != new.data and not self._classes.same(old.data, new.data):
+            return self._input_difference(old.data, new.data)
+        return None
+
+    def _input_difference(self, old: bytes, new: bytes) -> str:
+        from pyboinc.app.differences import describe_difference  # most runs never need it
+
+        decode = self._classes.decode
+        with suppress(RejectedResult):  # the classes have changed
+            if detail := describe_difference(decode(old), decode(new), "input"):
+                return f"its input has changed: {detail}"
+        return "its input has changed"
+
+    def _find_later(self, index: int, call: _Call) -> int | None:
+        """Return the index of an identical call that the handler has yet to repeat, or None."""
+        call_jobs = self._directory.program
+        if not self._jobs_by_digest:
+            for job in call_jobs.jobs(index, self._unordered_end):
+                self._jobs_by_digest[self._call_of_job(job).digest()].append(job)
+        jobs = self._jobs_by_digest.get(call.digest(), [])
+        while jobs:
+            other_index = call_jobs.call_of(jobs.pop(0))
+            if other_index is not None and other_index >= index:  # lower ones were repeated
+                return other_index
+        return None

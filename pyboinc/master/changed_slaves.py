@@ -1,32 +1,43 @@
-"""Decides what to do when a slave was edited after some of its results arrived, and does it.
+"""Detects whether a program's slaves were edited since their jobs were created, and acts on it.
 
-A job is created with an *archive*, a packed version of its slave.  Unless the user must be asked
-first, the unfinished jobs are switched to the current version.  ``SLAVE_CASES`` in
-:mod:`pyboinc.reuse.decisions` lists the possibilities.
+A job names its *archive*, a packed version of its slave.  The slave is packed again and compared
+with those archives.  That is done per *phase* (call of ``pyboinc_master``), because the program may
+write a file in between that the next phase's slaves need.  ``SLAVE_CASES`` in
+:mod:`pyboinc.reuse.decisions` then says whether the unfinished jobs switch to the current version.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Container
 from pathlib import Path
 
+from pyboinc.app.bundle import FUNCTION_SUFFIX, pack
+from pyboinc.app.program_files import describe_changes_since
 from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch
-from pyboinc.jobdir import ERROR, JobDirectory
+from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import as_ranges, jobs_in
-from pyboinc.master import change_messages
 from pyboinc.master.caller import pseudo_file_name
-from pyboinc.master.changes_since_run import (
-    archives_in_use,
-    find_relevant_slave_changes,
-    outcomes_in_use,
-)
+from pyboinc.master.failure_advice import is_safe_relative_path
 from pyboinc.master.fingerprinter import find_program_changes
+from pyboinc.master.next_command import (
+    command_for_new_batch,
+    directory_suffix,
+    master_command,
+    with_settings,
+)
 from pyboinc.master.slave_archives import SlaveArchives
+from pyboinc.printed import pluralize, shorten_list
 from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
 from pyboinc.reuse.fingerprint import files_written_by_program
-from pyboinc.reuse.read_by_slaves import record_changed_reads
-from pyboinc.reuse.slave_versions import SlaveVersions
+from pyboinc.reuse.handler_log import HandlerLog
+from pyboinc.reuse.package_versions import describe_version_changes, installed_versions
+from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
+from pyboinc.reuse.slave_versions import Change, SlaveVersions
+
+ArchivesByPhase = dict[int, set[str]]
+"""The digests of the archives with which each phase called a slave."""
 
 
 def update_slaves(
@@ -55,17 +66,46 @@ def update_slaves(
         has_only_failures=bool(changes) and _has_only_failures(directory),
     )
     case = decide(SLAVE_CASES, facts)
+    command, changes_text = master_command(directory, program), list_changes(changes)
     if case.decision is Decision.ASK:
         directory.save(directory.run_record)  # so that the next command need not repeat the limits
         program_changes = find_program_changes(directory, program) if phase == 1 else []
-        raise CheckpointMismatch(
-            change_messages.question_about_slave(case, directory, program, changes, program_changes)
-        )
+        if program_changes:
+            changes_text += f". Inputs may differ too: {list_changes(program_changes)}"
+        choices = _describe_choices(directory, command, inputs_may_differ=bool(program_changes))
+        raise CheckpointMismatch(case.message.format(changes=changes_text, choices=choices))
     if case.decision is Decision.RETRY_FAILED:
         _retry_all_jobs(directory)
     if case.decision in (Decision.USE_SLAVE, Decision.RETRY_FAILED):
         _use_current_slaves(directory, archives, phase, settings.accept_changes, generated)
-    return change_messages.note_about_slave(case, directory, program, changes, output_count)
+    return case.message.format(
+        changes=changes_text,
+        results=pluralize(output_count, "result"),
+        fresh_command=command_for_new_batch(command, directory.run_record),
+    )
+
+
+def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: bool) -> str:
+    flags = {"accept_changes": True}
+    effect = "keep the existing results; the changed slave does the remaining jobs"
+    if inputs_may_differ:
+        flags["keep_results"] = True
+        effect = "keep the results of unchanged inputs; the changed slave does all other jobs"
+    choices = []
+    if failed := sum(outcome.kind == ERROR for outcome in outcomes_in_use(directory)):
+        choices += [
+            f"  pyboinc rerun --failed{directory_suffix(directory.path)}",
+            f"      redo {pluralize(failed, 'failed job')} with the changed slave, keep the rest;",
+            "      it prints the command to run next",
+        ]
+    choices += [
+        f"  {with_settings(command, flags)}",
+        f"      {effect}",
+        f"  {command_for_new_batch(command, directory.run_record)}",
+        "      set all results aside; the changed slave does every job",
+        "  or put the files back as they were, and run the same command",
+    ]
+    return "\n".join(choices)
 
 
 def _use_current_slaves(
@@ -91,7 +131,7 @@ def _use_current_slaves(
             continue  # the jobs of a deleted slave keep running its archive
         current = archives.pack(slave).digest
         for old in sorted(old_versions):
-            changes = versions.changes(old, current)
+            changes = versions.changes(old, current, renames={})
             if changes and accept:
                 versions.accept(old, current)
             elif changes and all(change.is_write_to(generated_files) for change in changes):
@@ -118,3 +158,107 @@ def _retry_all_jobs(directory: JobDirectory) -> None:
     directory.journal.forget(failed)
     record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
     directory.save(record)
+
+
+def list_changes(changes: list[str]) -> str:
+    """Join the first few *changes* for a message."""
+    return shorten_list(changes, 3, "; ")
+
+
+def find_relevant_slave_changes(
+    directory: JobDirectory, phase: int | None = None, ignored_files: Container[str] = ()
+) -> list[str]:
+    """Like :func:`find_slave_changes`, but return nothing if there is no outcome to invalidate."""
+    changes = find_slave_changes(directory, phase, ignored_files)
+    return changes if changes and outcomes_in_use(directory) else []
+
+
+def find_slave_changes(
+    directory: JobDirectory, phase: int | None = None, ignored_files: Container[str] = ()
+) -> list[str]:
+    """Return a phrase, such as "app_slave.py changed", for each change to the slaves of *phase*.
+
+    If *phase* is None, a slave counts as unchanged if it matches any phase.  Writes to
+    *ignored_files*, and those by the program's result handlers, do not count.
+    """
+    record = directory.run_record
+    changes, phrases = find_changed_reads(directory), set()
+    # Storage format 1 packed slaves differently, so trust its own list of hashes first.
+    if not record.files or find_changes_since_format_1(directory):
+        versions = SlaveVersions(directory)
+        for slave, archives in archives_in_use(directory).items():
+            if phase is not None and phase not in archives:
+                continue
+            name = versions.current_name(slave, archives[max(archives)])
+            if name is None:
+                changes.append(Change(slave, "is gone"))
+                continue
+            packed = pack(directory.path, name, record.include)
+            if record.packages:
+                installed = installed_versions(packed.external)
+                phrases.update(describe_version_changes(record.packages, installed))
+            versions.add(packed.digest, packed.data)
+            compared = archives if phase is None else {phase: archives[phase]}
+            changes += _changes_unless_a_phase_matches(
+                versions, compared, packed.digest, renames={slave: name}
+            )
+    if changes:
+        by_handlers = HandlerLog(directory.path, directory.journal.edition).changed_files
+        for change in changes:
+            if not (change.is_write_to(by_handlers) or change.is_write_to(ignored_files)):
+                phrases.add(str(change))
+    return sorted(phrases)
+
+
+def _changes_unless_a_phase_matches(
+    versions: SlaveVersions, archives: ArchivesByPhase, current: str, renames: dict[str, str]
+) -> list[Change]:
+    """Return the changes since the last phase, or nothing if some phase used *current*."""
+    changes: list[Change] = []
+    for phase in sorted(archives):
+        changes = []
+        for archive in archives[phase]:
+            changes += versions.changes(archive, current, renames)
+        if not changes:
+            break
+    return changes
+
+
+def outcomes_in_use(directory: JobDirectory) -> list[OutcomeFile]:
+    """Return the outputs and failure reports that the program still needs."""
+    withdrawn = set(jobs_in(directory.run_record.withdrawn))
+    return [
+        outcome
+        for outcome in directory.outcomes()
+        if outcome.sequence not in withdrawn
+        and directory.program.call_of(outcome.sequence) is not None
+    ]
+
+
+def archives_in_use(directory: JobDirectory) -> dict[str, ArchivesByPhase]:
+    """Return the archives of each slave that the program still calls; not those of executors."""
+    spool, called_jobs = directory.spool, directory.program
+    slaves = {
+        slave: set(archives)
+        for slave, archives in spool.archives.items()
+        if not slave.endswith(FUNCTION_SUFFIX)
+    }
+    # In the common case, the answer is known without reading a million jobs.
+    is_every_slave_called = len(slaves) == 1 or len(called_jobs) == len(spool)
+    has_one_archive_each = all(len(archives) == 1 for archives in slaves.values())
+    if is_every_slave_called and has_one_archive_each and len(directory.journal.phases) <= 1:
+        return {slave: {1: archives} for slave, archives in slaves.items()}
+    in_use: dict[str, ArchivesByPhase] = defaultdict(dict)
+    for job in spool.calls(0, len(spool)):
+        phase = called_jobs.phase_of(job.sequence)
+        if phase and job.slave in slaves:
+            in_use[job.slave].setdefault(phase, set()).add(job.bundle)
+    return in_use
+
+
+def find_changes_since_format_1(directory: JobDirectory) -> list[str]:
+    """Return the changed files of a batch in storage format 1, which lists each file's hash."""
+    path, record = directory.path, directory.run_record
+    recorded = [name for name in (record.program, *record.slaves) if name]
+    names = [name for name in recorded if is_safe_relative_path(name) and (path / name).exists()]
+    return describe_changes_since(record.files, path, names, record.include)

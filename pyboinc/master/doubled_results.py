@@ -14,13 +14,12 @@ from pathlib import Path
 from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.master.next_command import path_from_here
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.database_rows import RowHashes, committed_rows
+from pyboinc.reuse.databases import RowHashes, committed_rows
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.slave.files_left import LOG_FILE_NAME
 
 _MAX_FILES_SHOWN = 3
-"""The number of files to list by name; a handler may write one file per result."""
 
 _WARNING = "{} may now hold results twice: a restarted master handles the earlier results again, "
 _APPENDED = _WARNING + "and appends them. Overwrite the file in each run, or write it at the end"
@@ -43,7 +42,6 @@ class DoubledResultsCheck:
         self._appended_count = 0
 
     def before_earlier_result(self) -> None:
-        """Record that a handler is about to get a result that an earlier run handled."""
         self._has_replayed = True
 
     def before_new_result(self) -> None:
@@ -80,11 +78,8 @@ class DoubledResultsCheck:
 
     def _check_rewritten_files(self) -> None:
         old_hashes = PROGRAM_READS.earlier_contents.rewritten_files
-        changed = []
-        for path, old_hash in old_hashes.items():
-            new_hash = None if _is_log(path) else file_fingerprint(path)
-            if new_hash is not None and new_hash != old_hash:
-                changed.append(path)
+        files = [path for path in old_hashes if not _is_log(path)]
+        changed = [path for path in files if file_fingerprint(path) not in (None, old_hashes[path])]
         old_hashes.clear()
         self._warn_about(changed, _SUMMED)
 

@@ -99,7 +99,6 @@ def raise_if_disk_error(error: BaseException, directory: JobDirectory) -> None:
 
 
 def _render_for_ipython(error: PyboincError) -> list[str]:
-    """Return the lines that a notebook shows for *error*: its message and the offending line."""
     frame = _frame_at_fault(error, error.__traceback__)
     lines = [f"{type(error).__name__}: {error}"]
     if frame is not None:

@@ -42,7 +42,6 @@ def advice_after_failures(
 
 
 def advice_prefix(failures: Iterable[Failure]) -> str:
-    """Return the phrase that introduces the suggested command."""
     if all(failure.cancelled for failure in failures):
         return "To run them after all:"
     return "Fix the cause, then:"
@@ -73,17 +72,10 @@ def _patterns_to_include(failures: Iterable[Failure], directory: JobDirectory) -
     if not missed:
         return []
     included = directory.record.include if directory.record is not None else []
-    return _join_into_patterns(directory.path, [*included, *missed])
-
-
-def _join_into_patterns(root: Path, names: Iterable[str]) -> list[str]:
-    """Return *names*, with files of the same directory and suffix merged into a glob pattern.
-
-    If each job reads its own file, the jobs not yet tried will need similar files.
-    """
+    # If each job reads its own file, the jobs not yet tried will need similar files.
     names_by_pattern: dict[str, list[str]] = {}
-    for name in dict.fromkeys(names):
-        names_by_pattern.setdefault(_pattern_for(root, name), []).append(name)
+    for name in dict.fromkeys([*included, *missed]):
+        names_by_pattern.setdefault(_pattern_for(directory.path, name), []).append(name)
     return [
         similar[0] if len(similar) == 1 else pattern
         for pattern, similar in names_by_pattern.items()

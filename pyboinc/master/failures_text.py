@@ -61,7 +61,6 @@ class Cause(NamedTuple):
 
     @property
     def jobs(self) -> list[int]:
-        """The indices of the jobs, in order."""
         return sorted({failure.index for failure in self.failures})
 
     @property
@@ -121,7 +120,6 @@ def _last_ending(failure: Failure) -> str:
 
 
 def describe_ending(attempt: Attempt) -> str:
-    """Describe how *attempt* ended."""
     if attempt.signal:
         return f"{attempt.outcome}, killed by {signal_name(attempt.exit_status)}"
     if attempt.exit_status:
@@ -138,7 +136,6 @@ def signal_name(number: int) -> str:
 
 
 def _cause_key(failure: Failure, kinds: ErrorKinds) -> tuple[object, ...]:
-    """Return a key that is equal for failures with the same cause."""
     stderr, summary = _explaining_stderr(failure), _summary(failure)
     if not stderr.strip():
         return (summary,)
@@ -184,7 +181,6 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
 
 
 def _last_lines(stderr: str) -> list[str]:
-    """Return the last lines of *stderr*, safe to print, or none if it is just a single line."""
     lines = excerpt(stderr.rstrip()).split("\n")
     if len(lines) < 2:
         return []
@@ -195,7 +191,6 @@ def _last_lines(stderr: str) -> list[str]:
 
 
 def _hosts_text(failures: Sequence[Failure]) -> str:
-    """Describe the hosts on which the jobs failed, their systems, and the number of attempts."""
     attempts = [failure.attempts[-1] for failure in failures if failure.attempts]
     if not attempts:
         return "no host ever ran it"

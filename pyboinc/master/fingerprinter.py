@@ -42,7 +42,11 @@ class Fingerprinter:
         self._function_name = getattr(make_calls, "__qualname__", "")
         # Hash these now, because make_calls may modify the variables that it reads.
         self._notebook_code = hash_function(make_calls) if program is None else None
-        self._early_variables = {} if program is None else _hash_early_variables(make_calls)
+        early = PROGRAM_READS.early_variables
+        variables = reachable_variables(make_calls) if early and program is not None else {}
+        self._early_variables = {
+            name: key_of(variables[name].value).hex() for name in variables if name in early
+        }
 
     def take(self, previous: Fingerprint | None, edition: int) -> Fingerprint:
         """Return the current fingerprint for *edition*, covering everything in *previous* too."""
@@ -53,8 +57,9 @@ class Fingerprinter:
         fingerprint.function = self._function_name
         fingerprint.early_variables = self._early_variables
         if self._notebook_code is not None:  # a notebook has no source files to compare
-            fingerprint.paths[ReadKind.CODE] = {**self._notebook_code.hashes}
-            if not self._notebook_code.is_complete:
+            hashes, is_complete = self._notebook_code
+            fingerprint.paths[ReadKind.CODE] = {**hashes}
+            if not is_complete:
                 fingerprint.incomparable_sources.append("what an open file or a cache has")
         return fingerprint
 
@@ -75,13 +80,6 @@ class Fingerprinter:
         kept = {key: data for key, data in record.origins.items() if key == str(current_edition)}
         record.origins = {**kept, str(edition): fingerprint.to_json()}
         record.files = {}  # what storage format 1 had in place of a fingerprint
-
-
-def _hash_early_variables(make_calls: Callable[[], object]) -> dict[str, str]:
-    """Hash the globals of *make_calls* that were set before pyboinc could observe any reads."""
-    names = PROGRAM_READS.early_variables
-    variables = reachable_variables(make_calls) if names else {}
-    return {name: key_of(variables[name].value).hex() for name in variables if name in names}
 
 
 def find_program_changes(directory: JobDirectory, program: Path | None) -> list[str]:

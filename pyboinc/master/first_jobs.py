@@ -17,7 +17,7 @@ from pyboinc.backends import Backend, Failure, failure_to_bytes
 from pyboinc.backends.attempts import is_program_at_fault
 from pyboinc.errors import FirstJobsFailed
 from pyboinc.jobdir import JobDirectory
-from pyboinc.master.failure_advice import advice_prefix, suggested_settings
+from pyboinc.master.failure_advice import suggested_settings
 from pyboinc.master.failures_text import Cause, describe_cause, group_by_cause
 from pyboinc.master.next_command import directory_suffix, master_command, with_settings
 from pyboinc.master.uncalled import withdraw_jobs
@@ -25,11 +25,8 @@ from pyboinc.master.uncalled import withdraw_jobs
 MIN_FAILED_JOBS = 5
 """The number of jobs that must fail alike; fewer may simply have had bad inputs."""
 
-POSTPONED_REASON = "not tried again until the master is run: the first jobs all failed alike"
-"""The reason given in the failure reports that are written when the master stops."""
-
 _MAX_JOBS_COMPARED = 100
-"""The maximum number of jobs whose failures are compared."""
+_POSTPONED = "not tried again until the master is run: the first jobs all failed alike"
 
 
 class EarlyFailureWatch:
@@ -72,9 +69,7 @@ class EarlyFailureWatch:
             raise self._first_jobs_error(causes[0])
 
     def _first_jobs_error(self, cause: Cause) -> FirstJobsFailed:
-        """Return the error that describes *cause* and tells the user what to do."""
         settings = suggested_settings(cause.failures, self._directory)
-        advice = advice_prefix(cause.failures)
         command = with_settings(master_command(self._directory), settings)
         suffix = directory_suffix(self._directory.path)
         failed, total = len(cause.jobs), len(self._directory.program)
@@ -84,7 +79,8 @@ class EarlyFailureWatch:
         return FirstJobsFailed(
             f"the first {failed} jobs all failed alike, so {consequence}. Nothing is lost.\n\n"
             f"{describe_cause(cause, suffix)}\n\n"
-            f"{advice} {command}\n(with an unchanged slave, that command tries every job)",
+            f"Fix the cause, then: {command}\n"
+            "(with an unchanged slave, that command tries every job)",
             cause.failures,
         )
 
@@ -118,5 +114,5 @@ class EarlyFailureWatch:
         withdraw_jobs(self._directory, self._backend, sorted(program.jobs()))
         for failure in failures:
             if failure.index not in given_up:
-                report = failure_to_bytes(replace(failure, reason=POSTPONED_REASON))
+                report = failure_to_bytes(replace(failure, reason=_POSTPONED))
                 self._directory.deliver(program.job_of(failure.index), report)

@@ -15,9 +15,8 @@ from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.master.caller import Caller, absolute_path, find_caller
 from pyboinc.master.calls import current_calls
 from pyboinc.master.exits import raise_if_disk_error, show_errors_briefly
-from pyboinc.master.handlers import check_functions
 from pyboinc.master.master import Master
-from pyboinc.master.outcome_handling import Handler
+from pyboinc.master.outcome_handling import Handler, check_functions
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 
@@ -78,12 +77,19 @@ def pyboinc_master(
     check_master_may_start()  # not while a slave is importing the master program
     with LISTENER.paused():  # PyBOINC's own reads are no dependencies of the program
         show_errors_briefly()
-        _refuse_nested_master()
+        if current_calls() is not None:
+            raise ConfigurationError(
+                "pyboinc_master was called inside make_calls or a handler of another one; call it "
+                "after that has returned, as the next phase"
+            )
         check_functions(make_calls, handle_result, handle_error)
         caller = find_caller()
         if caller.program is None:  # what a notebook's earlier cells read is not part of this run
             PROGRAM_READS.forget()
-        path = _job_directory(directory, caller)
+        if directory is not None:
+            path = absolute_path(directory)
+        else:
+            path = Path.cwd() if caller.program is None else caller.program.parent
         master = _masters[path] = _master_for(path, settings, caller)
         try:
             master.run(make_calls, handle_result, handle_error)
@@ -96,27 +102,15 @@ def pyboinc_master(
             raise
 
 
-def _refuse_nested_master() -> None:
-    if current_calls() is not None:
-        raise ConfigurationError(
-            "pyboinc_master was called inside make_calls or a handler of another one; call it "
-            "after that has returned, as the next phase"
-        )
-
-
-def _job_directory(directory: str | os.PathLike[str] | None, caller: Caller) -> Path:
-    if directory is not None:
-        return absolute_path(directory)
-    return caller.program.parent if caller.program is not None else Path.cwd()
-
-
 def _master_for(path: Path, settings: Mapping[str, Any], caller: Caller) -> Master:
     """Return the master for the job directory *path*, normally the same one in every phase.
 
     A new master is created for each run of a notebook cell, and when the program has changed the
     batch through a ``pyboinc.Executor`` since the previous phase.
     """
-    had_executors = _wait_for_executors(path)
+    # Executors are built on this package, so their module cannot be imported here.
+    session = sys.modules.get("pyboinc.executor.session")
+    had_executors = session is not None and session.finish_at(path)
     master = _masters.get(path)
     if master is None:
         return Master(path, settings, caller)
@@ -132,10 +126,3 @@ def _master_for(path: Path, settings: Mapping[str, Any], caller: Caller) -> Mast
         _masters.pop(path).directory.close()
         return Master(path, master.arguments, caller, follows_executors=True)
     return master
-
-
-def _wait_for_executors(path: Path) -> bool:
-    """Wait for the program's executors in *path* to finish; return whether there were any."""
-    # Executors are built on this package, so their module cannot be imported here.
-    session = sys.modules.get("pyboinc.executor.session")
-    return session is not None and session.finish_at(path)

@@ -11,6 +11,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from pyboinc import disk
 from pyboinc.faults import FaultKind, FaultPlan
@@ -20,21 +21,18 @@ _WRITING_STEPS = frozenset({"make directory", "write", "append", "fsync"})
 """The steps that can fail when the disk is full."""
 
 
+@dataclass
 class MasterFaults:
     """A hook for crash points: calls *previous_hook*, then fails if *plan* says so."""
 
-    def __init__(
-        self, plan: FaultPlan, start_count: int, previous_hook: Callable[[str, str], None]
-    ) -> None:
-        self.previous_hook = previous_hook
-        self._plan = plan
-        self._start_count = start_count
-        self._step_count = 0
+    plan: FaultPlan
+    start_count: int
+    previous_hook: Callable[[str, str], None]
+    step_count: int = 0
 
     def __call__(self, step: str, subject: str) -> None:
-        """Count the step, and kill the process or raise ``OSError`` if the plan says so."""
         self.previous_hook(step, subject)
-        self._step_count += 1
+        self.step_count += 1
         if self._strikes(FaultKind.MASTER_KILLED):
             say(f"pyboinc: killed before step {step!r} (--fault master_killed)")
             os.kill(os.getpid(), signal.SIGKILL)
@@ -43,7 +41,7 @@ class MasterFaults:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _strikes(self, kind: FaultKind) -> bool:
-        return self._plan.strikes(kind, self._start_count, self._step_count)
+        return self.plan.strikes(kind, self.start_count, self.step_count)
 
 
 def install(plan: FaultPlan, start_count: int) -> None:

@@ -31,14 +31,9 @@ from pyboinc.master.caller import (
 from pyboinc.master.program_runner import needs_public_names
 from pyboinc.printed import shell_quote
 
-RUN_CELL_AGAIN = "run the cell again"
-"""Stands in for the command in a notebook or at the interactive prompt."""
-
-MASTERS_COMMAND = "the master's command"
-"""Stands in for the command of a program without a file, which would include all its source."""
-
+RUN_CELL_AGAIN = "run the cell again"  # in a notebook or at the interactive prompt
+MASTERS_COMMAND = "the master's command"  # for a program from standard input or -c
 NAMES_WITHOUT_FILE = ("<stdin>", "<string>")
-"""The names recorded for programs without a file."""
 
 SERVING_SETTINGS = ("serve", "public_url", "tls_certificate", "tls_key", "boinc_clients")
 """The settings that expose the emulated project to real BOINC clients."""
@@ -81,7 +76,6 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
 
 
 def _typed_location_flags() -> list[str]:
-    """Return the flags from the command line that determine where jobs run."""
     words = [*flags_of_run, *original_arguments()]  # those of `pyboinc run`, and of the program
     typed = split_argv(words, not_ours=scan_program_flags().flags).flags
     is_served = any(setting.name in SERVING_SETTINGS for setting, _ in typed)
@@ -134,8 +128,8 @@ def with_settings(command: str, settings: Mapping[str, object]) -> str:
     return " ".join(words)
 
 
-def _settings_of_batch(record: RunRecord) -> dict[str, object]:
-    """Return the batch's non-default limits and files, which a new batch needs again."""
+def command_for_new_batch(command: str, record: RunRecord) -> str:
+    """Return the command that starts a new batch with the limits and files in *record*."""
     defaults = Limits().asdict()
     settings: dict[str, object] = {
         name: format_value(value)
@@ -148,12 +142,7 @@ def _settings_of_batch(record: RunRecord) -> dict[str, object]:
         settings.pop(name, None)
     if record.include:
         settings["include"] = record.include
-    return settings
-
-
-def command_for_new_batch(command: str, record: RunRecord) -> str:
-    """Return the command that starts a new batch with the limits and files in *record*."""
-    return with_settings(command, {**_settings_of_batch(record), "fresh": True})
+    return with_settings(command, {**settings, "fresh": True})
 
 
 def command_accepting_copy(command: str) -> str:

@@ -40,7 +40,7 @@ def notes_on_hosts(
     backend: Backend, calls: Calls, directory: JobDirectory, quorum: int
 ) -> Iterator[str]:
     """Yield warnings about the operating systems for which *backend* has app versions."""
-    platforms, may_mix = backend.platforms()
+    platforms, may_mix = backend.platforms()  # may_mix: one job may run on several systems
     systems = sorted({operating_system_of(platform) for platform in platforms})
     if "Windows" in systems:
         archives = calls.archives.of_all()
@@ -49,13 +49,6 @@ def notes_on_hosts(
                 f"Windows does not allow a file called {', '.join(sorted(names))}, so jobs "
                 "sent there fail, and other hosts must do them again. Rename it"
             )
-    yield from _notes_on_comparison(systems, may_mix, directory, quorum)
-
-
-def _notes_on_comparison(
-    systems: list[str], may_mix: bool, directory: JobDirectory, quorum: int
-) -> Iterator[str]:
-    """Warn if outputs must be identical; *may_mix* if one job may run on several *systems*."""
     if quorum < 2 or len(systems) < 2:
         return
     if load_user_rules(directory.path).compare not in (None, bitwise):

@@ -6,17 +6,18 @@ changes by the user.  A *phase* is one call of ``pyboinc_master``.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 from pyboinc.backends import Failure, Job
-from pyboinc.errors import ReplayMismatch
+from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.compact import HandledOutcome
 from pyboinc.master.batch import Batch
 from pyboinc.master.doubled_results import DoubledResultsCheck
-from pyboinc.master.handlers import add_job_note, wants_job
+from pyboinc.printed import pluralize
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.handler_recorder import HandlerRecorder
 
@@ -78,7 +79,6 @@ class OutcomeHandling:
             )
 
     def handle_new(self, file: OutcomeFile, outcome: Any) -> None:
-        """Handle an outcome that was not replayed."""
         if file.sequence in self._directory.journal.earlier_order:  # the program has changed since
             self._doubled_results.before_earlier_result()
         else:
@@ -99,8 +99,69 @@ class OutcomeHandling:
                 else:
                     self._handle_result(outcome)
         except BaseException as error:
-            is_new = file.sequence not in self._directory.journal.handled.jobs
-            add_job_note(error, file, index, is_new)
+            if not isinstance(error, PyboincError | KeyboardInterrupt):
+                error.add_note(self._note_on_error(file, index))
             raise
         if self._directory.run_record.restarts:
             self._doubled_results.check_appended_files()
+
+    def _note_on_error(self, file: OutcomeFile, index: int) -> str:
+        if file.sequence in self._directory.journal.handled.jobs:
+            advice = (
+                "which was handled before: a restarted master gets all results again. Make the "
+                "handler accept a result twice, as 'insert or replace' does in SQL"
+            )
+        else:
+            advice = f"which stays in new/{file.file}. Fix the handler and run the same command"
+        subject = f"the {'output' if file.kind == OUTPUT else 'failure'} of job {index}"
+        return f"pyboinc: this happened while handling {subject}, {advice}; nothing is lost"
+
+
+def check_functions(
+    make_calls: object, handle_result: Callable[..., object], handle_error: object
+) -> None:
+    """Raise :class:`ConfigurationError` unless a master can call each of these functions."""
+    _check_function("make_calls", make_calls, 0)
+    _check_function("handle_result", handle_result, 2 if wants_job(handle_result) else 1)
+    if handle_error is not None:
+        _check_function("handle_error", handle_error, 1)
+
+
+def wants_job(handler: Callable[..., object]) -> bool:
+    """Return whether *handler* should be called as ``handler(output, job)``.
+
+    It should if its second parameter is required or is named ``job``.  Any other optional parameter
+    is the program's own, as in ``lambda output, total=total: ...``.
+    """
+    try:
+        parameters = inspect.signature(handler).parameters.values()
+    except (TypeError, ValueError):
+        return False
+    kinds = inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD
+    positional = [parameter for parameter in parameters if parameter.kind in kinds]
+    if len(positional) < 2:
+        return False
+    second = positional[1]
+    return second.default is second.empty or second.name == "job"
+
+
+def _check_function(name: str, function: object, argument_count: int) -> None:
+    if not callable(function):
+        raise ConfigurationError(f"{name} is {function!r:.80}; give pyboinc_master a function")
+    if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
+        raise ConfigurationError(
+            f"{name} would do nothing when it is called: it is async or has a yield; "
+            "make it an ordinary function"
+        )
+    try:
+        signature = inspect.signature(function)
+    except (TypeError, ValueError):
+        return  # some C functions have no signature
+    try:
+        signature.bind(*[None] * argument_count)
+    except TypeError as error:
+        raise ConfigurationError(
+            f"{name}{signature} cannot be called with {pluralize(argument_count, 'argument')}: "
+            f"{error}; expected make_calls(), handle_result(output) or (output, job), and "
+            "handle_error(failure)"
+        ) from error

@@ -8,22 +8,21 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.app.output_rules import UserRules, load_user_rules
-from pyboinc.backends import Backend, Failure, failure_from_bytes, failure_to_bytes
+from pyboinc.app.user_classes import UserClasses
+from pyboinc.backends import Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.disk import crash_point
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
-from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
-from pyboinc.master.calls import Calls
+from pyboinc.jobdir import ERROR, OutcomeFile
 from pyboinc.master.submitter import Submitter
 
 _MISSING_CLASS_PATTERN = re.compile(r"([\w.]+)\.(\w+) is not a class of this job\b")
 
 MAX_REFUSALS = 3
-"""The number of refused outputs after which a job counts as failed."""
 
 
 class LoadedOutcome(NamedTuple):
@@ -33,23 +32,18 @@ class LoadedOutcome(NamedTuple):
 
 
 class OutcomeLoader:
-    """Loads the outcomes in *directory*; *tell* shows the user a note."""
+    """Loads the outcomes of the jobs of *submitter*; *tell* shows the user a note."""
 
     def __init__(
-        self,
-        directory: JobDirectory,
-        calls: Calls,
-        backend: Backend,
-        submitter: Submitter,
-        tell: Callable[[str], None],
+        self, submitter: Submitter, classes: UserClasses, tell: Callable[[str], None]
     ) -> None:
-        self._directory = directory
-        self._calls = calls
+        self._directory = directory = submitter.directory
+        self._classes = classes
         self._submitter = submitter
         self._tell = tell
         self._budget = codec.Budget(bytes=directory.run_record.max_output)
         # Some backends have already judged each output with the user's `validate`.
-        self._rules = UserRules() if backend.judged else load_user_rules(directory.path)
+        self._rules = UserRules() if submitter.backend.judged else load_user_rules(directory.path)
         self._refusals: Counter[int] = Counter()  # by job
         self._lost_jobs: set[int] = set()
         self.unpack: Callable[[Any], Any] = lambda output: output
@@ -57,7 +51,6 @@ class OutcomeLoader:
 
     @property
     def has_reissued(self) -> bool:
-        """Whether any outcome has been refused or lost during this run."""
         return bool(self._refusals or self._lost_jobs)
 
     def load(self, arrival: OutcomeFile) -> LoadedOutcome | None:
@@ -73,7 +66,7 @@ class OutcomeLoader:
                 if (failure.index, failure.name) != (arrival.sequence, arrival.job_name):
                     raise RejectedResult("a failure report of another job")
                 return LoadedOutcome(failure)
-            output = self._calls.decode(data, self._budget)
+            output = self._classes.decode(data, self._budget)
             if refusal := self._rules.refusal(output):
                 raise RejectedResult(refusal)
             return LoadedOutcome(self.unpack(output))
@@ -124,11 +117,6 @@ class OutcomeLoader:
         ]
         if removed:
             journal.forget(removed)
-
-    def reissue_missing(self, jobs: Sequence[int]) -> None:
-        """Reissue jobs whose outcomes were deleted from new/ before they were handled."""
-        self._tell(f"the outcomes of {len(jobs)} jobs are gone; doing them again")
-        self._submitter.reissue(jobs)
 
     def _recover_lost(self, lost: OutcomeFile) -> None:
         """Reissue the job of a *lost* outcome once; raise if it ends differently this time."""

@@ -16,27 +16,15 @@ from contextlib import contextmanager
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.master.batch import Batch
-from pyboinc.master.change_messages import choices_about_calls, note_about_calls
 from pyboinc.master.fingerprinter import Fingerprinter
 from pyboinc.master.program_variables import ProgramVariables
-from pyboinc.master.random_start import record_initial_random_states
-from pyboinc.master.run_comparison import RunComparison
-from pyboinc.reuse.decisions import (
-    CALL_CASES,
-    PROGRAM_CASES,
-    CallFacts,
-    Decision,
-    decide,
-    may_discard_new_calls,
-)
+from pyboinc.master.run_comparison import HANDLERS_CHANGED, RunComparison
+from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, CallFacts, Decision, decide
+from pyboinc.reuse.random_states import record_initial_random_states
 from pyboinc.reuse.reachable_variables import belongs_to_user
 from pyboinc.reuse.variable_changes import VariableTracker
 
 MakeCalls = Callable[[], object]
-
-# The reasons why later calls are outdated.
-_HANDLERS_CHANGED = "the code that handles results changed, so its calls are made again"
-_JOBS_REDONE = "jobs are being redone, so the calls that followed from their results are made again"
 
 
 class PhaseCalls:
@@ -68,7 +56,6 @@ class PhaseCalls:
             self._restore_variables(make_calls)
 
     def _begin_new_phase(self, make_calls: MakeCalls) -> None:
-        """Run *make_calls*, and commit all its calls atomically."""
         calls, journal = self._batch.calls, self._directory.journal
         first_call = journal.call_count
         calls.continue_at(self._batch.phase, first_call)
@@ -81,11 +68,11 @@ class PhaseCalls:
         calls.commit()
 
     def _resume_first_phase(self, make_calls: MakeCalls) -> None:
-        """Keep or replace the recorded calls, as the decision tables say."""
         comparison = RunComparison(self._directory, self._fingerprinter, self._batch.settings)
-        reason_outdated = _reason_later_calls_are_outdated(comparison)
+        reason_outdated = comparison.reason_later_calls_are_outdated()
         case = decide(PROGRAM_CASES, comparison.program_facts)
-        self._tell(case.message, comparison)
+        if case.message:
+            self._batch.tell(comparison.fill_in(case.message))
         if case.decision is Decision.SKIP_MAKE_CALLS:
             self._is_accepted = comparison.program_facts.has_accepted_before
             self._restore_variables(make_calls)
@@ -93,9 +80,13 @@ class PhaseCalls:
                 self._drop_later_calls(reason_outdated, skipped_make_calls=True)
             return
         with self._recorded_calls_set_aside() as recorded:
-            self._run(make_calls, may_undo=may_discard_new_calls(comparison.program_facts))
+            self._run(make_calls, may_undo=comparison.program_facts.may_discard_new_calls)
             facts = comparison.call_facts(recorded)
-            if self._choose_calls(facts, comparison, recorded) is Decision.TAKE_NEW:
+            verdict = decide(CALL_CASES, facts)
+            if verdict.decision is Decision.ASK:
+                raise CheckpointMismatch(comparison.fill_in(verdict.message, comparison.choices()))
+            self._batch.tell(comparison.fill_in(verdict.message))
+            if verdict.decision is Decision.TAKE_NEW:
                 record = self._directory.run_record
                 record.slaves, record.preload = [], []  # refilled from the new calls
                 self._commit_new_edition()
@@ -105,29 +96,11 @@ class PhaseCalls:
         else:
             self._revert_to_recorded_calls(facts, reason_outdated)
 
-    def _choose_calls(
-        self, facts: CallFacts, comparison: RunComparison, recorded: CallJobMap
-    ) -> Decision:
-        """Decide between the new and the *recorded* calls, or raise to ask the user."""
-        case = decide(CALL_CASES, facts)
-        if case.decision is Decision.ASK:
-            program = self._fingerprinter.program
-            assert program is not None, "no case asks the user of a notebook"
-            question = note_about_calls(
-                case.message,
-                comparison,
-                first_difference=self._batch.calls.replay.hidden_difference(recorded),
-                choices=choices_about_calls(comparison, program),
-            )
-            raise CheckpointMismatch(question)
-        self._tell(case.message, comparison)
-        return case.decision
-
     def _confirm_recorded_calls(self, reason_outdated: str | None) -> None:
         """Continue after ``make_calls`` has made the same calls as before."""
         if self._tracker is not None:
             if self._variables.have_changed(self._tracker):  # handlers may depend on them
-                reason_outdated = reason_outdated or _HANDLERS_CHANGED
+                reason_outdated = reason_outdated or HANDLERS_CHANGED
             else:
                 self._variables.restore_random_states()
         if reason_outdated:
@@ -172,14 +145,10 @@ class PhaseCalls:
 
         On exit they are put back, unless a new edition was committed.
         """
-        journal, recorded, phase = (
-            self._directory.journal,
-            self._directory.program,
-            self._batch.phase,
-        )
-        edition, first_call = journal.edition, recorded.count_up_to(phase - 1)
+        journal, recorded = self._directory.journal, self._directory.program
+        edition, first_call = journal.edition, recorded.count_up_to(self._batch.phase - 1)
         journal.program = recorded.truncated_copy(first_call)
-        self._batch.calls.continue_at(phase, first_call)
+        self._batch.calls.continue_at(self._batch.phase, first_call)
         try:
             yield recorded
         finally:
@@ -210,13 +179,3 @@ class PhaseCalls:
         self._variables.record_changes(edition, self._batch.phase, self._tracker)
         record_initial_random_states(self._directory.state)
         self._batch.calls.archives.save_to_run_record()
-
-    def _tell(self, template: str, comparison: RunComparison) -> None:
-        if template:
-            self._batch.tell(note_about_calls(template, comparison))
-
-
-def _reason_later_calls_are_outdated(comparison: RunComparison) -> str | None:
-    if comparison.results_may_differ():
-        return _JOBS_REDONE
-    return _HANDLERS_CHANGED if comparison.handlers_may_differ() else None

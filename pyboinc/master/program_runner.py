@@ -24,7 +24,6 @@ from pyboinc.app.syntax import parse
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import nearest
 
-_TYPES_MODULE = "app_types"
 _LAUNCHER_FILES = (__file__, str(importlib.__file__), "<frozen importlib")
 """File name prefixes of the frames that launch a program, which its tracebacks omit."""
 
@@ -38,7 +37,9 @@ def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> N
     path = program.absolute()
     source = read_source(path)
     directory = path.resolve().parent
-    _put_first_in_path(str(directory))
+    if not sys.flags.safe_path:
+        del sys.path[0]  # the directory of the pyboinc command
+    sys.path.insert(0, str(directory))
     sys.argv = [str(program), *arguments]
     main = ModuleType("__main__")
     main.__dict__.update(__file__=str(path), __builtins__=builtins, __cached__=None)
@@ -59,14 +60,6 @@ def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> N
         _show_error(error)
     finally:
         config.flags_of_run.clear()
-
-
-def _put_first_in_path(directory: str) -> None:
-    """Put *directory* first in sys.path, replacing the directory of the ``pyboinc`` command."""
-    if sys.flags.safe_path:
-        sys.path.insert(0, directory)
-    else:
-        sys.path[0] = directory
 
 
 def needs_public_names(source: bytes, path: Path) -> bool:
@@ -96,11 +89,10 @@ def read_source(path: Path) -> bytes:
 
 
 def _add_public_names(main: ModuleType, directory: Path) -> None:
-    """Add the public names of pyboinc and app_types to the program's globals."""
     for name in pyboinc.__all__:
         setattr(main, name, getattr(pyboinc, name))
-    if (directory / f"{_TYPES_MODULE}.py").is_file():
-        types = importlib.import_module(_TYPES_MODULE)
+    if (directory / "app_types.py").is_file():
+        types = importlib.import_module("app_types")
         public = [name for name in vars(types) if not name.startswith("_")]
         for name in getattr(types, "__all__", public):
             setattr(main, name, getattr(types, name))

@@ -21,13 +21,13 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.stored_files import read_verified, write_if_changed
 from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.reuse.reachable_variables import reachable_variables
-from pyboinc.reuse.refilling import restore_values
 from pyboinc.reuse.variable_changes import VariableTracker, changeable_variables, digest_of
 from pyboinc.reuse.variable_values import (
     are_equal,
     decode_values,
     encode_values,
     may_vary_between_runs,
+    restore_values,
     values_with_aliases,
 )
 
@@ -39,14 +39,11 @@ class _Parameters(TypedDict):
     digests: dict[str, str]  # of those that are too large or cannot be encoded
 
 
-class _Changes(TypedDict):
+class _Record(TypedDict):
     values: str  # the new values: encoded, in base64
     refused: dict[str, str]  # the reason for each value that cannot be encoded
     rebound: list[str]  # the variables that got a new object, rather than a modified one
     random: dict[str, Any]  # the states of the random generators afterwards
-
-
-class _Record(_Changes):
     read: _Parameters
 
 
@@ -88,7 +85,7 @@ class ProgramVariables:
         run_record.variables = digests
 
     def _write(self, tracker: VariableTracker) -> str:
-        data = json.dumps({**_find_changes(tracker), "read": _find_parameters(tracker)}).encode()
+        data = json.dumps(_record_of(tracker)).encode()
         digest = sha256(data).hexdigest()
         write_if_changed(self._store / digest, data)
         return digest
@@ -101,7 +98,7 @@ class ProgramVariables:
     def have_changed(self, tracker: VariableTracker) -> bool:
         """Whether the first phase has now set values that differ from the recorded ones."""
         record = self._load(phase=1)
-        return record is not None and _find_changes(tracker)["values"] != record["values"]
+        return record is not None and _record_of(tracker)["values"] != record["values"]
 
     def restore_random_states(self) -> None:
         """Put the random generators into the states that they had after the first phase's calls."""
@@ -143,15 +140,17 @@ class ProgramVariables:
         ]
 
 
-def _find_changes(tracker: VariableTracker) -> _Changes:
+def _record_of(tracker: VariableTracker) -> _Record:
     variables = changeable_variables(tracker.function)
     changed = tracker.changed_names(variables)
+    rebound = [name for name in changed if id(variables[name].value) != tracker.ids.get(name)]
     data, omitted = encode_values(values_with_aliases(changed, variables))
     return {
         "values": b64encode(data).decode(),
         "refused": {name: reason for name, reason in omitted.items() if name in changed},
-        "rebound": sorted(name for name in changed if tracker.is_rebound(name, variables[name])),
+        "rebound": sorted(rebound),
         "random": random_states(),
+        "read": _find_parameters(tracker),
     }
 
 
@@ -161,22 +160,17 @@ def _find_parameters(tracker: VariableTracker) -> _Parameters:
     digests = tracker.unchanged_digests(variables)
     values = {name: variables[name].value for name in digests}
     parameters = {name: value for name, value in values.items() if may_vary_between_runs(value)}
-    small = _smallest_that_fit(parameters)
-    data, omitted = encode_values(small)
-    unsaved = [name for name in parameters if name not in small or name in omitted]
+    sizes = {name: len(encode_values({name: value})[0]) for name, value in parameters.items()}
+    while sum(sizes.values()) > _MAX_PARAMETER_BYTES:
+        del sizes[max(sizes, key=lambda name: sizes[name])]
+    data, omitted = encode_values({name: parameters[name] for name in sizes})
+    unsaved = [name for name in parameters if name not in sizes or name in omitted]
     # The digest of a set is useless, because it differs from process to process.
     comparable = [name for name in unsaved if type(values[name]) not in (set, frozenset)]
     return {
         "values": b64encode(data).decode(),
         "digests": {name: digests[name] for name in comparable},
     }
-
-
-def _smallest_that_fit(values: dict[str, Any]) -> dict[str, Any]:
-    sizes = {name: len(encode_values({name: value}).data) for name, value in values.items()}
-    while sum(sizes.values()) > _MAX_PARAMETER_BYTES:
-        del sizes[max(sizes, key=lambda name: sizes[name])]
-    return {name: values[name] for name in sizes}
 
 
 def _restore_parameters(make_calls: Callable[[], object], recorded: _Parameters) -> list[str]:

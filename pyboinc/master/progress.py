@@ -10,9 +10,10 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, TextIO
+from html import escape
+from typing import TYPE_CHECKING, Any, TextIO
 
 from pyboinc.backends import GIVEN_UP, Counts
 from pyboinc.backends.causes import ErrorKinds
@@ -26,7 +27,6 @@ from pyboinc.backends.pace import (
 )
 from pyboinc.config import Settings
 from pyboinc.log import log, silence_stderr
-from pyboinc.master.notebook_bar import NotebookBar, is_notebook
 from pyboinc.printed import excerpt_line, printable
 
 if TYPE_CHECKING:
@@ -36,7 +36,6 @@ SECONDS_BEFORE_DRAWING = 1.0
 """The delay before a bar appears, which spares short runs the import of rich."""
 
 REFRESH_SECONDS = 0.25
-"""The minimum interval between redraws of the bar."""
 
 # Without a bar, a progress line needs both this interval and this fraction of new progress.
 SECONDS_BETWEEN_LINES = 5.0
@@ -48,6 +47,8 @@ MAX_SILENCE_LATER = 300.0
 
 MAX_CAUSES_SHOWN = 5
 """The number of error causes shown while the batch runs; ``pyboinc errors`` shows all."""
+
+_NOTEBOOK_BAR_WIDTH = 30
 
 
 class Display:
@@ -70,7 +71,6 @@ class Display:
         self._reset()
 
     def _reset(self) -> None:
-        """Reset the measurements for a new phase."""
         self._started_at = self._clock()
         self._rate = RateEstimator()
         self._work_done = 0.0
@@ -118,21 +118,17 @@ class Display:
         return silence >= min(growing_limit, MAX_SILENCE_LATER)
 
     def show_calls_made(self, made: int) -> None:
-        """Show how many calls the program has made so far."""
         self._show_step(f"{made:,} calls made so far", 0)
 
     def show_jobs_made(self, made: int, total: int, done: int) -> None:
-        """Show how many of *total* calls were submitted as jobs, and how many jobs are *done*."""
         text = f"{min(made, total):,} of {total:,} jobs made, {done:,} of them done"
         self._show_step(text, made / total)
 
     def show_replay(self, done: int, total: int) -> None:
-        """Show how many of the earlier results have been replayed."""
         text = f"{done:,} of {total:,} earlier results handled again"
         self._show_step(text, done / max(1, total))
 
     def _show_step(self, text: str, fraction: float) -> None:
-        """Show the progress of a preparatory step, if it is time to draw."""
         if not self._shows_progress or self._elapsed() < self._next_step_at:
             return
         with self._silent_after_errors():
@@ -170,9 +166,14 @@ class Display:
         self._reset()
 
     def _open_bar(self) -> TerminalBar | NotebookBar | None:
-        """Return the bar, creating it once it is due; return None if there is no bar yet."""
         if self._bar is None and self._uses_bar and self._elapsed() >= SECONDS_BEFORE_DRAWING:
-            self._bar = _make_bar(self._stream, self._color)
+            if is_notebook():
+                self._bar = NotebookBar(self._stream)
+            else:
+                with suppress(ImportError):  # rich is not installed
+                    from pyboinc.master.terminal_bar import TerminalBar
+
+                    self._bar = TerminalBar(self._stream, self._color)
             self._uses_bar = self._bar is not None
         return self._bar
 
@@ -201,22 +202,45 @@ class Display:
                 silence_stderr()
 
 
+def is_notebook() -> bool:
+    """Return whether this process is a notebook kernel, as opposed to IPython in a terminal."""
+    ipython = sys.modules.get("IPython")
+    shell = ipython.get_ipython() if ipython is not None else None
+    return getattr(shell, "kernel", None) is not None
+
+
+class NotebookBar:
+    """A bar with a line of numbers, which IPython shows as HTML if it can, otherwise as text."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+        self._handle: Any = None  # IPython's DisplayHandle, set by the first draw
+
+    def draw(self, fraction: float, text: str, details: Iterable[tuple[str, str]] = ()) -> None:
+        text = ", ".join([text, *(detail for detail, _style in details)])
+        filled = round(min(1.0, fraction) * _NOTEBOOK_BAR_WIDTH)
+        data = {
+            "text/plain": f"[{('#' * filled).ljust(_NOTEBOOK_BAR_WIDTH, '.')}] {text}",
+            "text/html": f'<progress max="1" value="{fraction:.4f}"></progress> {escape(text)}',
+        }
+        if self._handle is None:
+            self._handle = sys.modules["IPython"].display.display(data, raw=True, display_id=True)
+        else:
+            self._handle.update(data, raw=True)
+
+    def write_line(self, line: str) -> None:
+        print(line, file=self._stream, flush=True)
+
+    def close(self) -> None:
+        if self._handle is not None:
+            self._handle.update({"text/plain": "", "text/html": ""}, raw=True)
+
+
 def _can_redraw(stream: TextIO) -> bool:
     try:
         return is_notebook() or (stream.isatty() and os.environ.get("TERM") != "dumb")
     except ValueError:  # the stream is closed
         return False
-
-
-def _make_bar(stream: TextIO, color: bool) -> TerminalBar | NotebookBar | None:
-    """Return a new bar, or None if rich is needed and not installed."""
-    if is_notebook():
-        return NotebookBar(stream)
-    try:
-        from pyboinc.master.terminal_bar import TerminalBar
-    except ImportError:
-        return None
-    return TerminalBar(stream, color)
 
 
 def _line_text(state: BatchProgress) -> str:

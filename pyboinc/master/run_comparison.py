@@ -14,18 +14,23 @@ from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.config import Settings
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.compact import CallJobMap
-from pyboinc.master.changes_since_run import (
+from pyboinc.master.changed_slaves import (
     find_changes_since_format_1,
     find_relevant_slave_changes,
     find_slave_changes,
+    list_changes,
 )
 from pyboinc.master.fingerprinter import LATER_PHASE, Fingerprinter
+from pyboinc.master.next_command import command_for_new_batch, master_command, with_settings
 from pyboinc.reuse.decisions import CallFacts, ProgramFacts
 from pyboinc.reuse.fingerprint import Fingerprint, recorded_fingerprint
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.random_states import random_states
 from pyboinc.reuse.recorder import ReadKind
+
+HANDLERS_CHANGED = "the code that handles results changed, so its calls are made again"
+_JOBS_REDONE = "jobs are being redone, so the calls that followed from their results are made again"
 
 
 class RunComparison:
@@ -34,8 +39,9 @@ class RunComparison:
     def __init__(
         self, directory: JobDirectory, fingerprinter: Fingerprinter, settings: Settings
     ) -> None:
-        self.directory = directory
-        self._is_notebook = fingerprinter.program is None
+        self._directory = directory
+        self._program = fingerprinter.program
+        self._is_notebook = self._program is None
         # A notebook user was not asked about changed slaves, so there every change counts.
         find_changes = find_slave_changes if self._is_notebook else find_relevant_slave_changes
         self._slave_changes = find_changes(directory, phase=1)
@@ -50,7 +56,7 @@ class RunComparison:
         self._initial_random_states = random_states()
         self.program_facts = ProgramFacts(
             asks_for_new_calls=settings.keep_results,
-            asks_for_recorded_calls=settings.accept_changes and not self.other_program_exists(),
+            asks_for_recorded_calls=settings.accept_changes and not self._other_program_exists(),
             has_accepted_before=self._recorded.is_accepted,
             program_changed=bool(self._program_changes),
             slave_changed=bool(self._slave_changes),
@@ -64,8 +70,8 @@ class RunComparison:
     def _find_program_changes(self) -> list[str]:
         if self._has_fingerprint:
             return self._recorded.changes(self._current)
-        if self.directory.run_record.files:
-            return find_changes_since_format_1(self.directory)
+        if self._directory.run_record.files:
+            return find_changes_since_format_1(self._directory)
         return [self._general_reason()]  # an executor made the recorded calls
 
     def _general_reason(self) -> str:
@@ -73,20 +79,15 @@ class RunComparison:
             return "the recorded calls belong to another phase of this program"
         return "the program makes different calls now"
 
-    def all_changes(self) -> list[str]:
-        """Return at least one phrase that tells the user why the calls were made again."""
-        changes = list(dict.fromkeys(self._program_changes + self._slave_changes))
-        return changes or [self._general_reason()]
-
-    def other_program(self) -> str | None:
+    def _other_program(self) -> str | None:
         """Return the name of the program that made the recorded calls, unless it is this one."""
         name = self._recorded.program
         return name if name and name != self._current.program else None
 
-    def other_program_exists(self) -> bool:
+    def _other_program_exists(self) -> bool:
         """Whether a different program made the recorded calls, as opposed to this one renamed."""
-        name = self.other_program()
-        return name is not None and (self.directory.path / name).is_file()
+        name = self._other_program()
+        return name is not None and (self._directory.path / name).is_file()
 
     def _has_other_function(self) -> bool:
         """Whether a different function of the same program made the recorded calls."""
@@ -95,7 +96,7 @@ class RunComparison:
 
     def _may_skip_phases(self) -> bool:
         """Whether the program saved a file after a phase and is now looking for that file."""
-        directory, log = self.directory, self._handler_log
+        directory, log = self._directory, self._handler_log
         has_ended_phase = directory.is_handled_up_to(1) or bool(directory.run_record.reruns)
         may_have_more_phases = len(directory.journal.phases) > 1 or not log.has_program_ended()
         return (
@@ -105,35 +106,30 @@ class RunComparison:
             and log.was_changed_between_phases(PROGRAM_READS.patterns_looked_for())
         )
 
-    # Whether the calls made by handlers and later phases still hold.
-
-    def results_may_differ(self) -> bool:
-        """Whether jobs are being redone whose results may have led to later calls."""
+    def reason_later_calls_are_outdated(self) -> str | None:
+        """Return why handlers or later phases may make different calls now; None if they won't."""
         # The last phase began only after all earlier phases were fully handled.
-        directory, last_phase = self.directory, max(self.directory.journal.phases)
-        return bool(directory.run_record.reruns) or not directory.is_handled_up_to(last_phase - 1)
-
-    def handlers_may_differ(self) -> bool:
-        """Whether handlers or later phases may make different calls, given the same results."""
-        if self._program_changes:
-            return True
+        directory, last_phase = self._directory, max(self._directory.journal.phases)
+        if directory.run_record.reruns or not directory.is_handled_up_to(last_phase - 1):
+            return _JOBS_REDONE
         old_code, code = self._recorded.paths[ReadKind.CODE], self._current.paths[ReadKind.CODE]
-        is_code_changed = not code.items() <= old_code.items()
-        return self._has_fingerprint and (
-            is_code_changed or self._handler_log.have_inputs_changed()
-        )
-
-    # After make_calls has run again, ``directory.program`` holds its new calls.
+        if self._program_changes or not code.items() <= old_code.items():
+            return HANDLERS_CHANGED
+        if self._has_fingerprint and self._handler_log.have_inputs_changed():
+            return HANDLERS_CHANGED
+        return None
 
     def call_facts(self, recorded: CallJobMap) -> CallFacts:
-        """Return the facts that decide whether the new calls replace the *recorded* ones."""
-        directory, calls = self.directory, self.directory.program
+        """Compare the new calls, which are in ``directory.program``, with the *recorded* ones."""
+        directory, calls = self._directory, self._directory.program
         jobs, recorded_jobs = calls.jobs(), recorded.jobs(0, directory.journal.phases[1])
         done = [outcome.sequence for outcome in directory.outcomes() if outcome.kind == OUTPUT]
-        reuses_every_job = self.count_reused_jobs() == len(jobs)
+        reuses_every_job = self._count_reused_jobs() == len(jobs)
         # Different calls are either another phase's or a new draw.  Rule out the draw.
         is_no_new_draw = reuses_every_job or random_states() == self._initial_random_states
-        alternates = self._is_notebook or self._was_later_phase or self._is_of_executor(recorded)
+        first_slaves = [directory.spool.call(job).slave for job in recorded.jobs(0, 1)]
+        was_executor = any(slave.endswith(FUNCTION_SUFFIX) for slave in first_slaves)
+        alternates = self._is_notebook or self._was_later_phase or was_executor
         return CallFacts(
             **asdict(self.program_facts),
             makes_same_calls=jobs == recorded_jobs,
@@ -149,11 +145,43 @@ class RunComparison:
             may_switch_silently=not done or not jobs or alternates,
         )
 
-    def count_reused_jobs(self) -> int:
-        """Return how many of the program's calls map to jobs from an earlier run."""
-        earlier_job_count = self.directory.journal.job_count
-        return sum(job < earlier_job_count for job in self.directory.program.jobs())
+    def _count_reused_jobs(self) -> int:
+        earlier_job_count = self._directory.journal.job_count
+        return sum(job < earlier_job_count for job in self._directory.program.jobs())
 
-    def _is_of_executor(self, calls: CallJobMap) -> bool:
-        spool = self.directory.spool
-        return any(spool.call(job).slave.endswith(FUNCTION_SUFFIX) for job in calls.jobs(0, 1))
+    def fill_in(self, template: str, choices: str = "") -> str:
+        """Fill in the message of a case with the numbers, changes and commands of this run."""
+        directory = self._directory
+        total, earlier = len(directory.program), self._count_reused_jobs()
+        new = total - earlier
+        changes = list(dict.fromkeys(self._program_changes + self._slave_changes))
+        return template.format(
+            changes=list_changes(changes) or self._general_reason(),
+            total=total,
+            earlier=earlier,
+            new_jobs="1 is a new job" if new == 1 else f"{new:,} are new jobs",
+            fresh_command=command_for_new_batch(master_command(directory), directory.run_record),
+            choices=choices,
+        )
+
+    def choices(self) -> str:
+        """Return the user's options when no earlier result matches the new calls."""
+        assert self._program is not None, "no case asks the user of a notebook"
+        command, other = master_command(self._directory, self._program), self._other_program()
+        choices = (
+            f"  {with_settings(command, {'keep_results': True})}\n"
+            "      run the new calls, and keep the earlier results for a run that needs them\n"
+            f"  {command_for_new_batch(command, self._directory.run_record)}\n"
+            "      run the new calls, and set the earlier results aside"
+        )
+        if self._other_program_exists():
+            return (
+                f"  put {self._program.name}, and its slave, into a directory of its own\n"
+                f"      {other} keeps its results, and both may run at once\n{choices}"
+            )
+        way_out = "give this program a directory of its own" if other else "run it as before"
+        return (
+            f"{choices}\n  {command} --accept-changes\n"
+            "      continue with the recorded calls\n"
+            f"  or {way_out}: the earlier results are all there"
+        )

@@ -52,7 +52,6 @@ class SlaveArchives:
         return archive
 
     def add_function(self, archive: Bundle) -> None:
-        """Store the archive of an executor's function."""
         self._directory.archives.add(archive.digest, archive.data, archive.external)
         self._functions[archive.slave] = archive
         self._classes.add([*archive.modules, "__main__"])
@@ -62,16 +61,13 @@ class SlaveArchives:
         self._slaves.clear()
 
     def take_warnings(self) -> list[str]:
-        """Return and clear the warnings that packing has produced."""
         warnings, self._warnings = self._warnings, []
         return list(dict.fromkeys(warnings))
 
     def of_slaves(self) -> list[Bundle]:
-        """Return the archives of the slaves called so far."""
         return list({archive.slave: archive for archive in self._slaves.values()}.values())
 
     def of_all(self) -> list[Bundle]:
-        """Return the archives of the slaves and functions called so far."""
         return [*self.of_slaves(), *self._functions.values()]
 
     def local_packages(self) -> dict[str, str]:
@@ -98,7 +94,6 @@ class SlaveArchives:
         self._input_modules |= dict.fromkeys(name for name in earlier_preload if name in known)
 
     def are_saved(self) -> bool:
-        """Whether the run record lists every slave called so far."""
         return {archive.slave for archive in self.of_all()} <= {*self._directory.run_record.slaves}
 
     def save_to_run_record(self) -> None:

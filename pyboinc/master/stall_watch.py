@@ -10,11 +10,9 @@ from pyboinc.backends.pace import span_text
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.next_command import directory_suffix
 
+# A stall lasts this long, and this many times as long as all earlier results took.
 _MIN_STALL_SECONDS = 30.0
-"""The minimum time without a result before the user is warned."""
-
 _STALL_RATIO = 10
-"""The wait must also exceed the time that all earlier results took, multiplied by this factor."""
 
 
 class StallWatch:

@@ -54,7 +54,6 @@ class TerminalBar:
         self._live.update(Group(first_line, second_line) if details else first_line, refresh=True)
 
     def write_line(self, line: str) -> None:
-        """Write a line above the bar."""
         self._console.print(Text(line), soft_wrap=True)
 
     def close(self) -> None:
@@ -71,5 +70,4 @@ class _Console(Console):
     """A console that does not exit the program on a broken pipe."""
 
     def on_broken_pipe(self) -> None:
-        """Re-raise the error, so that the display falls silent."""
         raise  # noqa: PLE0704  # the BrokenPipeError that is being handled

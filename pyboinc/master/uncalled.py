@@ -37,7 +37,6 @@ class UncalledJobs:
         return len(self._directory.spool) > len(self._directory.program)
 
     def archive_uncalled(self, arrivals: Iterable[OutcomeFile]) -> None:
-        """Move the outcomes of uncalled jobs among *arrivals* to old/."""
         if uncalled := [outcome for outcome in arrivals if self._is_uncalled(outcome.sequence)]:
             self._directory.move_to_old(uncalled)
             self._archived.update({outcome.sequence: outcome for outcome in uncalled})
@@ -103,7 +102,6 @@ class UncalledJobs:
         return [outcome for outcome in arrivals if outcome not in reports]
 
     def adjust_counts(self, counts: Counts) -> Counts:
-        """Return the *counts* of a project without its uncalled jobs."""
         return counts_of_called_jobs(
             counts, self._directory.program, len(self._directory.spool), self._archived.values()
         )

@@ -16,5 +16,5 @@ Does an earlier job's result match a new call?
 * ``known_jobs.py`` finds the job with an equal input.
 
 If ``make_calls`` is skipped, the variables that it set (``variable_changes.py``) are restored from
-the earlier run (``variable_values.py``, ``refilling.py``).
+the earlier run (``variable_values.py``).
 """

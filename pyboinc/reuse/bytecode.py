@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import dis
 import functools
+import inspect
 import sys
 import threading
 import types
 from collections.abc import Iterable, Iterator
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc.reuse.hashing import digest, text_of
 
-_CO_NEWLOCALS = 0x2  # the code flag that distinguishes functions from modules and classes
 _GLOBAL_OPERATIONS = {"LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "IMPORT_NAME"}
 
 
@@ -23,13 +23,12 @@ def hash_of_code(code: types.CodeType) -> bytes:
     if _has_docstring(code):
         constants[0] = None
     names = repr((code.co_names, code.co_varnames, code.co_freevars, code.co_flags)).encode()
-    exception_table = getattr(code, "co_exceptiontable", b"")
-    return digest(code.co_code, names, exception_table, *map(_constant_text, constants))
+    return digest(code.co_code, names, code.co_exceptiontable, *map(_constant_text, constants))
 
 
 def _has_docstring(code: types.CodeType) -> bool:
     """Whether *code* is a function whose first constant is a string that it never loads."""
-    is_function = code.co_flags & _CO_NEWLOCALS
+    is_function = code.co_flags & inspect.CO_NEWLOCALS
     if not (is_function and code.co_consts and type(code.co_consts[0]) is str):
         return False
     instructions = dis.get_instructions(code)
@@ -44,18 +43,9 @@ def _constant_text(constant: Any) -> bytes:
     return text_of(constant)
 
 
-class NamesUsed(NamedTuple):
-    """The names that occur in a piece of code."""
-
-    global_names: frozenset[str]
-    """Global variables and imported modules."""
-    all_names: frozenset[str]
-    """Those, and attributes too."""
-
-
 @functools.cache
-def names_used(code: types.CodeType) -> NamesUsed:
-    """Return the names that *code* and the functions nested in it use.
+def names_used(code: types.CodeType) -> tuple[frozenset[str], frozenset[str]]:
+    """Return the globals that *code* and its nested functions use, and those plus the attributes.
 
     If the code calls ``getattr``, its string constants count as names too.  A name that a script
     merely defines does not count as used.
@@ -71,20 +61,17 @@ def names_used(code: types.CodeType) -> NamesUsed:
         all_names.update(_strings_in(code.co_consts))
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            nested = names_used(constant)
-            global_names |= nested.global_names
-            all_names |= nested.all_names
-    return NamesUsed(frozenset(global_names), frozenset(all_names))
+            nested_globals, nested_names = names_used(constant)
+            global_names |= nested_globals
+            all_names |= nested_names
+    return frozenset(global_names), frozenset(all_names)
 
 
 def names_mentioned(script: types.CodeType, modules: Iterable[types.ModuleType]) -> set[str]:
     """Return every name that the *script* or a function of these *modules* uses."""
-    names = set(names_used(script).all_names)
-    for module in modules:
-        for value in list(vars(module).values()):
-            if isinstance(value, types.FunctionType):
-                names |= names_used(value.__code__).all_names
-    return names
+    values = [value for module in modules for value in list(vars(module).values())]
+    codes = [script, *(value.__code__ for value in values if isinstance(value, types.FunctionType))]
+    return {name for _, all_names in map(names_used, codes) for name in all_names}
 
 
 def _strings_in(constants: Iterable[Any]) -> Iterator[str]:

@@ -63,7 +63,7 @@ def state_of(name: str, job_directory: str) -> str:
         kind = ReadKind.LINK_TARGET
     else:
         kind = ReadKind.LISTING if os.path.isdir(path) else ReadKind.CONTENT
-    return PathStates(Path(job_directory or os.sep)).state(kind, path) or _MISSING
+    return PathStates(Path(job_directory or os.sep), {}).state(kind, path) or _MISSING
 
 
 def first_change(reads: Reads, job_directory: str, cache: Reads) -> str | None:
@@ -93,7 +93,6 @@ def without_written(reads: Reads) -> Reads:
 
 
 def describe_change(name: str) -> str:
-    """Return a message saying that *name*, from :data:`Reads`, has changed."""
     if name == ARGUMENTS:
         return "the program's arguments were changed"
     if name == WORKING_DIRECTORY:

@@ -25,7 +25,7 @@ from pyboinc.reuse import call_reads, os_hooks
 from pyboinc.reuse.call_reads import Reads, name_of_file, state_of
 from pyboinc.reuse.listener import LISTENER, STREAMS, Listener
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
+from pyboinc.reuse.recorder import ReadKind, Recorder, file_signature, may_be_data
 from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc.users_files import is_users_file
 from pyboinc.worker.inherited_files import list_open_files
@@ -76,7 +76,6 @@ class CallRecorder(Recorder):
     # During a call.
 
     def on_read(self, kind: ReadKind, name: str) -> None:
-        """Record the state of a path, glob pattern or variable before it is read."""
         if kind is ReadKind.ENVIRONMENT:
             self._add(call_reads.VARIABLE_PREFIX + name)
         elif kind is ReadKind.LINK_TARGET:
@@ -97,16 +96,14 @@ class CallRecorder(Recorder):
         """Watch a database; its signature will later show whether the call changed it."""
         if os.path.isfile(path):
             path = visible_path(path)  # the name that the program uses, rather than the overlay's
-            self._watched_paths[path] = _signature(path)
+            self._watched_paths[path] = file_signature(path)
 
     def on_change(self, path: str) -> None:
-        """Record a file that the call is about to write, unless it is a log."""
         self.written.add(path)
         if may_be_data(path) and not LOG_FILE_NAME.search(path.removeprefix(self._root)):
             self._changed_paths[path] = None
 
     def on_relative_path(self, path: str) -> None:
-        """Record the working directory, on which the meaning of a relative path depends."""
         if may_be_data(path):
             self._reads.setdefault(call_reads.WORKING_DIRECTORY, self._initial_directory)
 
@@ -115,7 +112,7 @@ class CallRecorder(Recorder):
         with self._listener.paused_in_this_thread():
             for path in map(os.path.abspath, filter(_may_name_file, arguments)):
                 if _is_data_or_script(path) and path not in self.written:
-                    self._watched_paths.setdefault(path, _signature(path))
+                    self._watched_paths.setdefault(path, file_signature(path))
 
     def _on_connect(self, _socket: Any, address: Any) -> None:
         if isinstance(address, tuple):
@@ -147,7 +144,10 @@ class CallRecorder(Recorder):
     def take(self) -> Reads:
         """Return the reads of the call that has just ended, and prepare for the next."""
         with self._listener.paused_in_this_thread():
-            self._add_files_seen_by_kernel()
+            for opened in self._overlay.opened_files() if self._overlay is not None else ():
+                path = source_from_cache(opened) if opened.endswith(".pyc") else opened
+                if _is_data_or_script(path) and path not in self.written:
+                    self._add_unobserved_read(path)
             self._add_watched_files()
             for path in filter(os.path.exists, self._changed_paths):
                 self._add_changed_file(path)
@@ -156,16 +156,10 @@ class CallRecorder(Recorder):
         self._started_at = time.time_ns()
         return reads
 
-    def _add_files_seen_by_kernel(self) -> None:
-        for opened in self._overlay.opened_files() if self._overlay is not None else ():
-            path = source_from_cache(opened) if opened.endswith(".pyc") else opened
-            if _is_data_or_script(path) and path not in self.written:
-                self._add_unobserved_read(path)
-
     def _add_watched_files(self) -> None:
         """Count each watched file as read if the call left it unchanged, or else as written."""
         for path, signature in self._watched_paths.items():
-            if _signature(path) == signature or self._is_known_unwritten(path):
+            if file_signature(path) == signature or self._is_known_unwritten(path):
                 self._add_unobserved_read(path)
             elif self._name_of(path) not in self._reads:
                 self._changed_paths[path] = None
@@ -263,12 +257,3 @@ def _may_name_file(argument: Any) -> bool:
     if not isinstance(argument, str | PurePath) or not looks_like_path(str(argument)):
         return False
     return os.path.isdir(os.path.dirname(argument) or ".") and not os.path.isdir(argument)
-
-
-def _signature(path: str) -> tuple[int, int] | None:
-    """Return the modification time and size of a file, or None if it is missing."""
-    try:
-        status = os.stat(path)
-    except OSError:
-        return None
-    return status.st_mtime_ns, status.st_size

@@ -22,25 +22,14 @@ _INTERMEDIATE_MODULES = frozenset(
 )
 """Standard library modules that merely act on behalf of their caller."""
 
-_EXISTENCE_TESTS = frozenset(
-    ["exists", "isfile", "isdir", "is_file", "is_dir", "makedirs", "mkdir"]
-)
+_EXISTENCE_TESTS = {"exists", "isfile", "isdir", "is_file", "is_dir", "makedirs", "mkdir"}
 """Functions that call ``stat`` only to learn whether a path exists."""
 
 
 class Requester(Enum):
-    """Who made a request."""
-
     PROGRAM = auto()
     PACKAGE = auto()
     NOBODY = auto()
-
-
-class LibraryFrame(NamedTuple):
-    """A function of the standard library, and its top-level module."""
-
-    module: str
-    function: str
 
 
 class Request(NamedTuple):
@@ -50,7 +39,7 @@ class Request(NamedTuple):
     """
 
     caller: Requester
-    library_frames: list[LibraryFrame]
+    library_frames: list[tuple[str, str]]  # (top-level module, function)
     in_import: bool = False
 
     @property
@@ -61,7 +50,6 @@ class Request(NamedTuple):
 
     @property
     def is_existence_test(self) -> bool:
-        """Whether the request came from ``exists``, ``is_dir`` or a similar function."""
         return any(function in _EXISTENCE_TESTS for _, function in self.library_frames)
 
     @property
@@ -83,7 +71,7 @@ def current_request() -> Request:
     frame: FrameType | None = sys._getframe()
     while frame is not None and _module_of(frame).startswith("pyboinc.reuse."):
         frame = frame.f_back
-    library_frames: list[LibraryFrame] = []
+    library_frames: list[tuple[str, str]] = []
     while frame is not None:
         package = _module_of(frame).partition(".")[0]
         if _module_of(frame).startswith(_IMPORT_MODULES):
@@ -93,7 +81,7 @@ def current_request() -> Request:
         # Check the file rather than the name: a user's module may shadow a standard one.
         if not is_stdlib_file(frame.f_code.co_filename):
             return Request(_caller_from(frame), library_frames)
-        library_frames.append(LibraryFrame(package, frame.f_code.co_name))
+        library_frames.append((package, frame.f_code.co_name))
         frame = frame.f_back
     return Request(Requester.PROGRAM, library_frames)
 

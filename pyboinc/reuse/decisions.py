@@ -21,9 +21,8 @@ program that reaches the row, and run that file with Python to update docs/chang
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import asdict, dataclass, fields
+from dataclasses import dataclass
 from enum import Enum, auto
-from itertools import product
 from typing import Generic, TypeVar
 
 from pyboinc.log import log
@@ -56,7 +55,7 @@ class Case(Generic[Facts]):
     then: str = "calls `make_calls` again"
     """*when* and *then* are the row in docs/changes.md; their "it" is the slave or the program."""
     message: str = ""
-    """What the user is told, if anything.  ``master/change_messages.py`` fills it in."""
+    """What the user is told, if anything.  The module that gathers the facts fills it in."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -144,6 +143,13 @@ class ProgramFacts:
     def anything_changed(self) -> bool:
         return self.program_changed or self.slave_changed
 
+    @property
+    def may_discard_new_calls(self) -> bool:
+        """Whether a row of ``CALL_CASES`` may keep the recorded calls over different new ones."""
+        return (
+            self.phases_may_have_shifted or self.lacks_fingerprint or self.asks_for_recorded_calls
+        )
+
 
 PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
     Case(
@@ -207,7 +213,6 @@ class CallFacts(ProgramFacts):
     makes_only_earlier_calls: bool
     """There are new calls, and each matches a job of some earlier run, not just the last."""
     makes_fewer_calls: bool
-    """There are fewer new calls than recorded ones."""
     is_other_phase: bool
     """The new calls belong to a different phase, and are not just a new random draw."""
     looked_for_saved_answers: bool
@@ -318,33 +323,13 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         "results for a run that needs them; `--fresh` does all of them, and sets the "
         "earlier results aside; `--accept-changes` goes on with the recorded calls",
         message="none of the {total:,} calls that the program makes now matches an earlier "
-        "result: {changes}{first_difference}. Choose:\n{choices}",
+        "result: {changes}. Choose:\n{choices}",
     ),
 )
 
 
 def decide(cases: Iterable[Case[Facts]], facts: Facts) -> Case[Facts]:
     """Return the first of *cases* that applies, and log its name."""
-    case = _first_applying(cases, facts)
+    case = next(case for case in cases if case.applies(facts))
     log.info("earlier results: %s, so %s", case.name, case.decision.name)
     return case
-
-
-def may_discard_new_calls(known: ProgramFacts) -> bool:
-    """Whether the recorded calls could be kept even if ``make_calls`` makes different ones.
-
-    If so, its effects on variables may have to be undone, which requires a snapshot beforehand.
-    Trying every combination of the unknown facts keeps this answer in step with the table.
-    """
-    known_facts = asdict(known)
-    unknown = [field.name for field in fields(CallFacts) if field.name not in known_facts]
-    for values in product((False, True), repeat=len(unknown)):
-        facts = CallFacts(**known_facts, **dict(zip(unknown, values, strict=True)))
-        is_kept = _first_applying(CALL_CASES, facts).decision is Decision.KEEP_RECORDED
-        if is_kept and not facts.makes_same_calls:
-            return True
-    return False
-
-
-def _first_applying(cases: Iterable[Case[Facts]], facts: Facts) -> Case[Facts]:
-    return next(case for case in cases if case.applies(facts))

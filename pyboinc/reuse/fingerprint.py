@@ -8,6 +8,7 @@ The run record stores a fingerprint for each *edition*, a numbered version of th
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass, field
@@ -30,13 +31,7 @@ from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.recorder import ReadKind
 from pyboinc.users_files import users_file
 
-_DATA_KINDS = (
-    ReadKind.CONTENT,
-    ReadKind.METADATA,
-    ReadKind.LINK_TARGET,
-    ReadKind.LISTING,
-    ReadKind.MATCHES,
-)
+_DATA_KINDS = [kind for kind in ReadKind if kind not in (ReadKind.CODE, ReadKind.ENVIRONMENT)]
 _PATH_KINDS = (ReadKind.CODE, *_DATA_KINDS)
 
 _JSON_KEYS = {
@@ -47,8 +42,6 @@ _JSON_KEYS = {
     "incomparable_sources": "others",
 }
 """The fields whose stored keys differ from their names.  Each kind of path has its own key."""
-
-_SHA_256_DIGITS = 64
 
 _STARTUP_MODULES = ("/sitecustomize.py", "/usercustomize.py")
 """Modules that Python imports at start-up, whichever program it runs."""
@@ -75,14 +68,12 @@ class Fingerprint:
     early_variables: dict[str, str] = field(default_factory=dict)
     """Hashes of the globals that were set before PyBOINC started recording reads."""
     packages: dict[str, str] = field(default_factory=dict)
-    """The versions of the installed packages that the program has imported."""
     incomparable_sources: list[str] = field(default_factory=list)
     """Servers, pipes and the like.  :meth:`changes` cannot tell whether these have changed."""
     is_accepted: bool = False
     """Whether the user chose to keep these calls although the program now makes different ones."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return the form in which the run record stores this fingerprint."""
         data = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
         paths = data.pop("paths")
         return {**data, **paths, "has_digests": True}
@@ -101,7 +92,7 @@ class Fingerprint:
     def _upgrade(self, has_digests: bool) -> None:
         """Convert what older versions stored: raw values, and stdin's hash as the last input."""
         last_input = self.terminal_input[-1] if self.terminal_input else ""
-        if len(last_input) == _SHA_256_DIGITS and not last_input.strip("0123456789abcdef"):
+        if re.fullmatch("[0-9a-f]{64}", last_input):  # a SHA-256
             self.paths[ReadKind.CONTENT][STANDARD_INPUT] = last_input
             self.terminal_input = self.terminal_input[:-1]
         if not has_digests:
@@ -113,7 +104,8 @@ class Fingerprint:
         """Return a phrase for each difference between this fingerprint and *current*."""
         phrases = []
         if self.program != current.program:
-            phrases.append(f"the program was {self.program}, now {current.program or 'a notebook'}")
+            old, new = self.program or "a notebook", current.program or "a notebook"
+            phrases.append(f"the program was {old}, now {new}")
         if self.arguments != current.arguments:
             phrases.append("its arguments changed")
         if self.terminal_input != current.terminal_input:
@@ -182,7 +174,7 @@ def take_fingerprint(
     PROGRAM_READS.detect_use_of_standard_input()
     reads = PROGRAM_READS.names
     load_digests(root / ".pyboinc")  # a cache that spares hashing unchanged files
-    paths = {
+    paths: dict[ReadKind, States] = {
         kind: path_states.states(kind, sorted(reads[kind]), previous.paths[kind])
         for kind in _DATA_KINDS
     }

@@ -10,7 +10,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable
 from types import MethodType
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc.reuse.object_keys import Reached, key_of
 from pyboinc.reuse.process_settings import settings_of
@@ -35,7 +35,6 @@ def reach(function: Callable[..., Any], initializer: object = None) -> Reached:
 
 
 def function_name(function: Any) -> str:
-    """Return the name of *function* for use in messages."""
     while hasattr(function, "func"):  # unwrap functools.partial
         function = function.func
     name = str(getattr(function, "__name__", type(function).__name__))
@@ -56,16 +55,11 @@ def display_name(part: str) -> str:
     return name.removeprefix("__main__").lstrip(".:").replace(":", ".")
 
 
-class FunctionHashes(NamedTuple):
-    """A hash of each thing that a function depends on, by its readable name."""
+def hash_function(function: Callable[..., object]) -> tuple[dict[str, str], bool]:
+    """Return a hash of each thing that *function* depends on, and whether the list is complete.
 
-    hashes: dict[str, str]
-    is_complete: bool
-    """False if an open file or a cache may hide further dependencies."""
-
-
-def hash_function(function: Callable[..., object]) -> FunctionHashes:
-    """Hash what *function* depends on.  A random generator counts only if it was seeded."""
+    An open file or a cache may hide dependencies.  A random generator counts only if seeded.
+    """
     reached = reach(function)
     reached.keys.pop("package pyboinc", None)  # upgrading PyBOINC must not invalidate results
     hashes: dict[str, str] = defaultdict(str)
@@ -73,4 +67,4 @@ def hash_function(function: Callable[..., object]) -> FunctionHashes:
         hashes[display_name(part)] += part_hash.hex()
     for name, seed in Streams(reached.generators).seeds.items():
         hashes[f"the seed of {name}"] = seed
-    return FunctionHashes(dict(hashes), is_complete=not reached.hides_files)
+    return dict(hashes), not reached.hides_files

@@ -69,19 +69,14 @@ class HandlerLog:
                 self.changed_files[name] = value
             elif isinstance(value, str):
                 self._states_when_read[ReadKind(kind), name] = value
-            else:
-                self._load_open_database(name, state=value[0])
+            elif value == [self._current_state(ReadKind.CONTENT, name)]:
+                self._states_when_read[ReadKind.CONTENT, name] = value[0]
+            else:  # a master changed the database, and was killed while it was open
+                self.changed_files[name] = True
         # If a handler moved an input away and a file is there again, the user has put it there.
         for name in self._marked[_Mark.LEFT_ABSENT]:
             if self.changed_files.get(name) and os.path.lexists(self._paths.path_of(name)):
                 del self.changed_files[name]
-
-    def _load_open_database(self, name: str, state: str) -> None:
-        """Find out whether a master that was killed with the database open had changed it."""
-        if self._current_state(ReadKind.CONTENT, name) == state:
-            self._states_when_read[ReadKind.CONTENT, name] = state
-        else:
-            self.changed_files[name] = True
 
     # Recording.
 
@@ -117,7 +112,6 @@ class HandlerLog:
             self._append(name, self.changed_files[name])
 
     def record_removal(self, path: str) -> None:
-        """Record that the program is about to remove or rename the file *path*."""
         self.record_change(path)
         self._mark(self._paths.name_of(path), _Mark.EVER_REMOVED)
         self._mark(self._paths.name_of(path), _Mark.LEFT_ABSENT)
@@ -128,7 +122,6 @@ class HandlerLog:
         self._mark(self._paths.name_of(path), _Mark.CHANGED_BETWEEN_PHASES)
 
     def record_program_end(self) -> None:
-        """Record that the program ran to completion."""
         self._mark("", _Mark.PROGRAM_ENDED)
 
     def close(self) -> None:
@@ -165,7 +158,6 @@ class HandlerLog:
     # Questions about earlier runs.
 
     def has_program_ended(self) -> bool:
-        """Whether the program has run to completion since its calls were made."""
         return bool(self._marked[_Mark.PROGRAM_ENDED])
 
     def was_changed_between_phases(self, patterns: Iterable[str]) -> bool:

@@ -41,7 +41,6 @@ class HandlerRecorder(Recorder):
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Record everything that is read or changed inside this context."""
         for path in self._databases.reopened:
             self._log.record_database(path)
         self._databases.take_changed()  # changes so far are not this handler's
@@ -57,14 +56,12 @@ class HandlerRecorder(Recorder):
         if kind is not ReadKind.CODE:
             self._log.record_read(kind, name)
         if kind is ReadKind.CONTENT:
-            self._earlier_contents.record_read(name)
+            self._earlier_contents.read_files.add(name)
 
     def on_stream(self, path: str) -> None:
-        """Log a stream like a file."""
         self._log.record_read(ReadKind.CONTENT, path)
 
     def on_database(self, path: str) -> None:
-        """Watch a database; creating one is a change."""
         self._databases.add(path)
         if os.path.isfile(path):
             self._log.record_database(path)
@@ -72,23 +69,19 @@ class HandlerRecorder(Recorder):
             self._log.record_change(path)
 
     def on_change(self, path: str) -> None:
-        """Log a change to the user's data."""
         if may_be_data(path):
             self._log.record_change(path)
 
     def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
-        """Log a write to the user's data."""
         if may_be_data(path):
             self._log.record_change(path)
             self._earlier_contents.record_write(path, also_reads, appends, by_handler=True)
 
     def on_removal(self, path: str) -> None:
-        """Log the removal of the user's data."""
         if may_be_data(path):
             self._log.record_removal(path)
 
     def on_rename(self, source: str, target: str) -> None:
-        """Log a removal and a write."""
         self.on_removal(source)
         self.on_write(target, also_reads=False, appends=False)
 

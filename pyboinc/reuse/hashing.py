@@ -11,7 +11,6 @@ DIGEST_BYTES = 16
 
 
 def digest(*data: bytes) -> bytes:
-    """Return the hash of *data*."""
     return blake2b(b"\0".join(data), digest_size=DIGEST_BYTES).digest()
 
 
@@ -31,7 +30,6 @@ class HashingFile:
         self._bytes_left = max_bytes
 
     def write(self, data: Any) -> None:
-        """Add *data* to the hash."""
         self._bytes_left -= memoryview(data).nbytes
         if self._bytes_left < 0:
             raise OverflowError

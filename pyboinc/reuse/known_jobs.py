@@ -12,14 +12,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, NamedTuple
+from pickle import HIGHEST_PROTOCOL, Pickler, PicklingError
+from types import FunctionType
+from typing import Any
 
+from pyboinc import codec
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool import SpooledCall, checksum
+from pyboinc.reuse.hashing import HashingFile
 from pyboinc.reuse.slave_versions import SlaveVersions
-from pyboinc.reuse.value_keys import key_of_value
 
 _Limits = frozenset[tuple[str, Any]] | None
 """The limits that a call needs in order to match an earlier job; None if any will do."""
@@ -27,10 +30,8 @@ _Limits = frozenset[tuple[str, Any]] | None
 _JobStack = list[int]
 """Jobs in descending order, so that the earliest can be popped cheaply."""
 
-
-class _Version(NamedTuple):
-    slave: str
-    archive: str  # the digest
+_Version = tuple[str, str]
+"""The name of a slave, and the digest of its archive."""
 
 
 class KnownJobs:
@@ -53,7 +54,7 @@ class KnownJobs:
         self._by_checksum: dict[int, _JobStack] = defaultdict(list)  # int keys save memory
         self._by_value: dict[_Version, dict[tuple[_Limits, bytes], _JobStack]] = {}
         for job in self._spool.calls(0, len(self._is_free)):
-            version = _Version(job.slave, job.bundle)
+            version = job.slave, job.bundle
             self._versions[version] = None
             key = hash((version, self._required_limits(job), job.size, job.crc32))
             self._by_checksum[key].append(job.sequence)
@@ -77,14 +78,13 @@ class KnownJobs:
 
     def _compatible_versions(self, slave: str, archive: str) -> Iterator[_Version]:
         """Yield the earlier versions whose results are valid for this version of *slave*."""
-        for old in self._versions:
-            may_be_same = old.slave == slave or old.slave in self._renamed
-            renames = {old.slave: slave}
-            if may_be_same and not self._slave_versions.changes(old.archive, archive, renames):
-                yield old
+        for old_slave, old_archive in self._versions:
+            may_be_same = old_slave == slave or old_slave in self._renamed
+            renames = {old_slave: slave}
+            if may_be_same and not self._slave_versions.changes(old_archive, archive, renames):
+                yield old_slave, old_archive
 
     def _free_jobs(self, jobs: _JobStack) -> Iterator[int]:
-        """Iterate over the free *jobs*, earliest first."""
         while jobs and not self._is_free[jobs[-1]]:
             jobs.pop()  # keeps later searches fast
         return (job for job in reversed(jobs) if self._is_free[job])
@@ -118,3 +118,49 @@ class KnownJobs:
             return key_of_value(self._classes.decode(data))
         except RejectedResult:
             return None
+
+
+def key_of_value(value: Any) -> bytes | None:
+    """Return a hash of a *value* that the codec decoded; None if it cannot be hashed.
+
+    Equal values of the same types have the same key, whatever the order of their sets and
+    attributes.  Dictionary order counts, because a slave may iterate over one.  Object identity
+    counts only in a cyclic value, which cannot be pickled without a memo.
+    """
+    for is_fast in (True, False):
+        file = HashingFile()
+        pickler = _Pickler(file, HIGHEST_PROTOCOL)
+        pickler.fast = is_fast  # fast mode has no memo, so object identity is ignored
+        try:
+            pickler.dump(value)
+        except Exception:  # noqa: BLE001  # a cycle, or a class that refuses pickling
+            continue
+        return file.hash.digest()
+    return None
+
+
+class _Pickler(Pickler):
+    fast: bool
+
+    def persistent_id(self, value: Any) -> Any:
+        """Replace a set with its members' sorted keys; ``reducer_override`` never sees sets."""
+        if type(value) not in (set, frozenset):
+            return None
+        keys = [key for key in map(key_of_value, value) if key is not None]
+        if len(keys) < len(value):
+            raise PicklingError("a member of a set has no key")
+        return type(value).__name__, sorted(keys)
+
+    def reducer_override(self, value: Any) -> Any:
+        if value is str:  # it occurs in the replacement below, which must not be replaced again
+            return NotImplemented
+        if isinstance(value, type | FunctionType):  # by name, as pickle would try to import it
+            return str, (f"{value.__module__}:{value.__qualname__}",)
+        if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
+            copy = getattr(value, "copy", lambda: value)()  # normalises the memory layout
+            return bytes, (codec.encode(copy, "the input"),)
+        reduced = value.__reduce_ex__(HIGHEST_PROTOCOL)
+        if type(reduced) is tuple and len(reduced) > 2 and type(reduced[2]) is dict:
+            constructor, arguments, attributes, *rest = reduced
+            return constructor, arguments, dict(sorted(attributes.items())), *rest
+        return reduced

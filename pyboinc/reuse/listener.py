@@ -49,7 +49,7 @@ class Listener:
             "glob.glob/2": _on_glob,
             "pathlib.Path.glob": _on_path_glob,
             "pathlib.Path.rglob": _on_path_rglob,
-            "pathlib.Path.walk": _on_path_walk,
+            "pathlib.Path.walk": lambda recorder, top, *_: _on_path_glob(recorder, top, "**"),
             "sqlite3.connect": _on_database,
             "os.mkdir": _on_mkdir,
             "os.remove": _on_removal,
@@ -62,7 +62,6 @@ class Listener:
         }
 
     def install(self) -> None:
-        """Start observing this process."""
         sys.addaudithook(self._dispatch)
         os_hooks.report_to(self._dispatch)
 
@@ -86,7 +85,6 @@ class Listener:
 
     @contextmanager
     def reporting_to(self, recorder: Recorder | None) -> Iterator[None]:
-        """Report to *recorder* inside this context."""
         previous = self._switch_to(recorder)
         try:
             yield
@@ -169,15 +167,12 @@ def _on_open(recorder: Recorder, file: Any, mode: str | None, flags: int) -> Non
         path = absolute(file)
         if not os.path.isabs(file):
             recorder.on_relative_path(path)
-    if not _is_for_writing(mode, flags):
+    is_for_writing = flags & (os.O_WRONLY | os.O_RDWR) if mode is None else set(mode) & set("wax+")
+    if not is_for_writing:
         _on_open_for_reading(recorder, path)
     elif not current_request().is_import:  # an import writes only .pyc files
         also_reads = not flags & (os.O_WRONLY | os.O_CREAT)  # mode "r+", as in numpy.memmap
         recorder.on_write(path, also_reads, appends="a" in (mode or ""))
-
-
-def _is_for_writing(mode: str | None, flags: int) -> bool:
-    return bool(flags & (os.O_WRONLY | os.O_RDWR) if mode is None else set(mode) & set("wax+"))
 
 
 def _on_open_for_reading(recorder: Recorder, path: str) -> None:
@@ -208,10 +203,6 @@ def _on_rename(recorder: Recorder, source: Any, target: Any, from_fd: int, to_fd
 
 def _on_glob(recorder: Recorder, pattern: Any, _recursive: bool, root_dir: Any, *_: Any) -> None:
     _on_path_glob(recorder, root_dir, pattern)
-
-
-def _on_path_walk(recorder: Recorder, directory: Any, *_: Any) -> None:
-    _on_path_glob(recorder, directory, "**")
 
 
 def _on_path_rglob(recorder: Recorder, directory: Any, pattern: Any) -> None:

@@ -98,11 +98,9 @@ class Reached:
         self._generators_by_name: dict[str, dict[int, Any]] = defaultdict(dict)
 
     def key(self) -> bytes:
-        """Return the key that combines the hashes of all parts."""
         return digest(*(f"{name} ".encode() + key for name, key in sorted(self.keys.items())))
 
     def add(self, value: Any, name: str) -> None:
-        """Add *value* under *name*, along with everything reachable from it."""
         self._add_value(name, value)
         self._add_queued()
         name_count = -1
@@ -211,7 +209,6 @@ class Reached:
             self.keys[f"package {package}"] = hash_of_package(package)
 
     def list_generator(self, generator: Any) -> None:
-        """Record a random generator under the name of the variable that is being hashed."""
         name = self._current_name
         generators = self._generators_by_name[name]
         if id(generator) not in generators:

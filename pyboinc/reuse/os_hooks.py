@@ -98,16 +98,15 @@ def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
 
 @cache  # so that it runs only once
 def _patch_all() -> None:
-    _patch_environment()
-    _patch_stat_and_readlink()
-    _patch_standard_input()
-
-
-def _patch_environment() -> None:
     environ, environb = cast("Any", os.environ), cast("Any", os.environb)
     environ._data = environb._data = ReportingEnvironment(
         environ._data, lambda name: _listener(VARIABLE_READ, (name,))
     )
+    with suppress(AttributeError):  # there is no standard input
+        raw = cast("Any", sys.__stdin__).buffer.raw
+        for method in ("read", "readall", "readinto"):  # the buffer looks these up by name
+            setattr(raw, method, _reporting_input(getattr(raw, method)))
+    _patch_stat_and_readlink()
 
 
 def _patch_stat_and_readlink() -> None:
@@ -126,13 +125,6 @@ def _patch_stat_and_readlink() -> None:
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
         functions.update(new for new in (stat, readlink) if new.__wrapped__ in functions)
     os.stat, os.readlink = stat, readlink
-
-
-def _patch_standard_input() -> None:
-    with suppress(AttributeError):  # there is no standard input
-        raw = cast("Any", sys.__stdin__).buffer.raw
-        for method in ("read", "readall", "readinto"):  # the buffer looks these up by name
-            setattr(raw, method, _reporting_input(getattr(raw, method)))
 
 
 def _reporting_input(read: Callable[..., Any]) -> Callable[..., Any]:

@@ -14,13 +14,10 @@ from functools import lru_cache
 from glob import escape, glob
 from hashlib import sha256
 from pathlib import Path
-from types import MappingProxyType
 
 from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, is_byproduct_of_run
 from pyboinc.reuse.recorder import ReadKind
-
-_NO_CHANGES: Mapping[str, bool] = MappingProxyType({})
 
 _EDITOR_FILE_PATTERN = re.compile(
     r"\.(DS_Store|nfs\w+|~lock\..*|#.*|.*\.sw[a-p]|git.*|ipynb_checkpoints)"
@@ -38,7 +35,7 @@ class PathStates:
     and without the files that PyBOINC itself creates.
     """
 
-    def __init__(self, root: Path, handler_changes: Mapping[str, bool] = _NO_CHANGES) -> None:
+    def __init__(self, root: Path, handler_changes: Mapping[str, bool]) -> None:
         self._root = os.path.join(os.path.realpath(root), "")
         self._handler_changes = handler_changes
 
@@ -60,7 +57,6 @@ class PathStates:
         return path
 
     def path_of(self, name: str) -> str:
-        """Return the path that is stored as *name*."""
         return os.path.join(self._root, name)
 
     def state(self, kind: ReadKind, path: str) -> str | None:

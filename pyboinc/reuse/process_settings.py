@@ -9,7 +9,6 @@ import os
 import sys
 import warnings
 from collections.abc import Callable, Set
-from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple
 
@@ -22,6 +21,10 @@ class _Setting(NamedTuple):
     module: str
     get: Callable[[Any], Any]
     set: Callable[[Any, Any], object]
+
+    def apply(self, value: Any) -> None:
+        if value is not UNSET:
+            self.set(import_module(self.module), value)
 
 
 _DECIMAL_FIELDS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
@@ -72,9 +75,7 @@ _SETTINGS = {
     ),
 }
 
-
 MODULES_WITH_SETTINGS = frozenset(setting.module for setting in _SETTINGS.values())
-"""The modules whose settings are captured."""
 
 
 def settings_as_variables() -> dict[str, Variable]:
@@ -85,7 +86,7 @@ def settings_as_variables() -> dict[str, Variable]:
             value = setting.get(sys.modules[setting.module])
         except (KeyError, OSError):  # not imported, or the working directory is gone
             value = UNSET
-        variables[name] = Variable(value, partial(_apply_setting, setting))
+        variables[name] = Variable(value, setting.apply)
     return variables
 
 
@@ -103,8 +104,3 @@ def settings_of(modules: Set[str]) -> dict[str, Any]:
     }
     errors = [rule for rule in warnings.filters if rule[0] == "error"]
     return {**found, "the warnings that are errors": errors}
-
-
-def _apply_setting(setting: _Setting, value: Any) -> None:
-    if value is not UNSET:
-        setting.set(import_module(setting.module), value)

@@ -9,19 +9,54 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import cache
 from glob import escape
 from typing import Any
 
+from pyboinc.app.file_digests import file_fingerprint
 from pyboinc.reuse.call_stack import Requester, current_request
-from pyboinc.reuse.earlier_contents import EarlierContents
+from pyboinc.reuse.databases import OpenedDatabases
 from pyboinc.reuse.listener import LISTENER
-from pyboinc.reuse.opened_databases import OpenedDatabases
 from pyboinc.reuse.os_hooks import STANDARD_INPUT, standard_input_progress
 from pyboinc.reuse.reachable_variables import users_modules
 from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
 from pyboinc.users_files import users_file
+
+
+class EarlierContents:
+    """Collects the files in which result handlers build on content that an earlier run left.
+
+    Such a file may end up with each result twice; ``master/doubled_results.py`` warns about it.
+    """
+
+    def __init__(self) -> None:
+        self.appended_files: list[str] = []
+        """Non-empty files from an earlier run that handlers append to."""
+        self.rewritten_files: dict[str, str | None] = {}
+        """Files that were read, then overwritten by a handler, with a hash of the old content."""
+        self.read_files: set[str] = set()
+        self._opened_to_append: set[str] = set()
+        self._settled_files: set[str] = set()  # written from the start, or already collected
+
+    def record_write(self, path: str, also_reads: bool, appends: bool, by_handler: bool) -> None:
+        if also_reads:
+            self.read_files.add(path)
+        if path not in self._settled_files and os.path.isfile(path) and os.path.getsize(path):
+            if appends:
+                self._opened_to_append.add(path)
+                if by_handler:
+                    self.record_open_for_handlers(path)
+                return
+            if by_handler and path in self.read_files:
+                self.rewritten_files[path] = file_fingerprint(path)
+        self._settled_files.add(path)
+
+    def record_open_for_handlers(self, path: str) -> None:
+        """Record that handlers can write to the open file *path*."""
+        if path in self._opened_to_append and path not in self._settled_files:
+            self._settled_files.add(path)
+            self.appended_files.append(path)
 
 
 class ProgramReads(Recorder):
@@ -37,7 +72,6 @@ class ProgramReads(Recorder):
         self.names: dict[ReadKind, set[str]] = {kind: set() for kind in ReadKind}
         """The paths, glob patterns and environment variables that were read."""
         self.terminal_input: list[str] = []
-        """The answers to ``input()``."""
         self.incomparable_sources: set[str] = set()
         """A description of each source that a later run cannot compare, such as a server."""
         self.early_variables: set[str] = set()
@@ -48,14 +82,12 @@ class ProgramReads(Recorder):
         self._initial_input_progress = standard_input_progress()
 
     def forget(self) -> None:
-        """Forget everything recorded so far, as when a notebook starts a new run."""
         ProgramReads.__init__(self)
 
     def on_read(self, kind: ReadKind, name: str) -> None:
-        """Record what the program reads."""
         self.names[kind].add(name)
         if kind is ReadKind.CONTENT:
-            self.earlier_contents.record_read(name)
+            self.earlier_contents.read_files.add(name)
 
     def on_stream(self, path: str) -> None:
         """Record a redirected file, or else a pipe or terminal, which can't be read again."""
@@ -65,7 +97,6 @@ class ProgramReads(Recorder):
             self.incomparable_sources.add(f"what comes through {path}")
 
     def on_database(self, path: str) -> None:
-        """Watch a database, and record it as read if it exists."""
         self.databases.add(path)
         if os.path.isfile(path):
             self.names[ReadKind.CONTENT].add(path)
@@ -78,12 +109,10 @@ class ProgramReads(Recorder):
             self._report_late_change(path)
 
     def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
-        """Record a file opened for writing, and whether it has content from an earlier run."""
         super().on_write(path, also_reads, appends)
         self.earlier_contents.record_write(path, also_reads, appends, by_handler=False)
 
     def on_rename(self, source: str, target: str) -> None:
-        """Record a file that is replaced."""
         self.on_write(target, also_reads=False, appends=False)
 
     def on_kernel_events(self, files: list[tuple[str, bool]]) -> None:
@@ -132,17 +161,12 @@ PROGRAM_READS = ProgramReads()
 def start_recording() -> None:
     """Start recording; called when a master program imports pyboinc."""
     LISTENER.install()
-    PROGRAM_READS.early_variables = set(_global_names())
+    for module_name, module in users_modules().items():
+        prefix = "" if module_name == "__main__" else f"{module_name}."
+        PROGRAM_READS.early_variables |= {prefix + name for name in vars(module)}
     if sys.platform == "linux":
         program = users_file(sys.modules["__main__"])
         LISTENER.watch_folder(os.path.dirname(program) if program else os.getcwd())
         for argument in filter(os.path.isfile, sys.argv[1:]):
             LISTENER.extend_watch(os.path.abspath(argument))
     LISTENER.recorder = PROGRAM_READS
-
-
-def _global_names() -> Iterator[str]:
-    """Yield the names of the user's globals: ``rate`` in the script, else ``module.rate``."""
-    for module_name, module in users_modules().items():
-        prefix = "" if module_name == "__main__" else f"{module_name}."
-        yield from (f"{prefix}{name}" for name in vars(module))

@@ -1,7 +1,13 @@
-"""Saves and restores the states of the random number generators that a program uses."""
+"""Saves and restores the states of the random number generators that a program uses.
+
+A resumed program keeps its recorded calls but repeats any draws that precede them, such as the
+choice of a test set.  It must start from the same states, or its answer would mix two draws.
+"""
 
 from __future__ import annotations
 
+import json
+import os
 import random
 import sys
 from array import array
@@ -9,13 +15,21 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
+from pathlib import Path
 from types import BuiltinFunctionType, MethodType
 from typing import Any
 
 from pyboinc import codec
+from pyboinc.config import original_arguments
+from pyboinc.config.table import BY_NAME
 from pyboinc.errors import EncodeError
+from pyboinc.jobdir.previous import RANDOM_AT_START_FILE
+from pyboinc.jobdir.stored_files import write_if_changed
 from pyboinc.reuse.reachable_variables import users_modules
 from pyboinc.slave.calls.random_generators import adapt, is_generator, module_of_generator
+from pyboinc.users_files import users_file
+
+_initial_states: dict[str, Any] = {}
 
 
 def random_states() -> dict[str, Any]:
@@ -39,7 +53,6 @@ def random_states() -> dict[str, Any]:
 
 
 def restore_random_states(states: dict[str, Any]) -> None:
-    """Restore the states returned by :func:`random_states`."""
     version, words, gauss = states["python"]
     random.setstate((version, tuple(_decode_words(words)), gauss))
     if "numpy" in states:
@@ -75,3 +88,43 @@ def _encode_words(words: Any) -> str:
 
 def _decode_words(text: str) -> array[int]:
     return array("I", b64decode(text))
+
+
+def restore_initial_random_states() -> None:
+    """Restore ``random`` and ``numpy.random`` to their states at the program's first start.
+
+    This runs when the program imports PyBOINC, before it draws any numbers.  What it will pass to
+    ``pyboinc_master`` is still unknown, so only a job directory beside the program is found.
+    """
+    program = Path(users_file(sys.modules["__main__"]))
+    if program.name and not _asks_for_new_draws():
+        states = _recorded_states(program.parent / ".pyboinc").get(program.name)
+        if states is not None:
+            restore_random_states(states)
+    _initial_states.clear()
+    _initial_states.update(random_states())
+
+
+def _asks_for_new_draws() -> bool:
+    for setting in (BY_NAME["fresh"], BY_NAME["keep_results"]):
+        text = os.environ.get(setting.variables[0], "0")
+        with suppress(ValueError):  # reported later, when the settings are loaded
+            if setting.flag in original_arguments() or setting.read(text):
+                return True
+    return False
+
+
+def record_initial_random_states(state_directory: Path) -> None:
+    """Record the states that the random generators had at the start of this run."""
+    program = Path(users_file(sys.modules["__main__"])).name
+    if program and _initial_states:
+        states = _recorded_states(state_directory) | {program: _initial_states}
+        write_if_changed(state_directory / RANDOM_AT_START_FILE, json.dumps(states).encode())
+
+
+def _recorded_states(state_directory: Path) -> dict[str, Any]:
+    try:
+        states: dict[str, Any] = json.loads((state_directory / RANDOM_AT_START_FILE).read_bytes())
+    except (OSError, ValueError):
+        return {}
+    return states

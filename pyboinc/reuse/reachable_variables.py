@@ -22,6 +22,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from pyboinc.codec.class_checks import slots_of
+from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.program import names_in
 from pyboinc.users_files import is_users_file, users_file
 
@@ -34,13 +35,10 @@ _FUNCTION_WRAPPERS: dict[type, tuple[str, ...]] = {
     functools.cached_property: ("func",),
     functools._lru_cache_wrapper: ("__wrapped__",),
 }
-"""Maps each type that wraps a function to the attributes that hold that function."""
 
 _CODE_TYPES = (FunctionType, type, ModuleType, *_FUNCTION_WRAPPERS)
-"""The types whose instances lead to more code: callables and modules."""
 
 _CONTAINER_TYPES = frozenset({dict, list, tuple, set, frozenset})
-_PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 
 _MAX_ATTRIBUTE_DEPTH = 3
 """How many levels of attributes are followed, as in ``study.settings.grid.size``."""
@@ -173,7 +171,7 @@ def _code_in_value(value: Any) -> list[Any]:
         elif id(item) not in seen_containers:
             seen_containers.add(id(item))
             members = item.values() if type(item) is dict else item
-            if not _PLAIN_TYPES.issuperset(map(type, members)):
+            if not PLAIN_TYPES.issuperset(map(type, members)):
                 pending += members
     return list(found.values())
 
@@ -198,7 +196,6 @@ def _code_behind(item: Any) -> Iterator[Any]:
 
 
 def _own_variables(item: Any) -> Iterator[tuple[str, Variable]]:
-    """Yield the variables that belong to a function, method, partial or class itself."""
     cls = type(item)
     if cls is partial:
         for number, value in enumerate([*item.args, *item.keywords.values()]):
@@ -215,7 +212,6 @@ def _own_variables(item: Any) -> Iterator[tuple[str, Variable]]:
 
 
 def _variables_of_function(function: FunctionType) -> Iterator[tuple[str, Variable]]:
-    """Yield a function's closure variables, defaults and attributes."""
     prefix, code = function.__qualname__, function.__code__
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
         try:
@@ -231,7 +227,13 @@ def _variables_of_function(function: FunctionType) -> Iterator[tuple[str, Variab
 
 
 def _attribute_variable(owner: Any, name: str, value: Any) -> Variable:
-    return Variable(value, partial(_assign_attribute, owner, name))
+    def assign(new: object) -> None:
+        if new is UNSET:
+            delattr(owner, name)
+        else:
+            setattr(owner, name, new)
+
+    return Variable(value, assign)
 
 
 def _variables_of_method(method: MethodType) -> dict[str, Variable]:
@@ -247,7 +249,6 @@ def _variables_of_method(method: MethodType) -> dict[str, Variable]:
 
 
 def _global_variables(code: Any) -> Iterator[tuple[str, Variable]]:
-    """Yield the globals that a function uses, or all those of a module."""
     if type(code) is FunctionType:
         namespace, names = code.__globals__, sorted(names_in(code.__code__))
     elif type(code) is ModuleType:
@@ -272,13 +273,6 @@ def _assign_slot(slot: Any, owner: Any, value: object) -> None:
         slot.__set__(owner, value)
     elif hasattr(owner, slot.__name__):
         slot.__delete__(owner)
-
-
-def _assign_attribute(owner: Any, name: str, value: object) -> None:
-    if value is UNSET:
-        delattr(owner, name)
-    else:
-        setattr(owner, name, value)
 
 
 def _assign_nothing(value: object) -> None:

@@ -37,12 +37,6 @@ class _Entry(NamedTuple):
     hashes: list[str]
 
 
-class _ChangedFile(NamedTuple):
-    entry: _Entry
-    new_hash: str
-    by_program: bool
-
-
 def find_changed_reads(directory: JobDirectory) -> list[Change]:
     """Return the changes that the user has made to files that slaves read."""
     return [
@@ -69,12 +63,13 @@ def record_changed_reads(directory: JobDirectory, accept: bool) -> None:
     disk.publish_all(contents)
 
 
-def _find_changed_files(directory: JobDirectory) -> Iterator[_ChangedFile]:
+def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_Entry, str, bool]]:
+    """Yield each changed file's entry, its new hash, and whether the program changed it."""
     entries = {entry.location: entry for entry in _read_entries(directory.state / READ_BY_SLAVES)}
     if not entries:
         return
     load_digests(directory.state)  # a cache that spares hashing unchanged files
-    paths = PathStates(directory.path)
+    paths = PathStates(directory.path, handler_changes={})
     written = files_written_by_program(directory)
     written.update(map(paths.name_of, PROGRAM_READS.written))
     written.update(entry.data_file for location, entry in entries.items() if location.suffix)
@@ -96,11 +91,10 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[_ChangedFile]:
         by_program = not written.isdisjoint(map(paths.name_of, [path, *removed_parents]))
         if new_hash == _HASH_IF_MISSING and not by_program:
             by_program = not hashes_of_written().isdisjoint(entry.hashes)
-        yield _ChangedFile(entry, new_hash, by_program)
+        yield entry, new_hash, by_program
 
 
 def _read_entries(directory: Path) -> Iterator[_Entry]:
-    """Yield the complete entries in *directory*."""
     for name in disk.listing_if_any(directory):
         if name.startswith("."):  # a temporary file
             continue

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from enum import StrEnum
 
@@ -70,3 +71,12 @@ def may_be_data(path: str) -> bool:
     """Whether *path* may hold the user's data: it is not code, a library's or PyBOINC's own."""
     is_code = path.endswith((".py", ".pyc"))
     return not is_code and not is_byproduct_of_run(path) and is_users_file(path)
+
+
+def file_signature(path: str) -> tuple[int, int] | None:
+    """Return the modification time and size of a file, or None if it is missing."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_size

@@ -13,7 +13,6 @@ from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from functools import cache
 from io import BytesIO
-from types import MappingProxyType
 from typing import NamedTuple
 from zipfile import BadZipFile, ZipFile
 
@@ -24,8 +23,6 @@ from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.slave.files import OUTSIDE_DIRECTORY
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
-
-_NO_RENAMES: Mapping[str, str] = MappingProxyType({})
 
 _OUTSIDE_PREFIX = f"{OUTSIDE_DIRECTORY}/"
 """Starts the name of a member that only holds hashes of a file outside the job directory."""
@@ -93,7 +90,7 @@ class SlaveVersions:
                 return path.relative_to(root).as_posix()
         return None
 
-    def changes(self, old: str, new: str, renames: Mapping[str, str] = _NO_RENAMES) -> list[Change]:
+    def changes(self, old: str, new: str, renames: Mapping[str, str]) -> list[Change]:
         """Return the changes that make the results of the version *old* invalid for *new*."""
         old = self._record.archive_to_run(old)
         if old == new:
@@ -167,7 +164,6 @@ def _matches_any(members: _Members, others: Iterable[_Members]) -> bool:
 
 
 def _display_name(member: str) -> str:
-    """Return the name that messages use for an archive member."""
     if member in _MEMBER_DESCRIPTIONS:
         return _MEMBER_DESCRIPTIONS[member]
     name = member.removeprefix(_OUTSIDE_PREFIX)
@@ -177,7 +173,6 @@ def _display_name(member: str) -> str:
 
 
 def _optional_paths_in(archive: bytes) -> set[str]:
-    """Return the strings in an archive's modules that may name optional files."""
     paths: set[str] = set()
     with ZipFile(BytesIO(archive)) as files:
         for name in files.namelist():

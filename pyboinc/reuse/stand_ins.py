@@ -29,7 +29,6 @@ _VIEW_TYPES: dict[type, Callable[[Any], Any]] = {
     type({}.values()): list,
     type({}.items()): list,
 }
-"""Maps each type that is only a view of another object to a function that copies its content."""
 
 
 def content_of(value: Any) -> tuple[Any, ...] | None:

@@ -1,30 +1,27 @@
 """Finds out which of the program's variables a function changes, and can undo those changes.
 
 The master uses this on ``make_calls``.  A variable counts as changed if its *state* differs after
-the call: the digest of its value or, if the value has none, the identity of the object.
+the call: the digest of its value or, if the value has none, its identity and length.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from pickle import Pickler
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc.reuse.hashing import HashingFile
 from pyboinc.reuse.process_settings import settings_as_variables
 from pyboinc.reuse.random_states import random_states, restore_random_states
 from pyboinc.reuse.reachable_variables import UNSET, Variable, reachable_variables
-from pyboinc.reuse.refilling import refill_in_place
-from pyboinc.reuse.variable_values import decode_values, encode_values, values_with_aliases
+from pyboinc.reuse.variable_values import (
+    decode_values,
+    encode_values,
+    refill_in_place,
+    values_with_aliases,
+)
 
 _MAX_DIGESTED_BYTES = 256 * 2**20
-
-
-class _Identity(NamedTuple):
-    """The state of a value that is too large to digest, or cannot be pickled."""
-
-    object_id: int
-    length: int | None
 
 
 def changeable_variables(function: Callable[[], object]) -> dict[str, Variable]:
@@ -42,23 +39,19 @@ class VariableTracker:
         self.function = function
         variables = changeable_variables(function)
         self._states = {name: _state_of(variable) for name, variable in variables.items()}
-        self._ids = {name: id(variable.value) for name, variable in variables.items()}
+        self.ids = {name: id(variable.value) for name, variable in variables.items()}
+        """The identity of each value, which tells a rebound variable from a modified one."""
         self._snapshot = _Snapshot(variables) if may_undo else None
 
     def changed_names(self, variables: Mapping[str, Variable]) -> set[str]:
-        """Return the names of the *variables* that have changed."""
         changed = set()
         for name, variable in variables.items():
             state = _state_of(variable)
             # There is no way to tell whether a generator or open file was advanced, so assume so.
-            is_opaque = isinstance(state, _Identity) and issubclass(type(variable.value), Iterator)
+            is_opaque = isinstance(state, tuple) and issubclass(type(variable.value), Iterator)
             if is_opaque or state != self._states.get(name):
                 changed.add(name)
         return changed
-
-    def is_rebound(self, name: str, variable: Variable) -> bool:
-        """Whether a variable refers to a different object now, rather than a modified one."""
-        return id(variable.value) != self._ids.get(name)
 
     def unchanged_digests(self, variables: Mapping[str, Variable]) -> dict[str, str]:
         """Return the digests of those *variables* that have one and are unchanged."""
@@ -95,7 +88,6 @@ class _Snapshot:
         self._copy, self._unsaved = encode_values(values_with_aliases(leaves, variables))
 
     def restore(self, changed: list[str], current: dict[str, Variable]) -> dict[str, str]:
-        """Restore the *changed* variables; return the reason for each one that fails."""
         originals = {name: variable.value for name, variable in self._variables.items()}
         for name in changed:
             self._variables[name].assign(originals[name])
@@ -122,10 +114,10 @@ class _Snapshot:
                 self._variables[name].assign(value)
 
 
-def _state_of(variable: Variable) -> str | _Identity:
+def _state_of(variable: Variable) -> str | tuple[int, int | None]:
     value = variable.value
     length = len(value) if type(value) in (list, dict, set) else None
-    return digest_of(variable) or _Identity(id(value), length)
+    return digest_of(variable) or (id(value), length)
 
 
 def digest_of(variable: Variable) -> str | None:

@@ -1,4 +1,4 @@
-"""Encodes the values of a program's variables, so that a later run can restore them.
+"""Encodes the values of a program's variables, and restores them in a later run.
 
 A resumed program need not call ``make_calls`` again, because its calls are recorded.  But it may
 still need what that function stored in variables, such as a name for each job.  Values are encoded
@@ -8,16 +8,24 @@ together, so that two variables that share an object still share it afterwards.
 from __future__ import annotations
 
 import gc
+import locale
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from numbers import Number
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from pyboinc import codec
 from pyboinc.errors import EncodeError
-from pyboinc.reuse.reachable_variables import Unset, Variable, users_modules
+from pyboinc.reuse.reachable_variables import (
+    UNSET,
+    Unset,
+    Variable,
+    attributes_of,
+    is_plain_instance,
+    users_modules,
+)
 
 _MAX_ENCODED_BYTES = 16 * 2**20
 _BUDGET = codec.Budget(bytes=_MAX_ENCODED_BYTES, opcodes=_MAX_ENCODED_BYTES)
@@ -29,15 +37,8 @@ _ATOMIC_TYPES = (*_CODE_TYPES, int, float, complex, str, bytes, type(None), Unse
 _COLLECTION_TYPES = (list, tuple, dict, set, frozenset, deque)
 
 
-class EncodedValues(NamedTuple):
-    """The encoded values, and the reason for each variable that had to be left out."""
-
-    data: bytes
-    omitted: dict[str, str]
-
-
-def encode_values(values: Mapping[str, Any]) -> EncodedValues:
-    """Encode as many of *values* as possible."""
+def encode_values(values: Mapping[str, Any]) -> tuple[bytes, dict[str, str]]:
+    """Encode as many of *values* as possible; also return why each of the others was left out."""
     registry = _users_registry()
     omitted: dict[str, str] = {}
     while True:  # each failure omits at least one value
@@ -48,11 +49,10 @@ def encode_values(values: Mapping[str, Any]) -> EncodedValues:
             # If no single value is at fault, they are too large together.
             omitted |= _unencodable(remaining, registry) or dict.fromkeys(remaining, str(error))
         else:
-            return EncodedValues(data, omitted)
+            return data, omitted
 
 
 def _unencodable(values: Mapping[str, Any], registry: codec.Registry) -> dict[str, str]:
-    """Return the reason for each of *values* that cannot be encoded even on its own."""
     reasons = {}
     for name, value in values.items():
         try:
@@ -63,28 +63,14 @@ def _unencodable(values: Mapping[str, Any], registry: codec.Registry) -> dict[st
 
 
 def decode_values(data: bytes) -> dict[str, Any]:
-    """Return the values that :func:`encode_values` encoded."""
     return cast("dict[str, Any]", codec.decode(data, _users_registry(), _BUDGET))
 
 
 def are_equal(first: Any, second: Any) -> bool:
     """Compare two values as the codec does, which also works for arrays and plain objects."""
-    encoded = [encode_values({"value": value}).data for value in (first, second)]
-    return codec.same_value(encoded[0], encoded[1], _users_registry())
-
-
-def substitute(
-    values: dict[str, Any], names_by_id: Mapping[int, str], replacements: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Return a deep copy of *values* in which each object in *names_by_id* is replaced.
-
-    Such an object is encoded as just its name, and that is decoded as ``replacements[name]``.
-    """
-    registry = _users_registry()
-    registry.persistent_id = lambda item: names_by_id.get(id(item))
-    registry.replacements = replacements
-    data = codec.encode(values, "the variables", registry, _BUDGET)
-    return cast("dict[str, Any]", codec.decode(data, registry, _BUDGET))
+    first_data, _ = encode_values({"value": first})
+    second_data, _ = encode_values({"value": second})
+    return codec.same_value(first_data, second_data, _users_registry())
 
 
 class _Registry(codec.Registry):
@@ -95,7 +81,6 @@ class _Registry(codec.Registry):
 
 
 def _users_registry() -> _Registry:
-    """Return a registry of the classes and functions in the user's modules."""
     modules = list(users_modules().values())
     registry = cast(_Registry, _Registry.from_modules(modules))
     for module in modules:
@@ -153,13 +138,107 @@ def may_vary_between_runs(value: Any) -> bool:
 
 
 def _is_numeric(value: Any) -> bool:
-    """Whether *value* is a number or an array of numbers; booleans do not count."""
-    if is_array(value):
+    if _is_array(value):
         return value.dtype.kind in "iufc"  # integer, unsigned, float or complex
     return issubclass(type(value), Number) and type(value) is not bool
 
 
-def is_array(value: Any) -> bool:
+def _is_array(value: Any) -> bool:
     """Whether *value* is a numpy array; numpy is not imported to find out."""
     numpy = sys.modules.get("numpy")
     return numpy is not None and type(value) is numpy.ndarray
+
+
+def restore_values(
+    variables: dict[str, Variable], values: dict[str, Any], rebound: Container[str] = ()
+) -> dict[str, str]:
+    """Set *variables* to *values*; those named in *rebound* get the new object itself.
+
+    Return the reason for each assignment that failed, such as a missing working directory.
+    """
+    targets = {name: variable.value for name, variable in variables.items() if name not in rebound}
+    failures = {}
+    for name, value in refill_in_place(targets, values).items():
+        if name not in variables:
+            _add_attribute(variables, name, value)
+        elif value is not variables[name].value:
+            try:
+                variables[name].assign(value)
+            except (OSError, locale.Error) as error:
+                failures[name] = str(error)
+    return failures
+
+
+def _add_attribute(variables: dict[str, Variable], name: str, value: Any) -> None:
+    """Give an object an attribute that it does not yet have in this run.
+
+    The attribute cannot be a slot, because every slot is already among the variables.
+    """
+    owner_name, _, attribute = name.rpartition(".")
+    owner = variables.get(owner_name)
+    if owner is not None and (owner.is_expanded or type(owner.value) is FunctionType):
+        getattr(owner.value, "__dict__", {})[attribute] = value
+
+
+def refill_in_place(targets: dict[str, Any], values: dict[str, Any]) -> dict[str, Any]:
+    """Copy each of *values* into the object in *targets* with the same name, if it fits.
+
+    Assigning a new list to ``names`` is not enough if ``add = names.append`` refers to the old one.
+    Return *values*, with each refilled target in place of its value.
+    """
+    refilled_names: dict[int, str] = {}  # by the id of the value
+    contents = dict(values)
+    for name, value in values.items():
+        content = _content_of(value, targets.get(name))
+        if content is not None and id(value) not in refilled_names:
+            refilled_names[id(value)], contents[name] = name, content
+    # Where one value contains another that is refilled, it must contain that one's target.
+    if not ids_within(contents.values()).isdisjoint(refilled_names):
+        registry = _users_registry()
+        registry.persistent_id = lambda item: refilled_names.get(id(item))
+        registry.replacements = targets
+        data = codec.encode(contents, "the variables", registry, _BUDGET)
+        contents = codec.decode(data, registry, _BUDGET)
+    for name in refilled_names.values():
+        _refill(targets[name], contents[name])
+        contents[name] = targets[name]
+    return contents
+
+
+def _content_of(value: Any, target: Any) -> Any:
+    """Return the content of the container *value*, or None if it does not fit into *target*."""
+    if type(target) is not type(value):
+        return None
+    if _is_array(value):  # refill in place, because other arrays may be views of it
+        is_alike = (target.shape, target.dtype) == (value.shape, value.dtype)
+        return value.copy() if is_alike and target.flags.writeable else None
+    if isinstance(value, bytearray):
+        return bytes(value)
+    if isinstance(value, dict):
+        return dict(value)
+    if isinstance(value, set):
+        return set(value)
+    if isinstance(value, list | deque):
+        return list(value)
+    if not is_plain_instance(value):
+        return None
+    attributes = {name: attribute.value for name, attribute in attributes_of(value).items()}
+    return {name: part for name, part in attributes.items() if part is not UNSET}
+
+
+def _refill(container: Any, content: Any) -> None:
+    if _is_array(container):
+        container[...] = content
+    elif isinstance(container, list | bytearray):
+        container[:] = content
+    elif isinstance(container, deque):
+        container.clear()
+        container.extend(content)
+    elif isinstance(container, dict | set):
+        container.clear()
+        container.update(content)
+    else:
+        for name, attribute in attributes_of(container).items():
+            attribute.assign(content.pop(name, UNSET))
+        if content:
+            vars(container).update(content)

@@ -1,6 +1,6 @@
-"""Takes a fingerprint of the rows in an SQLite database that the program may be using.
+"""Detects writes to a program's SQLite databases, which no audit event reports.
 
-It works on a copy, so it takes no lock, waits for none, and leaves no file beside the database.
+Rows are read from a copy, which takes no lock, waits for none, and leaves no file behind.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from pyboinc.app.file_digests import find_open_descriptor
+from pyboinc.reuse.recorder import file_signature
 
 _FILE_SUFFIXES = ("", "-wal", "-journal")
 _MAX_BYTES = 16_000_000
@@ -25,6 +26,50 @@ _COLUMNS_QUERY = "select name from pragma_table_info(?) where not (pk and type l
 
 RowHashes = dict[str, Counter[int]]
 """Maps each non-empty table to the multiset of its row hashes."""
+
+
+class OpenedDatabases:
+    """The databases that this process has opened, by path."""
+
+    def __init__(self) -> None:
+        self.signatures: dict[str, object] = {}
+        """The size and modification time of each database when it was last checked."""
+        self.created: set[str] = set()
+        """The databases that did not exist until this run opened them."""
+        self.reopened: set[str] = set()
+        """The databases that were opened while they existed, even if this run created them."""
+        self.initial_rows: dict[str, RowHashes] = {}
+        self._keeps_initial_rows = True
+
+    def add(self, path: str) -> None:
+        """Record that the database *path* is about to be opened."""
+        exists = os.path.isfile(path)
+        if exists:
+            self.reopened.add(path)
+        if path in self.signatures:
+            return
+        self.signatures[path] = _signature(path)
+        if not exists:
+            self.created.add(path)
+        elif self._keeps_initial_rows:
+            self.initial_rows[path] = committed_rows(path)
+
+    def stop_keeping_rows(self) -> None:
+        """Empty ``initial_rows`` for good; reading all rows is slow."""
+        self._keeps_initial_rows = False
+        self.initial_rows.clear()
+
+    def take_changed(self) -> list[str]:
+        """Return the databases that changed since the previous call."""
+        current = {path: _signature(path) for path in [*self.signatures]}
+        changed = [path for path in current if current[path] != self.signatures[path]]
+        self.signatures |= current
+        return changed
+
+
+def _signature(database: str) -> object:
+    # A commit may change only the write-ahead log.
+    return file_signature(database), file_signature(f"{database}-wal")
 
 
 def committed_rows(database: str) -> RowHashes:

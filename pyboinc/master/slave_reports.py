@@ -1,14 +1,16 @@
-"""Warns when a program sets variables in modules that its slaves also import.
+"""Warns about two mistakes that only a running slave reveals, and that give wrong results.
 
-A slave imports such a module afresh, so it never sees ``app_types.RATE = 0.5``.  The first local
-slave reports its own values (:mod:`pyboinc.slave.module_variables`).  If all slaves run remotely,
-:mod:`pyboinc.worker.import_probe` obtains the values before the first job.
+* The program sets ``app_types.RATE = 0.5``, but its slaves import that module afresh.  The first
+  local slave reports its own values (:mod:`pyboinc.slave.module_variables`).  If all slaves run
+  remotely, :mod:`pyboinc.worker.import_probe` obtains the values before the first job.
+* All jobs draw from one constant seed, so their average is no better than a single result.
 """
 
 from __future__ import annotations
 
 import json
 import sys
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +26,7 @@ from pyboinc.worker.import_probe import variables_in_slave
 
 _MAX_VARIABLES_SHOWN = 3
 _MAX_REPORT_BYTES = 1 << 24
+_MAX_SEEDS_BYTES = 1 << 16
 
 
 class ModuleComparison:
@@ -80,3 +83,18 @@ class ModuleComparison:
             f"the program has set {shorten_list(names, _MAX_VARIABLES_SHOWN)}, and its slaves "
             "don't see that: they use the values in the file. Send what they need in their input"
         )
+
+
+def note_on_seeds(file: Path) -> str | None:
+    """Return a note if the jobs in *file*, where local slaves list their seeds, share one."""
+    seeds: dict[bytes, set[bytes]] = defaultdict(set)
+    with suppress(FileNotFoundError, RejectedResult, ValueError):
+        for line in disk.read_bounded(file, _MAX_SEEDS_BYTES).splitlines():
+            job, seed = line.split()
+            seeds[job].add(seed)
+    if len(seeds) < 2 or not set.intersection(*seeds.values()):
+        return None
+    return (
+        "jobs draw the same random numbers, as their slave seeds them with a constant. If they "
+        "are to be independent, let the seed depend on the input: default_rng([1, work.number])"
+    )
