@@ -20,7 +20,7 @@ from urllib.error import URLError
 
 from fake_client import FakeClient, one
 from masters import Place, Run, finish
-from served_masters import Address, files, pause, square
+from served_masters import Address, files, pause, put_keys, square
 from starter import Process
 
 from pyboinc.lab.access_keys import AccessKeys
@@ -110,8 +110,10 @@ class LabSite:
     It takes Pythons from *path*/mirror.  Without that folder, computers use their own.
     """
 
-    def __init__(self, path: Path, *flags: str) -> None:
+    def __init__(self, path: Path, *flags: str, makes_keys: bool = False) -> None:
         self.place = Place(path / "lab")
+        if not makes_keys:
+            put_keys(self.place.path)
         self.flags = flags
         self.homes = path / "homes"
         self.mirror = path / "mirror"
@@ -168,7 +170,7 @@ class LabSite:
 
 
 def _live(computer: OfficeComputer, over: threading.Event, problems: list[BaseException]) -> None:
-    while not over.wait(0.05):
+    while not over.wait(0.1):
         try:
             computer.ask_lab()
             computer.work()

@@ -43,9 +43,16 @@ def files(calls: int) -> dict[str, str]:
 def place_of(path: Path, calls: int) -> Place:
     """A job directory with this program, and with the keys that a server would make."""
     place = Place(path, files(calls))
-    disk.make_private_directory(path / ".pyboinc/local")
     put_keys(path / ".pyboinc/local")
     return place
+
+
+def hold_emulated_hosts(place: Place) -> Path:
+    """Let slaves wait until the file that is returned is there; a worker holds a few jobs only."""
+    gate, slave = place.path.parent / "gate", place / "app_slave.py"
+    waits = f"import os, time\nwhile not os.path.exists({str(gate)!r}):\n    time.sleep(0.02)\n"
+    slave.write_text(waits + slave.read_text())
+    return gate
 
 
 @cache
@@ -59,6 +66,7 @@ def _keys() -> dict[str, bytes]:
 
 def put_keys(local: Path) -> None:
     """Let a project have the keys that others in this test run have: making them takes a while."""
+    disk.make_private_directory(local)
     disk.make_private_directory(local / "keys")
     for name, data in _keys().items():
         (local / "keys" / name).write_bytes(data)

@@ -35,7 +35,8 @@ _PYTHON = sys.executable
 OWN = re.compile(
     r"(PYBOINC_(?!TEST_(TRACER|CLOCK))|PYTEST_|KMP_"
     r"|(TMPDIR|PHASES|TIMELINE|FIRST|COUNT|OTHER|RATE|SCALE"
-    r"|NOTES|ONLY_HERE|UP_TO|SETTLED|SIGNS|SIZE_.|DB_PASSWORD|WINDOWID|TERM_PROGRAM)$)"
+    r"|NOTES|ONLY_HERE|UP_TO|SETTLED|SIGNS|SIZE_.|DB_PASSWORD|WINDOWID|TERM_PROGRAM"
+    r"|XDG_CONFIG_HOME|UV_PYTHON_INSTALL_MIRROR)$)"
 )
 """Variables that mean nothing to Python's start; of a fork, no others differ from its parent's.
 

@@ -17,7 +17,7 @@ import pytest
 import pythons
 from boinc_lab import BOINC, Lab, command, ended
 from masters import Place
-from served_masters import place_of
+from served_masters import place_of, put_keys
 
 from pyboinc.app import signing
 from pyboinc.app import versions as build
@@ -141,6 +141,7 @@ def test_a_batch_with_everything_that_happens_to_volunteers(tmp_path: Path) -> N
     place = Place(
         tmp_path / "job", {"app_types.py": TYPES, "app_slave.py": SLAVE, "app_master.py": MASTER}
     )
+    put_keys(place / ".pyboinc/local")
     lab = Lab(place, place.start(command=command(2, "--max-errors=1")))
     for number in (0, 1, 6):
         lab.until(f"job {number} runs", lambda n=number: lab.starts(n))

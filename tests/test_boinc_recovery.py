@@ -2,7 +2,7 @@
 
 The steps are the rows of "A real project" in steps.md.  For each row a real process is killed just
 before it reaches the step; then the program is run again and must end as if nothing had happened:
-the same answer, one job for each call.  An ordinary run tries each of ROWS once, at an occurrence
+the same answer, one job for each call.  Each of ROWS is tried once, at an occurrence
 drawn from the seed; PYBOINC_TEST_EVERY_STEP=1 tries every step, at each occurrence.
 """
 
@@ -54,6 +54,11 @@ def rows() -> Iterator[Row]:
 
 ROWS = [row for row in dict.fromkeys(rows()) if EVERY_STEP or row.step not in ("write", "fsync")]
 """A kill before "write" or "fsync" leaves the project as one before the "publish" after them."""
+
+FURTHER = re.compile(
+    r"insert |publish .*signed|note |stage pyb_slave|sync |template |remove (?!.*/batches/)"
+)
+"""Rows that leave a project much as one next to them does: they are for `make sweep`."""
 
 
 @pytest.fixture(scope="module")
@@ -127,7 +132,14 @@ FLAGS = {"cancel": ["--fresh"]}
 # ---------------------------------------------------------------- every step
 
 
-@pytest.mark.parametrize("row", ROWS, ids=str)
+@pytest.mark.parametrize(
+    "row",
+    [
+        pytest.param(row, marks=pytest.mark.sweep) if FURTHER.match(str(row)) else row
+        for row in ROWS
+    ],
+    ids=str,
+)
 def test_killed_before_a_step_at_a_project(
     row: Row,
     project: StandIn,

@@ -324,12 +324,12 @@ def test_packages_are_those_of_each_platform(
 def test_a_package_that_a_platform_lacks_is_told(typed: Path, folder: Path, index: Path) -> None:
     """Bad input: no wheels at all for a platform: which package and platform, and what to do."""
     wheel(index, "waves-1.0", "win_amd64")
-    refused = run("build", "--with", "waves", "--mirror", folder)
+    linux = ["--platform", "x86_64-pc-linux-gnu", "--mirror", folder]
+    refused = run("build", "--with", "waves", "--platform", versions.WINDOWS, *linux)
     assert refused.exit_code == 2
     for word in ("--with waves", "x86_64-pc-linux-gnu", "ERROR: ", "--platform"):
         assert word in refused.output
     assert not (typed / "apps").exists()
-    linux = ["--platform", "x86_64-pc-linux-gnu", "--mirror", folder]
     refused = run("build", "--with", "waves", *linux)
     assert (refused.exit_code, "satisfies the requirement waves" in refused.output) == (2, True)
 

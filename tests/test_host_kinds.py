@@ -9,7 +9,7 @@ import pytest
 from boinc_project.place import private_key
 from contract import BoincSide
 from masters import Place
-from served_masters import serve, stop
+from served_masters import put_keys, serve, stop
 from test_boinc_quorum import side
 
 from pyboinc.app import signing, versions
@@ -32,6 +32,7 @@ def test_names_that_windows_lacks_are_found() -> None:
 
 def built(place: Place, *platforms: str) -> None:
     """Put app versions into a job directory, which trust the key in key.pem."""
+    put_keys(place / ".pyboinc/local")
     key = private_key()
     signing.save(key, place / "key.pem")
     for platform in platforms:
@@ -62,7 +63,7 @@ BAD_NAME, LAST_BIT = "called 'aux.csv'", "all come from hosts with one system (L
     [
         ([WINDOWS, LINUX], "", [BAD_NAME, LAST_BIT]),
         ([WINDOWS, LINUX], "from pyboinc import close_to\ncompare = close_to()", [BAD_NAME]),
-        ([LINUX, "aarch64-unknown-linux-gnu"], "", []),
+        pytest.param([LINUX, "aarch64-unknown-linux-gnu"], "", [], marks=pytest.mark.sweep),
     ],
 )
 def test_a_master_says_it_before_the_first_job(

@@ -107,7 +107,7 @@ def test_from_an_install_to_what_volunteers_need(scientist: Scientist) -> None:
 
     scientist.types("mkdir keys; echo 'a phrase' > keys/phrase")
     scientist.types("pyboinc keygen keys --passphrase-file keys/phrase")
-    mirror = pythons.mirror(scientist.home / "mirror")
+    mirror = pythons.mirror(scientist.home / "mirror", runs=False)
     scientist.types(f"cd keys; pyboinc build --output ../built --mirror {mirror}")
     built = scientist.home / "built/apps/pyboinc/1.0"
     assert {path.name for path in built.iterdir()} == set(versions.PLATFORMS)

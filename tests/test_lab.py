@@ -10,7 +10,7 @@ import signal
 import socket
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
@@ -47,6 +47,14 @@ def lab(tmp_path: Path) -> Iterator[LabSite]:
     yield site
     if site.process.poll() is None:
         site.kill(signal.SIGTERM)
+
+
+@pytest.fixture(scope="module")
+def shared_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabSite]:
+    """A lab for tests that have a person of their own, and leave no job undone."""
+    site = LabSite(tmp_path_factory.mktemp("shared"))
+    yield site
+    site.kill(signal.SIGTERM)
 
 
 def key_of(person: Mapping[str, str]) -> str:
@@ -95,43 +103,47 @@ def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> Non
     assert sum(computer.done.total() for computer in computers) == 16
 
 
-@pytest.mark.parametrize("passed_on", ["/", "/science/"])
-def test_a_proxy_with_a_path_of_its_own(tmp_path: Path, passed_on: str) -> None:
+def test_a_proxy_with_a_path_of_its_own(tmp_path: Path) -> None:
     """Proxy: it may remove its path or pass it on; no link, cookie or redirect leads outside."""
     port = free_port()
     lab = LabSite(tmp_path, f"--serve=127.0.0.1:{port}", "--public-url=https://a.test/science/")
-    direct = Address(f"http://127.0.0.1:{port}{passed_on}", ())
-    computer = OfficeComputer(direct, lab.word, 1)
+    ways = {path: Address(f"http://127.0.0.1:{port}{path}", ()) for path in ("/", "/science/")}
+    key = key_of(lab.invite("ann"))
     try:
-        links = re.findall('(?:href|action)="(?!data:)(.*?)"', direct.get("")[1].decode())
-        assert links == ["/science/page.css", "/science/login"]
-        assert direct.get("page.css")[0] == 200
-        with closing(HTTPConnection("127.0.0.1", port)) as browser:
-            browser.request("POST", f"{passed_on}login", f"key={lab.key}")
-            headers = browser.getresponse().headers
-        assert headers["Location"] == "/science/"
-        assert "Path=/science/" in headers["Set-Cookie"].split("; ")
-        assert "Lab at" in computer.ask_lab()
-        door = DoorClient(JoinedLab(direct.url, key_of(lab.invite("ann"))), "ann")
-        assert "platforms" in door.request("/", {})[0]
+        for passed_on, direct in ways.items():
+            links = re.findall('(?:href|action)="(?!data:)(.*?)"', direct.get("")[1].decode())
+            assert links == ["/science/page.css", "/science/login"]
+            assert direct.get("page.css")[0] == 200
+            with closing(HTTPConnection("127.0.0.1", port)) as browser:
+                browser.request("POST", f"{passed_on}login", f"key={lab.key}")
+                headers = browser.getresponse().headers
+            assert headers["Location"] == "/science/"
+            assert "Path=/science/" in headers["Set-Cookie"].split("; ")
+            assert "Lab at" in OfficeComputer(direct, lab.word, 1).ask_lab()
+            assert "platforms" in DoorClient(JoinedLab(direct.url, key), "ann").request("/", {})[0]
 
         lab.kill()
-        assert "<repeat_sec>" in computer.ask_lab()
-        with closing(HTTPConnection("127.0.0.1", port)) as client:
-            client.request("GET", f"{passed_on}x/download/file")
+        with ExitStack() as stack:
+            clients = [
+                stack.enter_context(closing(HTTPConnection("127.0.0.1", port))) for _ in ways
+            ]
+            for client, (passed_on, direct) in zip(clients, ways.items(), strict=True):
+                assert "<repeat_sec>" in OfficeComputer(direct, lab.word, 1).ask_lab()
+                client.request("GET", f"{passed_on}x/download/file")
             lab.start()
-            location = client.getresponse().headers["Location"]
-        transfer = f"{lab.address.url}x/download/file"
-        assert urljoin(transfer, location) == transfer
+            transfer = f"{lab.address.url}x/download/file"
+            for client in clients:
+                assert urljoin(transfer, client.getresponse().headers["Location"]) == transfer
     finally:
         lab.kill(signal.SIGTERM)
 
 
-def test_a_laptop_that_is_away(lab: LabSite, tmp_path: Path) -> None:
+def test_a_laptop_that_is_away(shared_lab: LabSite, tmp_path: Path) -> None:
     """Away: the computers go on without it; all results are there when it comes back.
 
     While it is at work, the same program on a second laptop is refused.
     """
+    lab = shared_lab
     ann, place = lab.invite("ann"), program(tmp_path / "job", 8)
     master = begin(place, ann)
     batches = lab.place / "people" / "ann"
@@ -151,7 +163,8 @@ def test_a_laptop_that_is_away(lab: LabSite, tmp_path: Path) -> None:
 def test_a_lab_that_is_killed(lab: LabSite, tmp_path: Path) -> None:
     """Killed: masters and computers go on by themselves, and no job is done twice.
 
-    Computers that ask meanwhile are told to come again soon, and their transfers wait.
+    Computers that ask meanwhile are told to come again soon, and their transfers wait.  A lab
+    without Pythons says which computers can work.
     """
     ann, place = lab.invite("ann"), program(tmp_path / "job", 40)
     other = OfficeComputer(lab.address, lab.word, 9)
@@ -170,7 +183,7 @@ def test_a_lab_that_is_killed(lab: LabSite, tmp_path: Path) -> None:
     check(place, run, "The answer is 20540\n")
     assert "does not answer" in run.stderr
     assert sum(computer.done.values()) == 40
-    lab.kill(signal.SIGTERM)
+    assert "only computers with Linux or macOS work" in lab.kill(signal.SIGTERM).stderr
     with pytest.raises(URLError, match="refused"):
         other.ask_lab()
 
@@ -193,11 +206,11 @@ def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
         locks.close(lock)
 
 
-def test_a_computer_that_has_lost_its_jobs(lab: LabSite, tmp_path: Path) -> None:
+def test_a_computer_that_has_lost_its_jobs(shared_lab: LabSite, tmp_path: Path) -> None:
     """Computer: a project that was removed there comes back, and its jobs are done again."""
     place = program(tmp_path / "job", 2)
-    master = begin(place, lab.invite("ann"))
-    computer = OfficeComputer(lab.address, lab.word, 1)
+    master = begin(place, shared_lab.invite("bob"))
+    computer = OfficeComputer(shared_lab.address, shared_lab.word, 7)
     while not computer.works_for or not computer.projects[computer.works_for].tasks:
         assert pause(master), master.communicate()
         computer.ask_lab()
@@ -303,27 +316,28 @@ def test_bad_flags(
     assert os.listdir(tmp_path) == []
 
 
-def test_a_quorum_without_the_authors_code(lab: LabSite, tmp_path: Path) -> None:
+def test_a_quorum_without_the_authors_code(shared_lab: LabSite, tmp_path: Path) -> None:
     """Quorum: the lab compares values; the author's own function is called when they are back."""
-    ann, place = lab.invite("ann"), program(tmp_path / "job", 4)
-    with lab.office(3):
-        check(place, finish(begin(place, ann, "--quorum=2")), "The answer is 14\n")
+    lab = shared_lab
+    cyd, place = lab.invite("cyd"), program(tmp_path / "job", 2)
+    with lab.office(2):
+        check(place, finish(begin(place, cyd, "--quorum=2")), "The answer is 1\n")
     own = program(tmp_path / "own", 4)
     types = "def compare(a, b):\n    print(a, b, file=open('compared', 'a'))\n"
     with open(own / "app_types.py", "a") as file:
         file.write(f"{types}    return a % 100 == b % 100\n")
-    master = begin(own, ann, "--quorum=2")
+    master = begin(own, cyd, "--quorum=2")
     while not (own / "pyboinc_checkpoint").exists():
         assert pause(master), master.communicate()
     kill(master)
-    with lab.office(3) as computers:
+    with lab.office(2) as computers:
         for computer in computers:
             computer.answer = partial(_own_square, computer.number)
         while len(list(lab.place.path.rglob("*.question"))) < 4:
             assert pause(lab.process)
         lab.kill()
         lab.start()
-        run = finish(begin(own, ann, "--quorum=2"))
+        run = finish(begin(own, cyd, "--quorum=2"))
     assert (run.stdout[-3:], run.code) == ("14\n", 0), run
     assert len((own / "compared").read_text().splitlines()) >= 4
     assert not list(lab.place.path.rglob("compared"))

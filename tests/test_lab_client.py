@@ -39,7 +39,7 @@ if __name__ == "__main__":
 
 def test_a_client_that_is_attached_once(tmp_path: Path) -> None:
     """Lab: it does the jobs of a pool that comes later, without another command."""
-    lab = LabSite(tmp_path, "--while-in-use")
+    lab = LabSite(tmp_path, "--while-in-use", makes_keys=True)
     folder, port = tmp_path / "client", free_port()
     folder.mkdir()
     (folder / "cc_config.xml").write_text(CONFIGURATION)

@@ -27,11 +27,9 @@ def stop_when_serving(lab: LabSite) -> Run:
     return lab.kill(signal.SIGTERM)
 
 
-def test_each_platform_gets_its_version(tmp_path: Path) -> None:
-    """Platforms: nobody asks for a build, and a new program's jobs go to all kinds of computers."""
-    pythons.mirror(tmp_path / "mirror", runs=False)
-    lab = LabSite(tmp_path)
-    master = begin(program(tmp_path / "job", 40), lab.invite("ann"))
+def check_downloads(lab: LabSite, job: Path, version: str) -> None:
+    """A new program's jobs go to all kinds of computers, each with the *version* for its own."""
+    master = begin(program(job, 40), lab.invite("ann"))
     try:
         for number, platform in enumerate(TARGETS):
             computer = OfficeComputer(lab.address, lab.word, number, platform=platform)
@@ -40,7 +38,7 @@ def test_each_platform_gets_its_version(tmp_path: Path) -> None:
                 computer.ask_lab()
             client = computer.projects[computer.works_for]
             client.ask()
-            folder = lab.place / "apps" / "pyboinc" / "1.0" / platform
+            folder = lab.place / "apps" / "pyboinc" / version / platform
             url = next(iter(client.tasks.values())).files[""]
             original = folder / url.rpartition("/")[2]
             assert Address(url, ()).get("") == (200, original.read_bytes())
@@ -49,26 +47,26 @@ def test_each_platform_gets_its_version(tmp_path: Path) -> None:
     finally:
         master.kill()
         master.communicate()
-        lab.kill(signal.SIGTERM)
 
 
-def test_pythons_that_come_later(tmp_path: Path) -> None:
+def test_each_platform_gets_its_version(tmp_path: Path) -> None:
     """Platforms: each start builds for those that have a Python, and names the others."""
-    lab = LabSite(tmp_path)
-    assert "only computers with Linux or macOS work" in stop_when_serving(lab).stderr
-
-    pythons.mirror(lab.mirror, runs=False)
-    archive = lab.mirror / pythons.name_of(WINDOWS)
+    archive = pythons.mirror(tmp_path / "mirror", runs=False) / pythons.name_of(WINDOWS)
     hidden = archive.rename(tmp_path / "hidden")
     first = {f"1.0/{platform}" for platform in TARGETS if platform != WINDOWS}
-    for _ in range(2):
-        lab.start()
-        assert f"computers with Windows ({WINDOWS}) get no jobs" in stop_when_serving(lab).stderr
-        assert built(lab) == first
+    left_out = f"computers with Windows ({WINDOWS}) get no jobs"
+    lab = LabSite(tmp_path)
+    assert (left_out in stop_when_serving(lab).stderr, built(lab)) == (True, first)
+    lab.start()
+    assert (left_out in stop_when_serving(lab).stderr, built(lab)) == (True, first)
 
     hidden.rename(archive)
     lab.start()
-    assert stop_when_serving(lab).stderr == ""
+    try:
+        check_downloads(lab, tmp_path / "job", "1.1")
+    finally:
+        ended = stop_when_serving(lab)
+    assert ended.stderr == ""
     everything = first | {f"1.1/{platform}" for platform in TARGETS}
     assert built(lab) == everything
 

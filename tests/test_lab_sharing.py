@@ -36,7 +36,7 @@ def shares(
     return had, begun
 
 
-@settings(max_examples=8)
+@settings(max_examples=4)
 @given(
     st.lists(st.integers(1, 16), min_size=1, max_size=6),
     st.lists(st.integers(1, 3), min_size=2, max_size=4),

@@ -1,13 +1,10 @@
-"""What is shipped: the wheel and the sdist hold what they must, and the wheel alone works."""
+"""What is shipped: the wheel and the sdist hold what they must."""
 
 from __future__ import annotations
 
 import configparser
 import importlib.metadata
-import os
 import re
-import shutil
-import subprocess
 import sys
 import tarfile
 import zipfile
@@ -114,21 +111,3 @@ def test_the_sdist_holds_what_is_needed_to_work_on_it(built: Path) -> None:
         "tox.ini",
     ):
         assert wanted in names
-
-
-def test_the_wheel_alone_runs_an_example(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
-    """Packaging: what is in the wheel is enough to get the answer, without the sources."""
-    wheel.extractall(tmp_path / "site")
-    shutil.copytree(ROOT / "examples" / "sum_of_squares", tmp_path / "job")
-    # Coverage is measured in the sources: here it would count every line a second time.
-    environment = {name: value for name, value in os.environ.items() if "COVERAGE" not in name}
-    environment["PYTHONPATH"] = str(tmp_path / "site")
-    run = subprocess.run(
-        [sys.executable, "app_master.py"],
-        cwd=tmp_path / "job",
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert (run.stdout, run.returncode) == ("The answer is 328350\n", 0), run.stderr

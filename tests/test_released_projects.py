@@ -24,6 +24,7 @@ from contract import BoincSide
 from masters import Place
 from project_directory import contents, make_project, start_project
 from released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
+from served_masters import put_keys
 
 from pyboinc import codec
 from pyboinc.app.zip_writer import uncompressed_zip
@@ -271,13 +272,20 @@ if __name__ == "__main__":
 """
 
 
-def test_calls_of_a_pool(commit: str, tmp_path: Path) -> None:
-    """Released: an app version of then does calls of today, as their PyBOINC travels with them."""
-    released = unpack(commit, "volunteers", tmp_path)
-    place = Place(tmp_path / "job", {"fit.py": POOL, "step.txt": "3"})
+@pytest.fixture(scope="module")
+def pool(tmp_path_factory: pytest.TempPathFactory) -> Place:
+    """A job directory in which a pool of today has had one call done."""
+    place = Place(tmp_path_factory.mktemp("pool") / "job", {"fit.py": POOL, "step.txt": "3"})
+    put_keys(place / ".pyboinc/local")
     ran = place.run(command=[sys.executable, "fit.py"])
     assert ran.stdout == "7\n", ran.stderr
-    directory = JobDirectory(place, read_only=True)
+    return place
+
+
+def test_calls_of_a_pool(commit: str, pool: Place, tmp_path: Path) -> None:
+    """Released: an app version of then does calls of today, as their PyBOINC travels with them."""
+    released = unpack(commit, "volunteers", tmp_path)
+    directory = JobDirectory(pool, read_only=True)
     directory.load()
     call = directory.spool.call(0)
 
@@ -294,5 +302,5 @@ def test_calls_of_a_pool(commit: str, tmp_path: Path) -> None:
         [sys.executable, app_version], cwd=slot, capture_output=True, text=True, check=False
     )
     assert (done.returncode, done.stderr) == (0, "")
-    (output,) = place.path.glob("old/*_0.out")
+    (output,) = pool.path.glob("old/*_0.out")
     assert (slot / "out").read_bytes() == output.read_bytes()

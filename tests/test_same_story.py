@@ -18,6 +18,7 @@ from pathlib import Path
 
 from boinc_lab import BOINC, Lab, command, ended
 from masters import Place
+from served_masters import put_keys
 from test_same_states import simulated
 
 from pyboinc.faults import FaultKind, FaultPlan
@@ -153,6 +154,7 @@ def test_real_clients_processes_and_simulator_tell_the_same_story(
 ) -> None:
     """Fidelity: success, error, crash, outvoted, late, cancelled: the same rows from all three."""
     place = place_of(tmp_path / "real", delay_bound=25, story=REAL)
+    put_keys(place / ".pyboinc/local")
     place.mkfifo("wait")
     (place / "liars").touch()
     # One more than must look at a job: what has failed need not wait for those that are held up.
@@ -163,7 +165,9 @@ def test_real_clients_processes_and_simulator_tell_the_same_story(
     simulated_ = _simulated(tmp_path, seed)
     assert simulated_ == {name: one for name, one in EXPECTED.items() if name != "cancelled"}
     _misses_deadlines(lab, offline)
-    _is_cancelled(lab)
+    _is_cancelled(lab)  # while the late answers are on their way
+    for what in ("late", "offline"):
+        lab.until(f"{what} is answered late", lambda w=what: not _has(place, w, NO_REPLY))
     assert states(place) == {**EXPECTED, "offline": EXPECTED["late"]}
     (place / "wait").write_text("all is seen")
     assert ended(lab).stdout == told(REAL)
@@ -201,8 +205,6 @@ def _misses_deadlines(lab: Lab, offline: Path) -> None:
     lab.do(name, "resume")
     lab.command(offline, "--set_network_mode", "auto")
     lab.update()
-    for what in ("late", "offline"):
-        lab.until(f"{what} is answered late", lambda w=what: not _has(lab.place, w, NO_REPLY))
 
 
 def _both_have(lab: Lab, outcome: int) -> bool:

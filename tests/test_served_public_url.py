@@ -18,7 +18,7 @@ from clients import until
 from fake_client import FakeClient
 from masters import Place, finish
 from reverse_proxy import Proxy, self_made_certificate
-from served_masters import Address, Crowd, address_of, place_of, serve, square, stop
+from served_masters import Address, Crowd, address_of, place_of, put_keys, serve, square, stop
 from served_site import Site, rest
 from ticks import dates_kept
 
@@ -229,6 +229,7 @@ def test_a_real_client_behind_a_proxy_with_tls(tmp_path: Path, certificate: Path
     They are calls of a pool: the script is a module there, with the files that it reads.
     """
     place = Place(tmp_path / "job", {"fit.py": POOL, "more.txt": "1"})
+    put_keys(place / ".pyboinc/local")
     proxy = Proxy("/science", certificate)
     proxy.port = free_port()
     client = client_keeper.Client(tmp_path / "client", str(shutil.which("boinc")))

@@ -16,7 +16,17 @@ from pathlib import Path
 import pytest
 from fake_client import FakeClient
 from masters import Place, crash, finish
-from served_masters import Address, Crowd, address_of, command_lines, files, pause, place_of, square
+from served_masters import (
+    Address,
+    Crowd,
+    address_of,
+    command_lines,
+    files,
+    hold_emulated_hosts,
+    pause,
+    place_of,
+    square,
+)
 from starter import Process
 
 from pyboinc.backends.served.addresses import listen_for_clients
@@ -33,11 +43,14 @@ ANSWER = "The answer is 140\n"  # of eight calls
 
 def test_emulated_hosts_and_clients_work_on_one_batch(tmp_path: Path) -> None:
     """Together: with --workers both kinds of host take from one queue, and all jobs are done."""
-    place = place_of(tmp_path / "job", 60)
-    slave = place / "app_slave.py"
-    slave.write_text(f"import time\n{slave.read_text()}time.sleep(0.02)\n")
-    run = Crowd(place, place.start(*SERVE), cpus=1).run()
-    place.check(run)
+    place = place_of(tmp_path / "job", 20)
+    gate = hold_emulated_hosts(place)
+
+    def work(client: FakeClient, name: str, number: int) -> None:
+        gate.touch()
+        client.finish(name, square(number))
+
+    place.check(Crowd(place, place.start(*SERVE), 1, 1, work=work).run())
     hosts = {str(host).partition("-")[0] for (host,) in place.select("select host from result")}
     assert hosts == {"host", "boinc"}
 
@@ -50,20 +63,20 @@ def test_a_quorum_may_wait_for_clients(tmp_path: Path) -> None:
     assert run.stderr.count("there are 1; its jobs wait for 1 more to attach") == 1
 
 
-AT_ITS_START = [
-    ("publish", ".pyboinc/local/address"),
+STEPS = [
     ("publish", ".pyboinc/local/keys/*"),
-    ("publish", ".pyboinc/local/apps/*"),
-]
-AT_WORK = [
     ("write rows", "*"),
     ("sync uploads", "*"),
     ("remove", ".pyboinc/local/incoming/*"),
+]
+FURTHER_STEPS = [
+    ("publish", ".pyboinc/local/address"),
+    ("publish", ".pyboinc/local/apps/*"),
     ("deliver", "*"),
 ]
 
 
-@pytest.mark.parametrize("steps", [AT_ITS_START, AT_WORK], ids=["at its start", "at work"])
+@pytest.mark.parametrize("steps", [STEPS, pytest.param(FURTHER_STEPS, marks=pytest.mark.sweep)])
 def test_a_server_that_is_killed_loses_nothing_and_repeats_nothing(
     tmp_path: Path, steps: list[tuple[str, str]], seed: int
 ) -> None:
@@ -312,7 +325,7 @@ def test_an_address_that_is_taken_is_said(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
-        place = Place(tmp_path / "job")
+        place = place_of(tmp_path / "job", 4)
         run = place.run("--serve", f"127.0.0.1:{taken.getsockname()[1]}")
     assert run.code == 3
     assert "cannot be served at 127.0.0.1" in run.stderr and "or port 0" in run.stderr
@@ -320,7 +333,7 @@ def test_an_address_that_is_taken_is_said(tmp_path: Path) -> None:
 
 def test_a_quorum_needs_as_many_clients(tmp_path: Path) -> None:
     """Errors: a quorum that the clients can never reach is refused, not waited for."""
-    place = Place(tmp_path / "job")
+    place = place_of(tmp_path / "job", 4)
     bin_directory = place / "bin"
     bin_directory.mkdir()
     (bin_directory / "boinc").write_text("#!/bin/sh\nexec sleep 1000\n")

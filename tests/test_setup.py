@@ -276,7 +276,9 @@ def test_a_new_version_is_added_later(project: Path, built: Path, tmp_path: Path
     assert "apps/pyboinc/1.1/x86_64-pc-linux-gnu" in lines(project / "database")
 
 
-@pytest.mark.parametrize("first", ["trivial", "bitwise", "script"])
+@pytest.mark.parametrize(
+    "first", ["trivial", pytest.param("bitwise", marks=pytest.mark.sweep), "script"]
+)
 def test_another_validator(project: Path, first: str) -> None:
     """setup --validator: replaces the one that setup put there; without it, it stays."""
     assert setup(project, "--validator", first).exit_code == 0
@@ -299,15 +301,15 @@ def at_work(project: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     for name in (*DAEMONS, "pyboinc_validator", "pyboinc_assimilator"):
         if name.startswith("pyboinc"):
             assert setup(project).exit_code == 0
-        busy = "trap 'sleep 0.1; exit' HUP; while :; do sleep 0.02; done"
+        waits = "trap 'sleep 0.1; exit' HUP; read -r nothing"
         programs = [one["cmd"].split()[0] for one in daemons(project)]
-        running[name] = subprocess.Popen(["sh", "-c", busy, *programs])
+        running[name] = subprocess.Popen(["sh", "-c", waits, *programs], stdin=subprocess.PIPE)
         pid_file = project / f"pid_{host()}" / f"{name}.pid"
         pid_file.write_text(f"{running[name].pid}\n")
     yield running
     for process in running.values():
         process.kill()
-        process.wait()
+        process.communicate()
 
 
 def test_daemons_are_started(project: Path, at_work: dict[str, subprocess.Popen[bytes]]) -> None:
@@ -394,7 +396,7 @@ def test_what_the_administrator_has_changed_stays(project: Path) -> None:
     )
 
 
-@pytest.mark.parametrize("limit", [None, 2_000_000])
+@pytest.mark.parametrize("limit", [2_000_000, pytest.param(None, marks=pytest.mark.sweep)])
 def test_a_slave_may_fail_without_an_error_of_its_host(project: Path, limit: int | None) -> None:
     """setup: outputs may be missing only while the validator is one that notices."""
     template, config = project / "templates/pyboinc_out", project / "config.xml"

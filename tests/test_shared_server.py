@@ -317,7 +317,7 @@ def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> Non
     assert stop(server, signal.SIGHUP).code == 0
 
 
-@pytest.mark.parametrize("stands", [True, False])
+@pytest.mark.parametrize("stands", [False, pytest.param(True, marks=pytest.mark.sweep)])
 def test_what_clients_do_not_see_is_said_before_they_begin(tmp_path: Path, stands: bool) -> None:
     """Standing: no slave runs here that could tell what it has in a module of its own."""
     place = place_of(tmp_path / "job", 8)

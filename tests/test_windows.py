@@ -17,7 +17,7 @@ import wine
 from clients import Client, cpu_seconds, until
 from fake_client import FakeClient
 from masters import processes_of
-from served_masters import Crowd, place_of
+from served_masters import Crowd, hold_emulated_hosts, place_of
 from source import ROOT
 from test_masters_on_windows import PROGRAMS
 from wine import WindowsClient, Wine
@@ -177,7 +177,7 @@ def test_a_slave_that_raises_says_so(client: WindowsClient) -> None:
             "ctypes.windll.kernel32.TerminateProcess(ctypes.c_void_p(-1), 0xC0000005)",
             "ended by Windows: exception 0xc0000005",
         ),
-        ("os._exit(3)", "pyboinc: exit status 3"),
+        pytest.param("os._exit(3)", "pyboinc: exit status 3", marks=pytest.mark.sweep),
     ],
 )
 def test_a_crash_is_no_error_of_the_client(client: WindowsClient, crash: str, end: str) -> None:
@@ -257,9 +257,8 @@ def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path)
 
     The client with Windows is given what was built for it, and none of the script for others.
     """
-    place = place_of(tmp_path / "job", 60)
-    slave = place / "app_slave.py"
-    slave.write_text(f"import time\n{slave.read_text()}time.sleep(0.02)\n")
+    place = place_of(tmp_path / "job", 4)
+    gate = hold_emulated_hosts(place)
     version = versions.AppVersion("pyboinc", "1.0", versions.WINDOWS, system.public_key)
     program = system.app_version()
     xml = version_xml(version, program.name)
@@ -268,6 +267,7 @@ def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path)
     )
 
     def work(client: FakeClient, name: str, _: int) -> None:
+        gate.touch()
         fetched = {of: urlopen(url).read() for of, url in client.tasks[name].files.items()}
         assert fetched.pop("") == program.read_bytes()
         for number in range(3):
@@ -289,7 +289,7 @@ def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path)
     key = system.place / "key.pem"
     flags = ("--serve", "127.0.0.1:0", "--quorum=2", f"--signing-key={key}")
     crowd = Crowd(place, place.start(*flags), 1, 1, (versions.WINDOWS,), work)
-    place.check(crowd.run(), f"The answer is {sum(n * n for n in range(60))}\n")
+    place.check(crowd.run(), "The answer is 14\n")
     agreed: dict[object, set[str]] = {}
     for number, host in place.select("select workunit, host from result where outcome = 1"):
         agreed.setdefault(number, set()).add(str(host).partition("-")[0])
