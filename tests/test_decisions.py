@@ -9,6 +9,8 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import fields
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -17,7 +19,7 @@ from released_data import FIRST
 from source import ROOT
 from test_released_directories import Released
 
-from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES
+from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES, CallFacts, Decision
 
 PAGE = ROOT / "docs/changes.md"
 _TABLE = re.compile(r"(?s)(<!-- the cases begin -->\n).*(<!-- the cases end -->)")
@@ -186,6 +188,16 @@ def test_the_page_has_the_table() -> None:
     text = PAGE.read_text()
     assert _TABLE.sub(lambda found: f"{found[1]}{table()}{found[2]}", text) == text
     assert _TABLE.search(text)
+
+
+def test_what_may_be_discarded_can_be_undone() -> None:
+    """Decisions: variables are saved before make_calls wherever a row may discard its calls."""
+    names = [field.name for field in fields(CallFacts)]
+    for values in product((False, True), repeat=len(names)):
+        facts = CallFacts(**dict(zip(names, values, strict=True)))
+        case = next(case for case in CALL_CASES if case.applies(facts))
+        if case.decision is Decision.KEEP_RECORDED and not facts.makes_same_calls:
+            assert facts.may_discard_new_calls, case.name
 
 
 if __name__ == "__main__":

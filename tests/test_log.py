@@ -16,7 +16,7 @@ from masters import Place
 
 from pyboinc import log as module
 from pyboinc.log import log, say, start_log
-from pyboinc.master.interrupts import Interrupts
+from pyboinc.master.exits import Interrupts
 
 LINE = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3} (master|project)\[\d+\] [A-Z]+ .+")
 

@@ -18,7 +18,6 @@ from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.master.failure_advice import advice_after_failures, suggested_settings
 from pyboinc.master.next_command import (
     RUN_CELL_AGAIN,
-    command_accepting_copy,
     command_for_new_batch,
     with_settings,
 )
@@ -245,7 +244,8 @@ def test_in_a_notebook_there_are_no_flags(tmp_path: Path) -> None:
         command_for_new_batch(RUN_CELL_AGAIN, record)
         == f"{RUN_CELL_AGAIN}, with memory='2000000000', fresh=True"
     )
-    assert command_accepting_copy(RUN_CELL_AGAIN) == f"{RUN_CELL_AGAIN}, with accept_copy=True"
+    accepting = with_settings(RUN_CELL_AGAIN, {"accept_copy": True})
+    assert accepting == f"{RUN_CELL_AGAIN}, with accept_copy=True"
 
 
 STUDIES = {

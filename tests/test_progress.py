@@ -345,7 +345,8 @@ def test_show_does_next_to_nothing_until_it_is_time(monkeypatch: pytest.MonkeyPa
 
 def test_a_quick_run_on_a_terminal_never_waits_for_rich(monkeypatch: pytest.MonkeyPatch) -> None:
     """Quick start: what ends within a second shows its last line and no more."""
-    monkeypatch.setattr(progress, "_make_bar", lambda *_: pytest.fail("rich was imported"))
+    bar = "pyboinc.master.terminal_bar.TerminalBar"
+    monkeypatch.setattr(bar, lambda *_: pytest.fail("rich was imported"))
     stream, clock = Terminal(), Clock()
     shown = display(stream, clock)
     shown.note("attention")

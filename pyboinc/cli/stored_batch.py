@@ -43,9 +43,9 @@ from pyboinc.jobdir.journal import Journal
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.log import say
 from pyboinc.master.next_command import (
-    command_accepting_copy,
     command_for_new_batch,
     directory_suffix,
+    with_settings,
 )
 from pyboinc.master.uncalled import counts_of_called_jobs
 
@@ -287,5 +287,6 @@ def open_to_change(path: Path) -> Iterator[StoredBatch]:
             if not batch.settings.accept_copy:
                 command = batch.master.command
                 fresh_command = command_for_new_batch(command, batch.record)
-                copies.refuse_copy(directory, command_accepting_copy(command), fresh_command)
+                accepting = with_settings(command, {"accept_copy": True})
+                copies.refuse_copy(directory, accepting, fresh_command)
             yield batch

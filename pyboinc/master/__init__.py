@@ -18,7 +18,6 @@ import sys
 
 
 def refuse_windows() -> None:
-    """Exit with a message if this process runs on Windows."""
     if sys.platform == "win32":
         sys.stderr.write(
             "pyboinc: master programs and the command pyboinc run on Linux and macOS; only "

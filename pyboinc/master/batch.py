@@ -33,7 +33,7 @@ from pyboinc.master.batch_opening import BatchOpener, save_replacements
 from pyboinc.master.caller import Caller
 from pyboinc.master.calls import Calls
 from pyboinc.master.changed_slaves import update_slaves
-from pyboinc.master.interrupts import Interrupts
+from pyboinc.master.exits import Interrupts
 from pyboinc.master.next_command import master_command
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
@@ -91,7 +91,6 @@ class Batch:
         self.phase = 0
         """The current phase: 1 during the program's first call of pyboinc_master."""
         self.handled = JobSet()
-        """The jobs whose outcomes this process has handled."""
         self.must_stop = False
         """Whether to stop soon, as after ^C.  Another thread may set this flag."""
         self._backend: Backend | None = None
@@ -130,7 +129,6 @@ class Batch:
         self.directory.master_lock.suspend()
 
     def open(self, for_executor: bool = False) -> None:
-        """Lock the directory, and start or resume its batch."""
         directory, settings, run = self.directory, self.settings, self.caller.run_token
         fresh = settings.fresh and _runs_with_fresh.get(directory.path) is not run
         opener = BatchOpener(
@@ -177,7 +175,6 @@ class Batch:
             self._submitter.submit_all()
 
     def _is_all_handled(self) -> bool:
-        """Whether earlier runs handled every job that the program needs up to this phase."""
         journal = self.directory.journal
         handled = JobSet(chain(journal.earlier_order, journal.handled.jobs))
         return all(job in handled for job in journal.program.jobs_up_to(self.phase))

@@ -27,10 +27,10 @@ from pyboinc.master.calls import Calls
 from pyboinc.master.changed_slaves import update_slaves
 from pyboinc.master.next_command import (
     SERVING_SETTINGS,
-    command_accepting_copy,
     command_for_new_batch,
     directory_suffix,
     master_command,
+    with_settings,
 )
 from pyboinc.master.progress import Display
 from pyboinc.printed import pluralize
@@ -160,9 +160,8 @@ class BatchOpener:
                 "or start a new batch with --fresh"
             )
         if not settings.accept_copy:
-            copies.refuse_copy(
-                directory, command_accepting_copy(command), command_for_new_batch(command, record)
-            )
+            accepting = with_settings(command, {"accept_copy": True})
+            copies.refuse_copy(directory, accepting, command_for_new_batch(command, record))
 
     def _resume_batch(self) -> None:
         """Bring the run record and the slaves up to date; :func:`save_replacements` saves that."""
@@ -188,7 +187,6 @@ class BatchOpener:
         record.preload = archives.preload() or record.preload
 
     def _merge_settings_into(self, record: RunRecord) -> None:
-        """Overwrite the recorded settings with those that were given for this run."""
         settings = self.settings
         record.limits = {**record.limits, **settings.given(settings.limits.asdict())}
 

@@ -138,7 +138,6 @@ class _Call(NamedTuple):
 
 
 def _may_be_renamed(slave: str, directory: JobDirectory) -> bool:
-    """Whether the file of a previously called *slave* no longer exists under that name."""
     return not (slave.endswith(FUNCTION_SUFFIX) or (directory.path / slave).exists())
 
 
@@ -155,7 +154,6 @@ class CallReplay:
         self.allow_any_order(until=0)
 
     def allow_any_order(self, until: int) -> None:
-        """Let the calls from the next one up to the index *until* come in any order."""
         self._unordered_end = until
         self._jobs_by_digest: dict[bytes, list[int]] = defaultdict(list)  # filled when needed
 

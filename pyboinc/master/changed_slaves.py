@@ -18,9 +18,8 @@ from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import as_ranges, jobs_in
-from pyboinc.master.caller import pseudo_file_name
+from pyboinc.master.caller import program_arguments, pseudo_file_name
 from pyboinc.master.failure_advice import is_safe_relative_path
-from pyboinc.master.fingerprinter import find_program_changes
 from pyboinc.master.next_command import (
     command_for_new_batch,
     directory_suffix,
@@ -30,7 +29,11 @@ from pyboinc.master.next_command import (
 from pyboinc.master.slave_archives import SlaveArchives
 from pyboinc.printed import pluralize, shorten_list
 from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
-from pyboinc.reuse.fingerprint import files_written_by_program
+from pyboinc.reuse.fingerprint import (
+    files_written_by_program,
+    recorded_fingerprint,
+    take_fingerprint,
+)
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.package_versions import describe_version_changes, installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
@@ -69,13 +72,17 @@ def update_slaves(
     command, changes_text = master_command(directory, program), list_changes(changes)
     if case.decision is Decision.ASK:
         directory.save(directory.run_record)  # so that the next command need not repeat the limits
-        program_changes = find_program_changes(directory, program) if phase == 1 else []
+        program_changes = _find_program_changes(directory, program) if phase == 1 else []
         if program_changes:
             changes_text += f". Inputs may differ too: {list_changes(program_changes)}"
         choices = _describe_choices(directory, command, inputs_may_differ=bool(program_changes))
         raise CheckpointMismatch(case.message.format(changes=changes_text, choices=choices))
     if case.decision is Decision.RETRY_FAILED:
-        _retry_all_jobs(directory)
+        # Mark the failed jobs as withdrawn; a master reissues every withdrawn job that it needs.
+        record, failed = directory.run_record, {file.sequence for file in directory.outcomes()}
+        directory.journal.forget(failed)  # first, so that the next run repeats this after a crash
+        record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
+        directory.save(record)
     if case.decision in (Decision.USE_SLAVE, Decision.RETRY_FAILED):
         _use_current_slaves(directory, archives, phase, settings.accept_changes, generated)
     return case.message.format(
@@ -83,6 +90,15 @@ def update_slaves(
         results=pluralize(output_count, "result"),
         fresh_command=command_for_new_batch(command, directory.run_record),
     )
+
+
+def _find_program_changes(directory: JobDirectory, program: Path | None) -> list[str]:
+    """Return the changes, other than to slaves, that affect the recorded calls of *program*."""
+    recorded, edition = recorded_fingerprint(directory), directory.journal.edition
+    if recorded is None or program is None:
+        return []
+    current = take_fingerprint(directory.path, program, program_arguments(), recorded, edition)
+    return recorded.changes(current)
 
 
 def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: bool) -> str:
@@ -141,23 +157,12 @@ def _use_current_slaves(
 
 
 def _has_only_failures(directory: JobDirectory) -> bool:
-    """Whether every outcome is a failure, and no handler or later phase has made calls."""
     journal = directory.journal
     return (
         len(journal.phases) <= 1
         and all(outcome.kind == ERROR for outcome in directory.outcomes())
         and not any(outcome.calls_made for outcome in journal.handled)
     )
-
-
-def _retry_all_jobs(directory: JobDirectory) -> None:
-    """Mark the failed jobs as withdrawn; a master reissues every withdrawn job that it needs."""
-    record = directory.run_record
-    failed = {outcome.sequence for outcome in directory.outcomes()}
-    # Update the journal first, so that the next run repeats this step after a crash.
-    directory.journal.forget(failed)
-    record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
-    directory.save(record)
 
 
 def list_changes(changes: list[str]) -> str:
@@ -213,7 +218,6 @@ def find_slave_changes(
 def _changes_unless_a_phase_matches(
     versions: SlaveVersions, archives: ArchivesByPhase, current: str, renames: dict[str, str]
 ) -> list[Change]:
-    """Return the changes since the last phase, or nothing if some phase used *current*."""
     changes: list[Change] = []
     for phase in sorted(archives):
         changes = []

@@ -1,4 +1,4 @@
-"""Presents the errors that end a master: as a message with advice, and an exit code.
+"""Ends a master gracefully: after ^C at a clean step, and after an error with advice.
 
 For an uncaught PyBOINC error, the user sees the message and the offending line of their program
 instead of a traceback through this package.  The exit code comes from the error's class
@@ -7,11 +7,14 @@ instead of a traceback through this package.  The exit code comes from the error
 
 from __future__ import annotations
 
+import signal
 import sys
+import threading
 import traceback
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import Any
 
 import pyboinc
@@ -115,3 +118,40 @@ def _frame_at_fault(
             if not _is_in_this_package(frame.filename) and not is_stdlib_file(frame.filename):
                 return frame
     return None
+
+
+class Interrupts:
+    """A context in which the first ^C requests a clean stop and the second stops immediately.
+
+    ``is_stop_requested`` tells whether ^C was pressed.  Only the main thread receives signals, so
+    in any other thread this context does nothing.
+    """
+
+    def __init__(self) -> None:
+        self.is_stop_requested = False
+        self._stops_at_once = False
+        self._previous_handler: Any = None
+
+    def __enter__(self) -> Interrupts:
+        if threading.current_thread() is threading.main_thread():
+            self._previous_handler = signal.signal(signal.SIGINT, self._on_interrupt)
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        if self._previous_handler is not None:
+            signal.signal(signal.SIGINT, self._previous_handler)
+
+    def _on_interrupt(self, number: int, frame: FrameType | None) -> None:
+        if self.is_stop_requested or self._stops_at_once:
+            raise KeyboardInterrupt
+        self.is_stop_requested = True
+        say("\npyboinc: stopping; press ^C again to stop at once")
+
+    @contextmanager
+    def stopping_at_once(self) -> Iterator[None]:
+        """Let a single ^C stop immediately, for code that has nothing to finish first."""
+        self._stops_at_once = True
+        try:
+            yield
+        finally:
+            self._stops_at_once = False

@@ -24,7 +24,6 @@ _LIMIT_ADVICE_PATTERN = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
 _MISSING_FILE_PATTERN = re.compile(
     r'\(a slave has the files that are sent with it: include = \["([^"\n]+)"\]'
 )
-"""Matches the advice that a slave prints for a missing file, and captures the file's name."""
 
 
 def advice_after_failures(
@@ -107,6 +106,5 @@ def _may_be_sent(root: Path, name: str) -> bool:
 
 
 def is_safe_relative_path(name: str) -> bool:
-    """Whether *name* is printable, relative and free of ``..``."""
     path = Path(name)
     return name.isprintable() and not path.is_absolute() and ".." not in path.parts

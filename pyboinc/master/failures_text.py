@@ -113,7 +113,6 @@ def _summary(failure: Failure) -> str:
 
 
 def _last_ending(failure: Failure) -> str:
-    """Describe how the last attempt ended; return "" if it ended without an error."""
     if not failure.attempts or failure.attempts[-1].outcome in _OUTCOMES_WITHOUT_ERROR:
         return ""
     return describe_ending(failure.attempts[-1])
@@ -128,7 +127,6 @@ def describe_ending(attempt: Attempt) -> str:
 
 
 def signal_name(number: int) -> str:
-    """Return the name of a signal, or its number if it has none (real-time signals)."""
     try:
         return signal.Signals(number).name
     except ValueError:
@@ -166,7 +164,11 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
     if _LIBRARY_FRAME_PATTERN.search(stderr):
         for frame in reversed(own_frames(stderr)):
             lines += [f"  at {frame}", f"       {frame.code}"]
-    lines += ["    | " + line for line in _last_lines(stderr)]
+    traceback = excerpt(stderr.rstrip()).split("\n")
+    if (left_out := len(traceback) - _MAX_LINES_SHOWN) > 0:
+        traceback = [f"[{left_out} lines before]", *traceback[left_out:]]
+    if len(traceback) > 1:  # a single line is the cause, which is shown above
+        lines += ["    | " + line for line in traceback]
     other_messages = [_INCLUDE_ADVICE_PATTERN.sub("", message) for message in cause.examples[1:]]
     facts = {
         "also": shorten_list(other_messages, _MAX_EXAMPLES_SHOWN, "; "),
@@ -178,16 +180,6 @@ def describe_cause(cause: Cause, directory_suffix: str = "") -> str:
     }
     lines += [f"  {name + ':':<9}{fact}" for name, fact in facts.items() if fact]
     return "\n".join(lines)
-
-
-def _last_lines(stderr: str) -> list[str]:
-    lines = excerpt(stderr.rstrip()).split("\n")
-    if len(lines) < 2:
-        return []
-    left_out = len(lines) - _MAX_LINES_SHOWN
-    if left_out > 0:
-        return [f"[{left_out} lines before]", *lines[left_out:]]
-    return lines
 
 
 def _hosts_text(failures: Sequence[Failure]) -> str:

@@ -85,7 +85,6 @@ class EarlyFailureWatch:
         )
 
     def _retried_failures(self) -> Iterator[Failure]:
-        """Yield a failure for each of the first jobs that is being retried after an error."""
         for name, attempts in islice(self._backend.retried(), _MAX_JOBS_COMPARED):
             job = int(name.rpartition("_")[2])  # the name is BATCH_JOB
             index = self._directory.program.call_of(job)

@@ -18,7 +18,6 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.log import say
 
 _WRITING_STEPS = frozenset({"make directory", "write", "append", "fsync"})
-"""The steps that can fail when the disk is full."""
 
 
 @dataclass
@@ -33,15 +32,13 @@ class MasterFaults:
     def __call__(self, step: str, subject: str) -> None:
         self.previous_hook(step, subject)
         self.step_count += 1
-        if self._strikes(FaultKind.MASTER_KILLED):
+        moment = self.start_count, self.step_count
+        if self.plan.strikes(FaultKind.MASTER_KILLED, *moment):
             say(f"pyboinc: killed before step {step!r} (--fault master_killed)")
             os.kill(os.getpid(), signal.SIGKILL)
-        if step in _WRITING_STEPS and self._strikes(FaultKind.DISK_FULL):
+        if step in _WRITING_STEPS and self.plan.strikes(FaultKind.DISK_FULL, *moment):
             say(f"pyboinc: the disk is full for step {step!r} (--fault disk_full)")
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    def _strikes(self, kind: FaultKind) -> bool:
-        return self.plan.strikes(kind, self.start_count, self.step_count)
 
 
 def install(plan: FaultPlan, start_count: int) -> None:

@@ -43,20 +43,12 @@ _LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
 
 
 def path_from_here(path: Path) -> str:
-    """Return the shorter of *path* and its form relative to the user's working directory."""
-    return min(os.path.relpath(path, _start_directory()), str(path), key=len)
-
-
-def _start_directory() -> str:
-    """Return the program's initial working directory, even if it has since called chdir.
-
-    At start-up, Python joined that directory and ``sys.argv[0]`` to form ``__main__.__file__``.
-    """
+    """Return the shorter of *path* and its form relative to the initial working directory."""
+    # The program may have called chdir since Python joined that directory and argv[0] to __file__.
     program = getattr(sys.modules["__main__"], "__file__", None) or ""
     typed = os.sep + os.path.normpath(sys.argv[0])
-    if program.endswith(typed):
-        return program.removesuffix(typed) or os.sep
-    return os.getcwd()
+    start = (program.removesuffix(typed) or os.sep) if program.endswith(typed) else os.getcwd()
+    return min(os.path.relpath(path, start), str(path), key=len)
 
 
 def master_command(directory: JobDirectory, program: Path | None = None) -> str:
@@ -143,8 +135,3 @@ def command_for_new_batch(command: str, record: RunRecord) -> str:
     if record.include:
         settings["include"] = record.include
     return with_settings(command, {**settings, "fresh": True})
-
-
-def command_accepting_copy(command: str) -> str:
-    """Return the command that resumes the batch in a copied directory."""
-    return with_settings(command, {"accept_copy": True})

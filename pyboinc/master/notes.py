@@ -27,12 +27,24 @@ _INVALID_NAME_PATTERN = re.compile(
 def notes_on_jobs(
     backend: Backend, calls: Calls, directory: JobDirectory, quorum: int
 ) -> Iterator[str]:
-    """Yield all warnings about the *calls* that were just made."""
     if calls.position:
         yield from calls.archives.take_warnings()
     else:
         yield "make_calls made no calls: there is nothing to do"
-    yield from _notes_on_arguments(calls)
+    # A slave receives neither arguments nor environment, so it would silently use its defaults.
+    for archive in calls.archives.of_slaves():
+        program, *modules = _source_texts(archive)
+        reads = f"{archive.slave}, or a module of it, reads"
+        if program_arguments() and reads_arguments(program, modules):
+            yield (
+                f"{reads} the program's arguments; a slave has none, and would take the defaults: "
+                "send what it needs in its input"
+            )
+        if variables := environment_variables_read([program, *modules]):
+            yield (
+                f"{reads} {', '.join(variables)} from the environment; hosts have their own: "
+                "send what it needs in its input"
+            )
     yield from notes_on_hosts(backend, calls, directory, quorum)
 
 
@@ -77,26 +89,6 @@ def invalid_on_windows(paths: Iterable[str]) -> Iterator[str]:
             yield repr(path)
         elif other != path:
             yield f"{path!r} beside {other!r}"
-
-
-def _notes_on_arguments(calls: Calls) -> Iterator[str]:
-    """Warn about slaves that read the master's arguments or environment variables.
-
-    A slave receives neither, so it would silently use its defaults.
-    """
-    for archive in calls.archives.of_slaves():
-        program, *modules = _source_texts(archive)
-        reads = f"{archive.slave}, or a module of it, reads"
-        if program_arguments() and reads_arguments(program, modules):
-            yield (
-                f"{reads} the program's arguments; a slave has none, and would take the defaults: "
-                "send what it needs in its input"
-            )
-        if variables := environment_variables_read([program, *modules]):
-            yield (
-                f"{reads} {', '.join(variables)} from the environment; hosts have their own: "
-                "send what it needs in its input"
-            )
 
 
 def _source_texts(bundle: Bundle) -> Iterator[bytes]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from pyboinc.backends import Failure, Job
@@ -18,56 +18,48 @@ from pyboinc.jobdir.compact import HandledOutcome
 from pyboinc.master.batch import Batch
 from pyboinc.master.doubled_results import DoubledResultsCheck
 from pyboinc.printed import pluralize
-from pyboinc.reuse.handler_log import HandlerLog
-from pyboinc.reuse.handler_recorder import HandlerRecorder
+from pyboinc.reuse.handler_log import HandlerRecorder
 
 Handler = Callable[..., object]
 
 
+@dataclass
 class OutcomeHandling:
     """Calls the handlers of the current phase of *batch*."""
 
-    def __init__(
-        self,
-        batch: Batch,
-        handle_result: Handler,
-        handle_error: Handler | None,
-        log: HandlerLog,
-        doubled_results: DoubledResultsCheck,
-    ) -> None:
+    batch: Batch
+    handle_result: Handler
+    handle_error: Handler | None
+    recorder: HandlerRecorder
+    doubled_results: DoubledResultsCheck
+
+    def __post_init__(self) -> None:
         self.unhandled_failures: list[Failure] = []
-        """The failures so far, if the program has no ``handle_error``."""
-        self._batch = batch
-        self._directory = batch.directory
-        self._handle_result = handle_result
-        self._handle_error = handle_error or self.unhandled_failures.append
-        self._wants_job = wants_job(handle_result)
-        self._recorder = HandlerRecorder(log)
-        self._doubled_results = doubled_results
+        self._directory = self.batch.directory
+        self._wants_job = wants_job(self.handle_result)
 
     def replay(self) -> None:
         """Handle the outcomes that earlier runs handled in this phase, in the same order."""
-        batch, journal = self._batch, self._directory.journal
-        self._recorder.record_open_files()
+        batch, journal = self.batch, self._directory.journal
+        self.recorder.record_open_files()
         for recorded in journal.handled:
             if journal.program.phase_of(recorded.sequence) == batch.phase:
                 self._replay_outcome(recorded)
                 batch.display.show_replay(len(batch.handled), len(journal.handled))
                 batch.stop_if_requested()
-        self._doubled_results.check_replay()
+        self.doubled_results.check_replay()
         if batch.outcomes.has_reissued:  # the new outcomes of those jobs are still in new/
             batch.uncalled.reconcile_outcomes()
         batch.calls.continue_at(batch.phase, len(journal.program))
 
     def _replay_outcome(self, recorded: HandledOutcome) -> None:
-        """Replay one outcome; the handler must make the same calls as before."""
-        batch, calls = self._batch, self._batch.calls
+        batch, calls = self.batch, self.batch.calls
         file = self._directory.outcome(recorded.sequence, recorded.kind)
         # Jump to the recorded position: a job redone in a later phase has later calls.
         calls.continue_at(batch.phase, recorded.first_call, repeated=recorded.calls_made)
         while (outcome := batch.outcomes.load_recorded(file)) is None:
             batch.wait()
-        self._doubled_results.before_earlier_result()
+        self.doubled_results.before_earlier_result()
         batch.call_handler(file, outcome.content, self._call_handler)
         calls_made = calls.position - recorded.first_call
         if calls_made != recorded.calls_made:
@@ -80,30 +72,31 @@ class OutcomeHandling:
 
     def handle_new(self, file: OutcomeFile, outcome: Any) -> None:
         if file.sequence in self._directory.journal.earlier_order:  # the program has changed since
-            self._doubled_results.before_earlier_result()
+            self.doubled_results.before_earlier_result()
         else:
-            self._doubled_results.before_new_result()
+            self.doubled_results.before_new_result()
         self._call_handler(file, outcome)
 
     def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:
-        calls = self._batch.calls
+        calls = self.batch.calls
         index = self._directory.program.call_of(file.sequence)
         assert index is not None
         try:
-            with calls.recording(), self._recorder.recording():
+            with calls.recording(), self.recorder.recording():
                 if file.kind != OUTPUT:
-                    self._handle_error(replace(outcome, index=index))
+                    handle_error = self.handle_error or self.unhandled_failures.append
+                    handle_error(replace(outcome, index=index))
                 elif self._wants_job:
-                    job = Job(index, file.job_name, self._batch.backend.describe, calls.input_of)
-                    self._handle_result(outcome, job)
+                    job = Job(index, file.job_name, self.batch.backend.describe, calls.input_of)
+                    self.handle_result(outcome, job)
                 else:
-                    self._handle_result(outcome)
+                    self.handle_result(outcome)
         except BaseException as error:
             if not isinstance(error, PyboincError | KeyboardInterrupt):
                 error.add_note(self._note_on_error(file, index))
             raise
         if self._directory.run_record.restarts:
-            self._doubled_results.check_appended_files()
+            self.doubled_results.check_appended_files()
 
     def _note_on_error(self, file: OutcomeFile, index: int) -> str:
         if file.sequence in self._directory.journal.handled.jobs:

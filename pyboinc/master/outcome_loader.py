@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from pyboinc import codec
@@ -91,14 +92,6 @@ class OutcomeLoader:
                 "Otherwise start over with --fresh"
             )
 
-    def load_recorded(self, arrival: OutcomeFile) -> LoadedOutcome | None:
-        """Load a previously handled outcome; return None while its job is being redone."""
-        try:
-            return self.load(arrival)
-        except FileNotFoundError:
-            self._recover_lost(arrival)
-            return None
-
     def forget_removed_failures(self) -> None:
         """Mark failures whose reports were deleted as unhandled, so that their jobs are retried.
 
@@ -118,23 +111,26 @@ class OutcomeLoader:
         if removed:
             journal.forget(removed)
 
-    def _recover_lost(self, lost: OutcomeFile) -> None:
-        """Reissue the job of a *lost* outcome once; raise if it ends differently this time."""
-        job = lost.sequence
+    def load_recorded(self, arrival: OutcomeFile) -> LoadedOutcome | None:
+        """Load a previously handled outcome.  If it is lost, redo its job and return None."""
+        with suppress(FileNotFoundError):
+            return self.load(arrival)
+        job = arrival.sequence
         if job not in self._lost_jobs and job not in self._refusals:
-            self._tell(f"{lost.file} was handled before and is gone; doing it again")
+            self._tell(f"{arrival.file} was handled before and is gone; doing it again")
             self._lost_jobs.add(job)
             self._submitter.reissue([job])
-            return
+            return None
         for other in self._directory.collect_arrivals():
-            if other.sequence == job and other.kind != lost.kind and self.load(other) is not None:
+            has_ended_differently = other.sequence == job and other.kind != arrival.kind
+            if has_ended_differently and self.load(other) is not None:
                 raise DirectoryDamaged(
-                    f"{lost.file} was handled before and is lost, and doing its job again failed; "
-                    "restore old/ from a backup, or start over with --fresh"
+                    f"{arrival.file} was handled before and is lost, and doing its job again "
+                    "failed; restore old/ from a backup, or start over with --fresh"
                 )
+        return None
 
     def _refuse(self, arrival: OutcomeFile, reason: str) -> None:
-        """Quarantine an invalid outcome, and reissue its job or give it up."""
         directory, job = self._directory, arrival.sequence
         directory.quarantine(reason, arrival.file, source=directory.directory_of(arrival))
         self._refusals[job] += 1

@@ -16,9 +16,8 @@ from contextlib import contextmanager
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.master.batch import Batch
-from pyboinc.master.fingerprinter import Fingerprinter
 from pyboinc.master.program_variables import ProgramVariables
-from pyboinc.master.run_comparison import HANDLERS_CHANGED, RunComparison
+from pyboinc.master.run_comparison import HANDLERS_CHANGED, Fingerprinter, RunComparison
 from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, CallFacts, Decision, decide
 from pyboinc.reuse.random_states import record_initial_random_states
 from pyboinc.reuse.reachable_variables import belongs_to_user
@@ -109,7 +108,6 @@ class PhaseCalls:
             self._save_dependencies(self._directory.journal.edition)
 
     def _revert_to_recorded_calls(self, facts: CallFacts, reason_outdated: str | None) -> None:
-        """Undo the effects of a ``make_calls`` whose different calls were discarded."""
         accepts_now = facts.asks_for_recorded_calls and facts.program_changed
         self._is_accepted = accepts_now or facts.has_accepted_before
         if self._tracker is not None:

@@ -71,7 +71,6 @@ def needs_public_names(source: bytes, path: Path) -> bool:
 
 
 def read_source(path: Path) -> bytes:
-    """Return the source of the program *path*; if it is missing, raise with a suggestion."""
     try:
         return path.read_bytes()
     except IsADirectoryError:

@@ -79,16 +79,14 @@ class ProgramVariables:
         if edition != current:
             for unused in set(disk.listing_if_any(self._store)).difference(digests.values()):
                 disk.remove(self._store / unused)
-        digest = digests.get(f"{current}.{phase}") if tracker is None else self._write(tracker)
+        digest = digests.get(f"{current}.{phase}")
+        if tracker is not None:
+            data = json.dumps(_record_of(tracker)).encode()
+            digest = sha256(data).hexdigest()
+            write_if_changed(self._store / digest, data)
         if digest is not None:
             digests[f"{edition}.{phase}"] = digest
         run_record.variables = digests
-
-    def _write(self, tracker: VariableTracker) -> str:
-        data = json.dumps(_record_of(tracker)).encode()
-        digest = sha256(data).hexdigest()
-        write_if_changed(self._store / digest, data)
-        return digest
 
     def is_incomplete(self, phase: int) -> bool:
         """Whether *phase* set variables that could not be recorded, such as an open file."""
@@ -174,7 +172,6 @@ def _find_parameters(tracker: VariableTracker) -> _Parameters:
 
 
 def _restore_parameters(make_calls: Callable[[], object], recorded: _Parameters) -> list[str]:
-    """Restore the parameters of the recorded calls; return warnings if this run's differed."""
     variables = reachable_variables(make_calls)
     restored = {
         name: value

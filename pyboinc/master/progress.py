@@ -191,7 +191,6 @@ class Display:
 
     @contextmanager
     def _silent_after_errors(self) -> Iterator[None]:
-        """Disable all further output if the stream turns out to be broken or closed."""
         try:
             yield
         except (OSError, ValueError):

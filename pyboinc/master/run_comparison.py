@@ -2,35 +2,100 @@
 
 This module gathers the facts, and the tables in :mod:`pyboinc.reuse.decisions` draw the
 conclusions: whether to call ``make_calls`` again, and if so, whether its new calls replace the
-recorded ones.  A *fingerprint* covers the program's code, arguments and reads.  A *phase* is one
-call of ``pyboinc_master``; a program may skip a phase whose answer it has saved in a file.
+recorded ones.  A *fingerprint* covers the program's code, arguments and reads, and is stored per
+*edition*, a numbered version of the calls.  A *phase* is one call of ``pyboinc_master``; a program
+may skip a phase whose answer it has saved in a file.
 """
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
+from pathlib import Path
 
 from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.config import Settings
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.compact import CallJobMap
+from pyboinc.master.caller import program_arguments
 from pyboinc.master.changed_slaves import (
     find_changes_since_format_1,
     find_relevant_slave_changes,
     find_slave_changes,
     list_changes,
 )
-from pyboinc.master.fingerprinter import LATER_PHASE, Fingerprinter
 from pyboinc.master.next_command import command_for_new_batch, master_command, with_settings
 from pyboinc.reuse.decisions import CallFacts, ProgramFacts
-from pyboinc.reuse.fingerprint import Fingerprint, recorded_fingerprint
+from pyboinc.reuse.fingerprint import Fingerprint, recorded_fingerprint, take_fingerprint
+from pyboinc.reuse.function_keys import hash_function
 from pyboinc.reuse.handler_log import HandlerLog
+from pyboinc.reuse.object_keys import key_of
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.random_states import random_states
+from pyboinc.reuse.reachable_variables import reachable_variables
 from pyboinc.reuse.recorder import ReadKind
 
 HANDLERS_CHANGED = "the code that handles results changed, so its calls are made again"
 _JOBS_REDONE = "jobs are being redone, so the calls that followed from their results are made again"
+
+_LATER_PHASE = "which phase of the program it is"
+"""The incomparable source of calls that were not made by the program's first ``pyboinc_master``."""
+
+
+@dataclass
+class Fingerprinter:
+    """Takes and stores fingerprints of *program*, which is None in a notebook.
+
+    To what :mod:`pyboinc.reuse.fingerprint` finds on disk, it adds what *make_calls* has in memory.
+    *follows_executors* means that executors have used the directory since the previous phase.
+    """
+
+    directory: JobDirectory
+    make_calls: Callable[[], object]
+    program: Path | None
+    follows_executors: bool
+
+    def __post_init__(self) -> None:
+        # Hash these now, because make_calls may modify the variables that it reads.
+        self._notebook_code = hash_function(self.make_calls) if self.program is None else None
+        early = PROGRAM_READS.early_variables
+        variables = reachable_variables(self.make_calls) if early and self.program else {}
+        self._early_variables = {
+            name: key_of(variables[name].value).hex() for name in variables if name in early
+        }
+
+    def take(self, previous: Fingerprint | None, edition: int) -> Fingerprint:
+        """Return the current fingerprint for *edition*, covering everything in *previous* too."""
+        arguments = () if self.program is None else program_arguments()
+        fingerprint = take_fingerprint(
+            self.directory.path, self.program, arguments, previous or Fingerprint(), edition
+        )
+        fingerprint.function = getattr(self.make_calls, "__qualname__", "")
+        fingerprint.early_variables = self._early_variables
+        if self._notebook_code is not None:  # a notebook has no source files to compare
+            hashes, is_complete = self._notebook_code
+            fingerprint.paths[ReadKind.CODE] = {**hashes}
+            if not is_complete:
+                fingerprint.incomparable_sources.append("what an open file or a cache has")
+        return fingerprint
+
+    def store(self, edition: int, is_accepted: bool, skipped_make_calls: bool) -> None:
+        """Put the fingerprint of *edition* into the run record, which the caller must save.
+
+        A run that *skipped_make_calls* has not read all the dependencies, so the recorded
+        fingerprint supplies the list of what to cover.
+        """
+        record, current_edition = self.directory.run_record, self.directory.journal.edition
+        extends_recorded = skipped_make_calls or edition == current_edition
+        previous = recorded_fingerprint(self.directory) if extends_recorded else None
+        fingerprint = self.take(previous, edition)
+        fingerprint.is_accepted = is_accepted
+        if self.follows_executors:
+            fingerprint.incomparable_sources.append(_LATER_PHASE)
+        # Keep the current one too, in case of a crash before the journal has the new edition.
+        kept = {key: data for key, data in record.origins.items() if key == str(current_edition)}
+        record.origins = {**kept, str(edition): fingerprint.to_json()}
+        record.files = {}  # what storage format 1 had in place of a fingerprint
 
 
 class RunComparison:
@@ -50,7 +115,7 @@ class RunComparison:
         self._has_fingerprint = recorded is not None
         self._recorded = recorded or Fingerprint()
         self._current = fingerprinter.take(recorded, edition) if recorded else Fingerprint()
-        self._was_later_phase = LATER_PHASE in self._recorded.incomparable_sources
+        self._was_later_phase = _LATER_PHASE in self._recorded.incomparable_sources
         self._follows_executors = fingerprinter.follows_executors
         self._program_changes = self._find_program_changes()
         self._initial_random_states = random_states()
@@ -80,7 +145,6 @@ class RunComparison:
         return "the program makes different calls now"
 
     def _other_program(self) -> str | None:
-        """Return the name of the program that made the recorded calls, unless it is this one."""
         name = self._recorded.program
         return name if name and name != self._current.program else None
 
@@ -90,7 +154,6 @@ class RunComparison:
         return name is not None and (self._directory.path / name).is_file()
 
     def _has_other_function(self) -> bool:
-        """Whether a different function of the same program made the recorded calls."""
         is_same_program = self._recorded.program == self._current.program
         return is_same_program and self._recorded.function not in ("", self._current.function)
 

@@ -82,7 +82,6 @@ class SlaveArchives:
         return list(imported | self._input_modules)
 
     def preload_for_input(self, data: bytes) -> None:
-        """Preload the packages that a slave needs to decode the input *data*."""
         for package, decoder in _DECODERS.items():
             is_candidate = package in sys.modules and package not in self._input_modules
             if is_candidate and decoder.encode() in data:
@@ -97,7 +96,6 @@ class SlaveArchives:
         return {archive.slave for archive in self.of_all()} <= {*self._directory.run_record.slaves}
 
     def save_to_run_record(self) -> None:
-        """Add the slaves called so far and their modules to the run record, and save it."""
         record, archives = self._directory.run_record, self.of_all()
         record.slaves = sorted({*record.slaves, *(archive.slave for archive in archives)})
         record.modules = sorted(set(record.modules).union(*(x.modules for x in archives)))

@@ -69,7 +69,6 @@ class ModuleComparison:
         return None
 
     def _compare(self, report: bytes) -> str | None:
-        """Return a note if the values in a slave's *report* differ from the program's."""
         line, *_ = report.splitlines()  # several slaves may have appended a line of JSON
         names = []
         for module, in_slave in sorted(json.loads(line).items()):

@@ -61,7 +61,6 @@ class Submitter:
         self.backend.start()
 
     def submit_new(self) -> None:
-        """Submit the calls that were made since the last submission, if any."""
         total = len(self.directory.spool)
         if total <= self._count:
             return

@@ -43,7 +43,6 @@ class TerminalBar:
             raise
 
     def draw(self, fraction: float, text: str, details: Sequence[tuple[str, str]] = ()) -> None:
-        """Draw the bar with *text* beside it, and below it the *details*, each in its style."""
         first_line = Table.grid(padding=(0, 2, 0, 0))
         first_line.add_row(
             ProgressBar(total=1, completed=fraction, width=_BAR_WIDTH),

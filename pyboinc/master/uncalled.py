@@ -42,7 +42,6 @@ class UncalledJobs:
             self._archived.update({outcome.sequence: outcome for outcome in uncalled})
 
     def unarchive_called(self) -> None:
-        """Move outcomes back to new/ if the program has since called their jobs."""
         program = self._directory.program
         if self._archived:
             called = [self._archived.pop(job, None) for job in program.jobs(self._calls_checked)]
@@ -124,7 +123,6 @@ def withdraw_jobs(directory: JobDirectory, backend: Backend, jobs: Sequence[int]
 
 
 def _reissue(backend: Backend, jobs: Sequence[int]) -> None:
-    """Reissue these finished jobs with the current limits."""
     if jobs:
         backend.reissue(jobs)
         backend.submit(min(jobs), max(jobs) + 1)  # the jobs exist, so this only updates limits

@@ -27,7 +27,6 @@ def hash_of_code(code: types.CodeType) -> bytes:
 
 
 def _has_docstring(code: types.CodeType) -> bool:
-    """Whether *code* is a function whose first constant is a string that it never loads."""
     is_function = code.co_flags & inspect.CO_NEWLOCALS
     if not (is_function and code.co_consts and type(code.co_consts[0]) is str):
         return False
@@ -65,13 +64,6 @@ def names_used(code: types.CodeType) -> tuple[frozenset[str], frozenset[str]]:
             global_names |= nested_globals
             all_names |= nested_names
     return frozenset(global_names), frozenset(all_names)
-
-
-def names_mentioned(script: types.CodeType, modules: Iterable[types.ModuleType]) -> set[str]:
-    """Return every name that the *script* or a function of these *modules* uses."""
-    values = [value for module in modules for value in list(vars(module).values())]
-    codes = [script, *(value.__code__ for value in values if isinstance(value, types.FunctionType))]
-    return {name for _, all_names in map(names_used, codes) for name in all_names}
 
 
 def _strings_in(constants: Iterable[Any]) -> Iterator[str]:

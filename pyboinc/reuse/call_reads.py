@@ -45,7 +45,6 @@ def name_of_file(relative_path: str) -> str:
 
 
 def state_of(name: str, job_directory: str) -> str:
-    """Return the current state of a *name* from :data:`Reads`."""
     if name == ARGUMENTS:
         # Bypass the subclass of list with which a recorder detects reads of sys.argv.
         return short_digest(repr(list.__getitem__(sys.argv, slice(1, None))))
@@ -78,13 +77,7 @@ def first_change(reads: Reads, job_directory: str, cache: Reads) -> str | None:
     return None
 
 
-def has_asked_server(reads: Reads) -> bool:
-    """Whether the call contacted a server, whose reply cannot be checked for changes."""
-    return SERVER_REPLY in reads.values()
-
-
 def without_written(reads: Reads) -> Reads:
-    """Return *reads* without the files that the call created and without server replies."""
     return {
         name: state
         for name, state in reads.items()

@@ -253,7 +253,6 @@ def looks_like_path(text: str) -> bool:
 
 
 def _may_name_file(argument: Any) -> bool:
-    """Whether *argument* may name a file, even one that does not exist yet."""
     if not isinstance(argument, str | PurePath) or not looks_like_path(str(argument)):
         return False
     return os.path.isdir(os.path.dirname(argument) or ".") and not os.path.isdir(argument)

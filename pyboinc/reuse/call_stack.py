@@ -87,7 +87,6 @@ def current_request() -> Request:
 
 
 def _caller_from(innermost: FrameType) -> Requester:
-    """Classify the *innermost* frame outside the standard library."""
     if _is_users(innermost):
         return Requester.PROGRAM
     frame = innermost.f_back

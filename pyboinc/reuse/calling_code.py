@@ -76,7 +76,6 @@ def _drop_what_follows(program: ast.Module, master: ast.AST) -> None:
 
 
 def _drop_unused(program: ast.Module) -> None:
-    """Remove the definitions that no other statement uses."""
     actions = [statement for statement in program.body if not _names_defined(statement)]
     used = names_used_by(actions, modules=[program])
     program.body = [

@@ -42,7 +42,6 @@ class OpenedDatabases:
         self._keeps_initial_rows = True
 
     def add(self, path: str) -> None:
-        """Record that the database *path* is about to be opened."""
         exists = os.path.isfile(path)
         if exists:
             self.reopened.add(path)
@@ -95,7 +94,6 @@ def committed_rows(database: str) -> RowHashes:
 
 
 def _rows_query(table: str, columns: list[str]) -> str:
-    """Return SQL that selects *columns*, with each text or blob replaced by its length."""
     values = ["0"]  # keeps the query valid if there are no columns
     for column in map(_quoted, columns):
         is_text = f"typeof({column}) in ('text', 'blob')"

@@ -86,19 +86,15 @@ class Fingerprint:
         paths = {kind: dict(data.pop(kind, {})) for kind in _PATH_KINDS}
         has_digests = data.pop("has_digests", False)
         loaded = cls(paths=paths, **data)
-        loaded._upgrade(has_digests)
-        return loaded
-
-    def _upgrade(self, has_digests: bool) -> None:
-        """Convert what older versions stored: raw values, and stdin's hash as the last input."""
-        last_input = self.terminal_input[-1] if self.terminal_input else ""
-        if re.fullmatch("[0-9a-f]{64}", last_input):  # a SHA-256
-            self.paths[ReadKind.CONTENT][STANDARD_INPUT] = last_input
-            self.terminal_input = self.terminal_input[:-1]
+        # Older versions stored the SHA-256 of stdin as the last input, and raw values.
+        if loaded.terminal_input and re.fullmatch("[0-9a-f]{64}", loaded.terminal_input[-1]):
+            paths[ReadKind.CONTENT][STANDARD_INPUT] = loaded.terminal_input[-1]
+            loaded.terminal_input = loaded.terminal_input[:-1]
         if not has_digests:
-            self.arguments = [*map(short_digest, self.arguments)]
-            self.terminal_input = [*map(short_digest, self.terminal_input)]
-            self.environment = {name: short_digest(raw) for name, raw in self.environment.items()}
+            loaded.arguments = [*map(short_digest, loaded.arguments)]
+            loaded.terminal_input = [*map(short_digest, loaded.terminal_input)]
+            loaded.environment = {key: short_digest(raw) for key, raw in loaded.environment.items()}
+        return loaded
 
     def changes(self, current: Fingerprint) -> list[str]:
         """Return a phrase for each difference between this fingerprint and *current*."""
@@ -155,7 +151,6 @@ def recorded_fingerprint(directory: JobDirectory) -> Fingerprint | None:
 
 
 def files_written_by_program(directory: JobDirectory) -> set[str]:
-    """Return the names of the files that the program or its handlers wrote in earlier runs."""
     fingerprint = recorded_fingerprint(directory) or Fingerprint()
     handler_log = HandlerLog(directory.path, directory.journal.edition)
     return {*fingerprint.written, *handler_log.changed_files}
@@ -207,7 +202,6 @@ def take_fingerprint(
 def _undo_handler_changes(
     paths: dict[ReadKind, States], previous: dict[ReadKind, States], changed: Iterable[str]
 ) -> None:
-    """Reset the files that handlers *changed* to their *previous* states, or omit them."""
     for name in changed:
         for kind in (ReadKind.CONTENT, ReadKind.METADATA):
             paths[kind].pop(name, None)

@@ -17,10 +17,11 @@ program's calls.  The kind is omitted for file contents, and a later line overri
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
-from collections.abc import Container, Iterable
-from contextlib import suppress
+from collections.abc import Container, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from enum import StrEnum
 from fnmatch import fnmatch
 from pathlib import Path
@@ -29,9 +30,11 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.app.file_digests import wait_for_clock_tick
 from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS_FILE
+from pyboinc.reuse.listener import LISTENER, absolute
 from pyboinc.reuse.os_hooks import variable_digest
 from pyboinc.reuse.path_states import PathStates
-from pyboinc.reuse.recorder import ReadKind
+from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
 
 _MAX_LOG_BYTES = 256 << 20
 
@@ -81,7 +84,6 @@ class HandlerLog:
     # Recording.
 
     def record_read(self, kind: ReadKind, path: str) -> None:
-        """Record the state of a path or environment variable that is about to be read."""
         name = path if kind is ReadKind.ENVIRONMENT else self._paths.name_of(path)
         if (kind, name) in self._read_in_this_run or self._is_changed(name):
             return
@@ -140,8 +142,9 @@ class HandlerLog:
 
     def _append(self, name: str, value: object, kind: str = ReadKind.CONTENT) -> None:
         if self._file is None:
-            if self._was_moved():  # the path may now belong to another batch
-                return
+            parent = self._path.parent
+            if not (parent.exists() and os.path.samestat(parent.stat(), self._directory_status)):
+                return  # the directory was moved, and the path may now belong to another batch
             self._file = disk.AppendLog(self._path)
         fields = [self._edition, name, value]
         if kind != ReadKind.CONTENT:
@@ -150,18 +153,12 @@ class HandlerLog:
         self._file.append(f"\n{json.dumps(fields)}".encode())
         self._file.flush()
 
-    def _was_moved(self) -> bool:
-        with suppress(FileNotFoundError):
-            return not os.path.samestat(os.stat(self._path.parent), self._directory_status)
-        return True
-
     # Questions about earlier runs.
 
     def has_program_ended(self) -> bool:
         return bool(self._marked[_Mark.PROGRAM_ENDED])
 
     def was_changed_between_phases(self, patterns: Iterable[str]) -> bool:
-        """Whether any of *patterns* matches a file that the program changed between phases."""
         relative_patterns = [self._paths.name_of(pattern) for pattern in patterns]
         names = self._marked[_Mark.CHANGED_BETWEEN_PHASES]
         return any(fnmatch(name, pattern) for name in names for pattern in relative_patterns)
@@ -216,3 +213,83 @@ def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
         if line_edition == edition:
             values[optional_kind[0] if optional_kind else ReadKind.CONTENT, name] = value
     return values
+
+
+class HandlerRecorder(Recorder):
+    """Writes to *log* what the handlers of one phase do, and tells ``EarlierContents`` too."""
+
+    def __init__(self, log: HandlerLog) -> None:
+        super().__init__()
+        self.written = PROGRAM_READS.written  # what the program wrote is no input of its handlers
+        self.audit_hooks = {"os.link": self._on_new_link, "os.symlink": self._on_new_link}
+        self._log = log
+        self._databases = PROGRAM_READS.databases
+        self._earlier_contents = PROGRAM_READS.earlier_contents
+
+    def record_open_files(self) -> None:
+        """Count the files that are already open for writing as changed by the handlers.
+
+        Reopened databases are exempt, because most of them are only read.
+        """
+        for path in _files_open_for_writing():
+            if path not in self._databases.reopened and may_be_data(path):
+                self._earlier_contents.record_open_for_handlers(path)
+                self._log.record_change(path)
+
+    @contextmanager
+    def recording(self) -> Iterator[None]:
+        for path in self._databases.reopened:
+            self._log.record_database(path)
+        self._databases.take_changed()  # changes so far are not this handler's
+        try:
+            with LISTENER.reporting_to(self):
+                yield
+        finally:
+            for path in self._databases.take_changed():
+                self._log.record_change(path)
+
+    def on_read(self, kind: ReadKind, name: str) -> None:
+        """Log a read, unless it is of code, which is compared with the rest of the program."""
+        if kind is not ReadKind.CODE:
+            self._log.record_read(kind, name)
+        if kind is ReadKind.CONTENT:
+            self._earlier_contents.read_files.add(name)
+
+    def on_stream(self, path: str) -> None:
+        self._log.record_read(ReadKind.CONTENT, path)
+
+    def on_database(self, path: str) -> None:
+        self._databases.add(path)
+        if os.path.isfile(path):
+            self._log.record_database(path)
+        else:
+            self._log.record_change(path)
+
+    def on_change(self, path: str) -> None:
+        if may_be_data(path):
+            self._log.record_change(path)
+
+    def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
+        if may_be_data(path):
+            self._log.record_change(path)
+            self._earlier_contents.record_write(path, also_reads, appends, by_handler=True)
+
+    def on_removal(self, path: str) -> None:
+        if may_be_data(path):
+            self._log.record_removal(path)
+
+    def on_rename(self, source: str, target: str) -> None:
+        self.on_removal(source)
+        self.on_write(target, also_reads=False, appends=False)
+
+    def _on_new_link(self, _target: Any, link: Any, *_: Any) -> None:
+        self.on_change(absolute(link))
+
+
+def _files_open_for_writing() -> list[str]:
+    paths = []
+    for descriptor in os.listdir("/proc/self/fd") if os.path.isdir("/proc/self/fd") else ():
+        with suppress(OSError):  # the descriptor of the listing itself is closed by now
+            if fcntl.fcntl(int(descriptor), fcntl.F_GETFL) & (os.O_WRONLY | os.O_RDWR):
+                paths.append(os.readlink(f"/proc/self/fd/{descriptor}"))
+    return list(filter(os.path.isfile, paths))

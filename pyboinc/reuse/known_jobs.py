@@ -77,7 +77,6 @@ class KnownJobs:
         return None
 
     def _compatible_versions(self, slave: str, archive: str) -> Iterator[_Version]:
-        """Yield the earlier versions whose results are valid for this version of *slave*."""
         for old_slave, old_archive in self._versions:
             may_be_same = old_slave == slave or old_slave in self._renamed
             renames = {old_slave: slave}

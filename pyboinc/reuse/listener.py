@@ -51,7 +51,7 @@ class Listener:
             "pathlib.Path.rglob": _on_path_rglob,
             "pathlib.Path.walk": lambda recorder, top, *_: _on_path_glob(recorder, top, "**"),
             "sqlite3.connect": _on_database,
-            "os.mkdir": _on_mkdir,
+            "os.mkdir": lambda recorder, path, _, fd: recorder.on_change(absolute(path, fd)),
             "os.remove": _on_removal,
             "os.rmdir": _on_removal,
             "os.rename": _on_rename,
@@ -124,7 +124,6 @@ class Listener:
             self._directories_seen = {directory}
 
     def extend_watch(self, path: str) -> None:
-        """Let inotify also watch *path* if it is a directory, or else its parent."""
         directory = path if os.path.isdir(path) else os.path.dirname(path)
         if self._folder_watcher is not None and directory not in self._directories_seen:
             self._directories_seen.add(directory)
@@ -189,10 +188,6 @@ def _on_open_for_reading(recorder: Recorder, path: str) -> None:
             recorder.on_read(ReadKind.CONTENT, path)
 
 
-def _on_mkdir(recorder: Recorder, path: Any, _mode: int, dir_fd: int) -> None:
-    recorder.on_change(absolute(path, dir_fd))
-
-
 def _on_removal(recorder: Recorder, path: Any, dir_fd: int) -> None:
     recorder.on_removal(absolute(path, dir_fd))
 
@@ -237,7 +232,6 @@ def _on_variable(recorder: Recorder, name: str) -> None:
 
 
 def absolute(path: Any, dir_fd: int = _NO_DIR_FD) -> str:
-    """Return *path* (str, bytes or path-like) as an absolute str, without resolving links."""
     start = "" if dir_fd == _NO_DIR_FD else _path_of(dir_fd)
     return os.path.abspath(os.path.join(start, os.fsdecode(path)))
 

@@ -127,7 +127,9 @@ class Reached:
         if script is None or self.names_read.isdisjoint(_DYNAMIC_LOOKUPS):
             return
         modules = [module for module in list(sys.modules.values()) if users_file(module)]
-        mentioned = bytecode.names_mentioned(script, modules)
+        values = [value for module in modules for value in list(vars(module).values())]
+        codes = [value.__code__ for value in values if isinstance(value, types.FunctionType)]
+        mentioned = {name for code in (script, *codes) for name in bytecode.names_used(code)[1]}
         for module in modules:
             candidates = {name for name in vars(module) if not name.startswith("__")}
             if module.__name__ == "__main__" or module.__name__.rpartition(".")[2] in mentioned:
@@ -271,7 +273,6 @@ class Reached:
     def _add_module(
         self, module: types.ModuleType, attributes: frozenset[str], importer: str
     ) -> None:
-        """Add those *attributes* that *module* has; *importer* names the module that uses it."""
         names = attributes & vars(module).keys()
         self.register(module)  # hashes the package of an installed module
         if not is_users(module.__name__):

@@ -50,7 +50,6 @@ _PYBOINC_PATTERN = re.compile(r"(PY)?BOINC_.*")
 
 
 def _is_ignored(name: str, is_iterating: bool) -> bool:
-    """Whether a read of the variable *name* does not count as a dependency."""
     if _PYBOINC_PATTERN.fullmatch(name):
         return True
     return is_iterating and _SESSION_PATTERN.fullmatch(name) is not None

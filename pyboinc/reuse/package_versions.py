@@ -41,7 +41,6 @@ def installed_versions(names: Iterable[str]) -> dict[str, str]:
 
 
 def describe_version_changes(recorded: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
-    """Return a phrase for each package that has different versions in the two mappings."""
     return [
         f"the package {name} changed from {version} to {current[name]}"
         for name, version in recorded.items()

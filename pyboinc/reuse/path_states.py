@@ -78,7 +78,6 @@ class PathStates:
     def states(
         self, kind: ReadKind, paths: Iterable[str], names: Iterable[str] = ()
     ) -> dict[str, str | None]:
-        """Return the states of *paths* and of the stored *names*, by name."""
         all_paths = dict.fromkeys([*paths, *map(self.path_of, names)])
         return {self.name_of(path): self.state(kind, path) for path in all_paths}
 

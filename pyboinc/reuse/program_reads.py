@@ -53,7 +53,6 @@ class EarlierContents:
         self._settled_files.add(path)
 
     def record_open_for_handlers(self, path: str) -> None:
-        """Record that handlers can write to the open file *path*."""
         if path in self._opened_to_append and path not in self._settled_files:
             self._settled_files.add(path)
             self.appended_files.append(path)

@@ -115,7 +115,6 @@ def _asks_for_new_draws() -> bool:
 
 
 def record_initial_random_states(state_directory: Path) -> None:
-    """Record the states that the random generators had at the start of this run."""
     program = Path(users_file(sys.modules["__main__"])).name
     if program and _initial_states:
         states = _recorded_states(state_directory) | {program: _initial_states}

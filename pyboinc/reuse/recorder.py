@@ -74,7 +74,6 @@ def may_be_data(path: str) -> bool:
 
 
 def file_signature(path: str) -> tuple[int, int] | None:
-    """Return the modification time and size of a file, or None if it is missing."""
     try:
         status = os.stat(path)
     except OSError:

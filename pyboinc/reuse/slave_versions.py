@@ -156,7 +156,6 @@ def _hash_members(archive: bytes) -> _Members:
 
 
 def _matches_any(members: _Members, others: Iterable[_Members]) -> bool:
-    """Whether one of the *others* has the same file names as *members*, with equivalent files."""
     return any(
         members.keys() == other.keys() and all(members[name] & other[name] for name in other)
         for other in others

@@ -89,6 +89,5 @@ def is_clock_reading(value: Any) -> bool:
 
 @functools.cache
 def _process_start_time() -> float:
-    """Return the start time of this process, in seconds since boot."""
     fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
     return int(fields[_STAT_START_TIME]) / os.sysconf("SC_CLK_TCK")

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from pickle import Pickler
-from typing import Any
 
 from pyboinc.reuse.hashing import HashingFile
 from pyboinc.reuse.process_settings import settings_as_variables
@@ -54,7 +53,6 @@ class VariableTracker:
         return changed
 
     def unchanged_digests(self, variables: Mapping[str, Variable]) -> dict[str, str]:
-        """Return the digests of those *variables* that have one and are unchanged."""
         digests = {name: digest_of(variables[name]) for name in sorted(variables)}
         return {
             name: digest
@@ -91,7 +89,14 @@ class _Snapshot:
         originals = {name: variable.value for name, variable in self._variables.items()}
         for name in changed:
             self._variables[name].assign(originals[name])
-        self._restore_contents(changed, originals)
+        copies = {
+            name: self._variables[name]._replace(value=value)
+            for name, value in decode_values(self._copy).items()
+        }
+        values = values_with_aliases([name for name in changed if name in copies], copies)
+        for name, value in refill_in_place(originals, values).items():
+            if value is not originals[name]:
+                self._variables[name].assign(value)
         for name in current.keys() - originals:
             if name.rpartition(".")[0] in originals:  # an object gained an attribute
                 current[name].assign(UNSET)
@@ -102,16 +107,6 @@ class _Snapshot:
             for name in changed
             if name in self._unsaved and name in current and current[name].value is originals[name]
         }
-
-    def _restore_contents(self, changed: list[str], originals: dict[str, Any]) -> None:
-        copies = {
-            name: self._variables[name]._replace(value=value)
-            for name, value in decode_values(self._copy).items()
-        }
-        values = values_with_aliases([name for name in changed if name in copies], copies)
-        for name, value in refill_in_place(originals, values).items():
-            if value is not originals[name]:
-                self._variables[name].assign(value)
 
 
 def _state_of(variable: Variable) -> str | tuple[int, int | None]:

@@ -144,7 +144,6 @@ def _is_numeric(value: Any) -> bool:
 
 
 def _is_array(value: Any) -> bool:
-    """Whether *value* is a numpy array; numpy is not imported to find out."""
     numpy = sys.modules.get("numpy")
     return numpy is not None and type(value) is numpy.ndarray
 
