@@ -20,7 +20,7 @@ from pyboinc.executor.pickles import dumps, loads
 from pyboinc.executor.result_matcher import ResultMatcher
 from pyboinc.executor.variable_pickler import pickle_with_variables
 from pyboinc.reuse.object_keys import Reached
-from pyboinc.slave.calls.script import VariableReader
+from pyboinc.slave.calls.by_value import VariableReader
 
 
 def test_a_nested_function_may_call_itself() -> None:

@@ -530,3 +530,37 @@ def test_equal_results_that_are_not_built_alike(tmp_path: Path) -> None:
     """A table that came back is equal to that at home, though pandas holds it in another way."""
     pytest.importorskip("pandas")
     assert run(Place(tmp_path, {"script.py": EQUAL}), "script.py").stdout == "6\n"
+
+
+SUBCLASSES = """
+import random
+import numpy as np
+from pyboinc import Executor
+
+class Die(random.Random):
+    def __init__(self, sides, seed):
+        super().__init__(seed)
+        self.sides, self.draw = sides, self.randrange
+
+class Noise(np.random.RandomState):
+    def sample(self):
+        return self.normal()
+
+die, noise = Die(6, seed=1), Noise(2)
+
+def roll(_):
+    return die.draw(die.sides), noise.sample()
+
+if __name__ == "__main__":
+    die.sides = 10**9
+    with Executor() as pool:
+        print(len(set(rolls := list(pool.map(roll, range(3))))), rolls)
+"""
+
+
+def test_generators_of_the_users_own_classes(tmp_path: Path) -> None:
+    """They have their methods and attributes, and each call draws what it draws at home."""
+    ran = run(Place(tmp_path / "away", {"dice.py": SUBCLASSES}), "dice.py")
+    home = Place(tmp_path / "home", {"dice.py": SUBCLASSES})
+    assert ran.stdout.startswith("3 [(")
+    assert ran.stdout == home.run(command=[sys.executable, "dice.py"]).stdout

@@ -33,6 +33,7 @@ from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.calls.random_generators import (
     generator_class_names,
     is_generator,
+    library_class,
     module_of_generator,
 )
 from pyboinc.slave.program import names_in
@@ -103,6 +104,7 @@ class _Pickler(pickle.Pickler):
     ) -> None:
         super().__init__(file, protocol=4)
         self._generators = {id(item): name for name, item in generators.items()}
+        self._described: set[str] = set()  # generators whose attributes have been written
         self._job_directory = job_directory
 
     def persistent_id(self, value: Any) -> Any:
@@ -114,7 +116,15 @@ class _Pickler(pickle.Pickler):
         if not is_generator(value):
             return None
         name = module_of_generator(value) or self._generators.get(id(value), "")
-        return (name, *generator_class_names(value)) if name else None
+        if not name:
+            return None
+        if type(value) is library_class(value):
+            return name, *generator_class_names(value)
+        # Only the first reference has the attributes, which may lead back to the generator.
+        attributes = {} if name in self._described else dict(getattr(value, "__dict__", {}))
+        attributes.pop("gauss_next", None)  # part of the state of a random.Random
+        self._described.add(name)
+        return name, *generator_class_names(value), type(value), attributes
 
     def reducer_override(self, value: Any) -> Any:
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):

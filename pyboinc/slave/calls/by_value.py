@@ -8,8 +8,10 @@ Stored pickles refer to the functions in this module by name.
 from __future__ import annotations
 
 import builtins
+import functools
 import io
 import marshal
+import operator
 import pickle
 import sys
 from types import CellType, CodeType, FunctionType
@@ -19,6 +21,8 @@ from pyboinc.codec.class_checks import imported_attribute
 
 from . import SIGNED_BUDGET
 from .portable_paths import decode_path
+from .random_generators import new_generator
+from .random_streams import Streams
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -27,6 +31,8 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 
 _ALLOW_TOP_LEVEL_AWAIT = 0x2000
 """``ast.PyCF_ALLOW_TOP_LEVEL_AWAIT``, for notebooks; the module ``ast`` takes long to import."""
+
+_MISSING = object()
 
 _function_codes: dict[str | bytes, list[CodeType]] = {}
 """A cache of the code objects of all functions in a source."""
@@ -137,36 +143,64 @@ def decode_array(data: bytes) -> Any:
     return codec.decode(data, codec.Registry({}), SIGNED_BUDGET)
 
 
-class Unpickler(pickle.Unpickler):
-    """Loads a trusted pickle from the submitting program, resolving its persistent ids.
+class VariableReader:
+    """Loads pickles from the submitting program, and applies the variable assignments in them.
 
-    Paths are resolved relative to *program_directory*, and random generators through *generators*.
+    Paths are resolved against *program_directory*.  A variable is left alone if *is_same* says that
+    it already has the right value, because other objects may refer to that existing value.
     """
 
-    def __init__(self, data: bytes, program_directory: str, generators: Mapping[Any, Any]) -> None:
-        super().__init__(io.BytesIO(data))
+    def __init__(
+        self, program_directory: str, is_same: Callable[[Any, Any], bool] = operator.is_
+    ) -> None:
         self._program_directory = program_directory
-        self._generators = generators
+        self._is_same = is_same
+        self._generators: dict[tuple[str, str, str], Any] = {}
 
+    def read(self, data: bytes) -> Any:
+        """Return the value in *data*, and set the variables that come with it."""
+        unpickler: Any = _Unpickler(io.BytesIO(data))
+        unpickler.persistent_load = self._resolve
+        value, variables = unpickler.load()
+        for (module, dotted_name), new_value in variables.items():
+            *owner_names, name = dotted_name.split(".")
+            owner = functools.reduce(getattr, owner_names, sys.modules[module])
+            if not self._is_same(getattr(owner, name, _MISSING), new_value):
+                setattr(owner, name, new_value)
+        return value
+
+    def streams(self, digests: Mapping[str, str]) -> Streams:
+        """Return the `Streams` of the loaded generators, with the submitter's *digests*."""
+        streams = Streams({name: item for (name, *_), item in self._generators.items()})
+        streams.digests.update(digests)
+        return streams
+
+    def _resolve(self, reference: Any) -> Any:
+        """Return what a persistent id stands for.
+
+        "path data/a.csv"                           a path
+        ("numpy",)                                  a module
+        ("rng", "Generator", "PCG64")               a random generator: its name and classes
+        ("die", "Random", "", Die, {"sides": 6})    one of a subclass, with its attributes
+        """
+        if type(reference) is str:
+            return decode_path(reference, self._program_directory)
+        if len(reference) == 1:
+            __import__(reference[0])
+            return sys.modules[reference[0]]
+        name, class_name, bit_generator_name = key = reference[:3]
+        subclass, attributes = reference[3:] or (None, {})
+        if key not in self._generators:
+            self._generators[key] = new_generator(name, class_name, bit_generator_name, subclass)
+        if attributes:
+            vars(self._generators[key]).update(attributes)
+        return self._generators[key]
+
+
+class _Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
-        """Look up *module*.*name*, adding advice to the error if it is missing."""
         try:
             return super().find_class(module, name)
         except AttributeError as error:
             advice = 'define it above `if __name__ == "__main__"`, as volunteers import the script'
-            raise AttributeError(str(error) + ": " + advice) from None
-
-    def persistent_load(self, reference: Any) -> Any:
-        """Resolve a *reference*, which has one of three forms.
-
-        "path data/a.csv"                   a path
-        ("rng", "Generator", "PCG64")       a random generator: its name and classes
-        ("numpy",)                          a module
-        """
-        if type(reference) is str:
-            return decode_path(reference, self._program_directory)
-        if len(reference) > 1:
-            return self._generators[reference]
-        (module,) = reference
-        __import__(module)
-        return sys.modules[module]
+            raise AttributeError(f"{error}: {advice}") from None

@@ -33,10 +33,11 @@ from . import (
     VARIABLES_FILE,
     portable_paths,
 )
+from .by_value import VariableReader
 from .call_results import CallResults
 from .random_generators import generators_in
 from .random_streams import seed_for_call
-from .script import ImportedProgram, VariableReader
+from .script import ImportedProgram
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` is too slow an import for a slave

@@ -184,8 +184,7 @@ def is_generator(value: object) -> bool:
 
 def _adapter_class(value: object) -> type[Adapter] | None:
     for cls in type(value).__mro__:
-        package = str(cls.__module__).partition(".")[0]
-        name = f"{package}.{cls.__name__}"
+        name = f"{_package_of(cls)}.{cls.__name__}"
         if name in _ADAPTERS:
             return _ADAPTERS[name]
     return None
@@ -240,25 +239,44 @@ def module_of_generator(generator: object) -> str | None:
     return None
 
 
+def library_class(generator: object) -> type:
+    """Return the class of *generator* or, for a user's subclass, the library's class behind it."""
+    return next(cls for cls in type(generator).__mro__ if _package_of(cls) in _MODULE_GENERATORS)
+
+
 def generator_class_names(generator: Any) -> tuple[str, str]:
-    """Return the class names of *generator* and of its bit generator ("" if it has none)."""
+    """Return the names of its `library_class` and of its bit generator ("" if it has none)."""
     bit_generator = getattr(generator, "_bit_generator", None)
     bit_generator_name = "" if bit_generator is None else type(bit_generator).__name__
-    return type(generator).__name__, bit_generator_name
+    return library_class(generator).__name__, bit_generator_name
 
 
-def new_generator(name: str, class_name: str, bit_generator_name: str) -> Any:
-    """Return the global generator of the module *name*, or else a new one of the given classes."""
+def new_generator(name: str, class_name: str, bit_generator_name: str, subclass: Any = None) -> Any:
+    """Return the global generator of the module *name*, or else a new one of the given classes.
+
+    The ``__init__`` of a user's *subclass* is bypassed, because its arguments are unknown.
+    """
     if name in _MODULE_GENERATORS:
         __import__(name)
         return generator_of_module(name)
     if class_name == "Random":
-        return random.Random()
+        generator = random.Random.__new__(subclass or random.Random)
+        random.Random.seed(generator)
+        return generator
     if class_name == "Generator" and not bit_generator_name:  # numpy's always has one
-        return __import__("torch").Generator()
+        cls = __import__("torch").Generator
+        return cls.__new__(subclass or cls)
     numpy_random: Any = __import__("numpy.random").random
     cls = getattr(numpy_random, class_name)
-    return cls(getattr(numpy_random, bit_generator_name)()) if bit_generator_name else cls()
+    if not bit_generator_name:  # a bit generator, which only its own class can set up
+        return (subclass or cls)()
+    generator = cls.__new__(subclass or cls)
+    cls.__init__(generator, getattr(numpy_random, bit_generator_name)())
+    return generator
+
+
+def _package_of(cls: type) -> str:
+    return str(cls.__module__).partition(".")[0]
 
 
 def _bytes_in_memory(item: object) -> bytes:

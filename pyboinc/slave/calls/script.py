@@ -1,7 +1,7 @@
 """Imports the user's script on a volunteer's computer, so that a job can call its functions.
 
 As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``__main__`` during the
-import.  Afterwards, a `VariableReader` sets the variables of the script and of the user's other
+import.  Afterwards, `by_value` sets the variables of the script and of the user's other
 modules to their values in the submitting program.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 import __future__
 
 import ast
-import operator
 import os
 import sys
 import time
@@ -23,15 +22,12 @@ from pyboinc.slave.files import copy_or_link, read_bytes
 from pyboinc.slave.program import compile_file
 
 from . import FILES_DIRECTORY, MANIFEST_FILE
-from .by_value import Unpickler
 from .missing_packages import stand_in_for
 from .portable_paths import absolute_path, encode_path, relative_name
-from .random_generators import new_generator
-from .random_streams import Streams
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
     from importlib.machinery import ModuleSpec
     from typing import Any
 
@@ -126,8 +122,6 @@ _FUTURE_FLAGS = sum(
     getattr(__future__, name).compiler_flag for name in __future__.all_feature_names
 )
 
-_MISSING = object()
-
 skipped_statements: list[str] = []
 """The location and error of each statement that `_run_statements` skipped."""
 
@@ -174,50 +168,3 @@ def _move_to_main(owner: Any, seen: set[int]) -> None:
                 continue
             if isinstance(item, type):
                 _move_to_main(item, seen)
-
-
-class VariableReader:
-    """Loads pickles from the submitting program, and applies the variable assignments in them.
-
-    Paths are resolved against *program_directory*.  ``generators`` collects the
-    random generators in the loaded values.  A variable is left alone if *is_same* says that it
-    already has the right value, because other objects may refer to that existing value.
-    """
-
-    def __init__(
-        self,
-        program_directory: str,
-        is_same: Callable[[Any, Any], bool] = operator.is_,
-    ) -> None:
-        self._program_directory = program_directory
-        self._is_same = is_same
-        self.generators = _Generators()
-
-    def read(self, data: bytes) -> Any:
-        """Return the value in *data*, and set the variables that come with it."""
-        value, variables = Unpickler(data, self._program_directory, self.generators).load()
-        for (module, dotted_name), new_value in variables.items():
-            *owner_names, name = dotted_name.split(".")
-            owner = sys.modules[module]
-            for owner_name in owner_names:
-                owner = getattr(owner, owner_name)
-            if not self._is_same(getattr(owner, name, _MISSING), new_value):
-                setattr(owner, name, new_value)
-        return value
-
-    def streams(self, digests: Mapping[str, str]) -> Streams:
-        """Return the `Streams` of the loaded generators, with the submitter's *digests*."""
-        streams = Streams({name: item for (name, *_), item in self.generators.items()})
-        streams.digests.update(digests)
-        return streams
-
-
-class _Generators(dict):  # type: ignore[type-arg]  # dict is not subscriptable in Python 3.8
-    """Random generators that are created on first access.
-
-    A key is (name, class name, class name of the bit generator).
-    """
-
-    def __missing__(self, key: tuple[str, str, str]) -> Any:
-        self[key] = new_generator(*key)
-        return self[key]
