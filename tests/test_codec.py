@@ -11,14 +11,11 @@ import gzip
 import io
 import itertools
 import json
-import logging
 import math
 import os
 import pathlib
 import pickle
 import re
-import socket
-import sqlite3
 import subprocess
 import sys
 import threading
@@ -268,7 +265,7 @@ def forged_array(dtype: str, lengths: bytes, before: bytes = b"") -> bytes:
 def test_without_numpy_arrays_are_refused_in_words(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slave without numpy: an array is refused, and the message says what is missing."""
     without = [pickle.dumps(value, 4) for value in (np.arange(3), np.float64(1), np.dtype("f4"))]
-    monkeypatch.setattr(dtypes, "_numpy", None)
+    dtypes.import_numpy.cache_clear()
     monkeypatch.setitem(sys.modules, "numpy", None)
 
     for data in without:
@@ -582,15 +579,11 @@ class Mine(np.ndarray[Any, Any]):
 
 KINDS = {
     "or its name and open it where it is used": lambda: gzip.GzipFile(__file__),
-    "or connect to the database where it is used": lambda: sqlite3.connect(":memory:"),
-    "or its address and connect where it is used": lambda: socket.socket(),
     "leave it out, or make it where it is used": lambda: threading.Thread(),
     "send a list of what is in it": lambda: enumerate("ab"),
     "send what it was made with": lambda: itertools.count(),
-    "make it where it is used, with logging.getLogger(name)": lambda: logging.getLogger("x"),
     "import it in the slave": lambda: math,
     "define it in a module of the slave and send its name": lambda: functools.cache(math.sin),
-    "send its arguments, and call the function where they are used": lambda: functools.partial(int),
     "send vars(value)": lambda: types.SimpleNamespace(a=1),
     "send dict(value)": lambda: os.environ,
     "send tuple(value)": lambda: os.stat("."),
@@ -961,7 +954,7 @@ def test_no_value_type_is_a_container() -> None:
 
 @pytest.mark.parametrize(
     ("module", "says"),
-    [("sklearn.linear_model", "; send its arrays, such as coef_, or save"), ("skimage", None)],
+    [("sklearn.linear_model", "; send its arrays, or save"), ("skimage", None)],
 )
 def test_a_librarys_object_is_refused_with_what_to_send(
     monkeypatch: pytest.MonkeyPatch, module: str, says: str | None

@@ -16,7 +16,7 @@ from codec_watch import WATCHED, watching
 from scipy import integrate, interpolate, optimize, sparse, stats
 
 from pyboinc import close_to, codec
-from pyboinc.codec import result_classes
+from pyboinc.codec import registry
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.codec.rebuilders import RefusingRebuilder
 from pyboinc.codec.registry import rebuilder_for
@@ -204,9 +204,9 @@ def test_a_name_imports_no_module_of_its_choice(monkeypatch: pytest.MonkeyPatch)
 def test_thousands_of_names_for_a_result_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hostile bytes: its package is looked through once, and no name that is made up is kept."""
     asked = []
-    package_of = result_classes.result_package
+    package_of = registry.result_package
     monkeypatch.setattr(
-        result_classes, "result_package", lambda name: asked.append(name) or package_of(name)
+        registry, "result_package", lambda name: asked.append(name) or package_of(name)
     )
     classes = ModuleRegistry([])
     fields = number(1) + number(2)

@@ -342,7 +342,7 @@ def test_what_pickle_writes_of_pandas_is_refused_with_words() -> None:
 def test_a_computer_without_pandas_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     """Messages: where pandas is not installed, a table is refused in one plain sentence."""
     data = encode(VALUES["column"])
-    monkeypatch.setattr(table_checks, "_pandas", None)
+    table_checks.import_pandas.cache_clear()
     monkeypatch.setitem(sys.modules, "pandas", None)
 
     with pytest.raises(RejectedResult, match="pandas is not installed here; install it, or send"):

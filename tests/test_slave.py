@@ -289,7 +289,7 @@ def test_a_slave_that_is_imported_says_what_to_do(home: Path) -> None:
     (home / "in").unlink()
     ended = by_hand(home, "-c", "import app_slave")
     assert ended.returncode == 1
-    assert "importing the slave app_slave started its work: put" in ended.stderr
+    assert "from a master, which must not import it" in ended.stderr
 
 
 def test_the_inputs_module_need_not_be_imported_by_the_slave(home: Path) -> None:

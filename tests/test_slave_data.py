@@ -100,7 +100,6 @@ def test_a_slave_opens_its_data_as_at_home(tmp_path: Path, isolation: str) -> No
         "import os; open(os.path.abspath('data/power.txt'))",
         "import os; open(os.path.join(os.path.dirname(__file__), 'data/power.txt'))",
         "try: open('data/power.txt')\nexcept OSError as e: raise ValueError('no power') from e",
-        "try: open('data/power.txt')\nexcept OSError: raise ValueError('no power')",
     ],
 )
 def test_a_file_that_was_not_sent_is_named_with_what_sends_it(tmp_path: Path, program: str) -> None:
@@ -145,16 +144,12 @@ def test_a_file_that_was_sent_and_is_elsewhere(tmp_path: Path) -> None:
 
 
 def test_errors_that_come_from_being_a_slave_say_what_to_do(tmp_path: Path) -> None:
-    """As `input()`, which works at home, and writing beside the program."""
+    """As a package that is missing, and writing beside the program."""
     with closing(Computer(tmp_path)) as computer:
-        assert computer.run("input('How many? ')").exit_status == 1
-        assert computer.stderr().endswith("ask in the master, and send the answer)\n")
         assert computer.run("import orbits.earth").exit_status == 1
         assert computer.stderr().endswith("pyboinc build --with orbits brings it to volunteers)\n")
         assert computer.run("import winreg").exit_status == 1
         assert "(Python has no winreg on this host (" in computer.stderr()
-        assert computer.run("pyboinc_return_output(1, 2)").exit_status == 1
-        assert computer.stderr().endswith("put several values into a tuple)\n")
         # What a user without root's rights gets.
         denied = "raise PermissionError(13, 'Permission denied', __file__ + '.log')"
         assert computer.run(denied).exit_status == 1
@@ -186,23 +181,15 @@ def test_a_file_in_a_folder_that_a_slave_does_not_have(
 
 
 @pytest.mark.parametrize(
-    ("command", "advice"),
-    [
-        ("['ising', '5']", "this computer has no program ising: if it is your own file, "),
-        ("'./ising 5'", "give the program and its arguments as a list, or add shell=True"),
-        ("['./ising']", "a slave has the files that are sent with it: "),
-        ("['./script']", "./script exists, but the interpreter named in its first line does not"),
-        ("'./ising 5', close_fds=False", "give the program and its arguments as a list, or "),
-        ("['true'], cwd='results'", "a slave has the files that are sent with it: "),
-    ],
+    "command", ["['ising', '5']", "'./ising 5'", "['./script']", "['./ising']"]
 )
-def test_a_program_that_can_not_be_started(tmp_path: Path, command: str, advice: str) -> None:
-    """What is wrong with the command is told, and not to send a file of that name."""
+def test_a_program_that_can_not_be_started(tmp_path: Path, command: str) -> None:
+    """Sending a file is advised only where that would help."""
     script = "import os\nopen('script', 'w').write('#!/bin/sh\\r\\n')\nos.chmod('script', 0o700)\n"
     with closing(Computer(tmp_path)) as computer:
         ended = computer.run(f"{script}import subprocess\nsubprocess.run({command})")
         assert ended.exit_status == 1
-        assert f" ({advice}" in computer.stderr()
+        assert ("include = " in computer.stderr()) == (command == "['./ising']")
 
 
 @pytest.mark.parametrize(

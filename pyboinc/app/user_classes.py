@@ -15,7 +15,7 @@ from pyboinc import codec
 from pyboinc.app.slave_modules import SlaveModules
 from pyboinc.codec.load_context import NotInstalled
 from pyboinc.codec.rebuilders import Rebuilder
-from pyboinc.codec.result_classes import result_rebuilder
+from pyboinc.codec.registry import result_rebuilder
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.slave.calls import portable_paths
 

@@ -16,11 +16,10 @@ from pyboinc.errors import ConfigurationError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any, List, Tuple
-
-    Pairs = List[Tuple[Any, Any]]
+    from typing import Any
 
 _INFINITY = float("inf")
+_NUMBER_TYPES = (int, float, complex)
 _INTEGER_KINDS = frozenset("iu")  # values of numpy's dtype.kind
 _NUMBER_KINDS = frozenset("iufc")
 
@@ -57,8 +56,6 @@ def close_to(relative: float = 1e-9, absolute: float = 0.0) -> CloseTo:
 class CloseTo:
     """A function that compares two values within a tolerance; see `close_to`."""
 
-    __slots__ = ("absolute", "relative")
-
     def __init__(self, relative: float, absolute: float) -> None:
         self.relative = relative
         self.absolute = absolute
@@ -68,14 +65,14 @@ class CloseTo:
 
     def __call__(self, a: Any, b: Any) -> bool:
         """Return whether *a* and *b* agree.  The walk is iterative and handles cycles."""
-        unvisited: Pairs = [(a, b)]
+        unvisited = [(a, b)]
         seen = set()
         kept_alive = []  # the id of a freed object could be reused
         while unvisited:
             first, second = map(_to_python_number, unvisited.pop())
             if (id(first), id(second)) in seen:
                 continue
-            if _is_number(first) and _is_number(second):
+            if type(first) in _NUMBER_TYPES and type(second) in _NUMBER_TYPES:
                 if not self._numbers_agree(first, second):
                     return False
             elif _is_plain_array(first) and _is_plain_array(second):
@@ -112,7 +109,7 @@ class CloseTo:
         if a.shape != b.shape:
             return False
         if not kinds <= _NUMBER_KINDS:
-            from pyboinc.codec.nodes import array_key
+            from pyboinc.codec.equality import array_key
 
             return array_key(a) == array_key(b)
         if kinds <= _INTEGER_KINDS:
@@ -127,9 +124,9 @@ class CloseTo:
         return all(map(self._numbers_agree, a[undecided].tolist(), b[undecided].tolist()))
 
 
-def _paired_contents(first: Any, second: Any) -> Pairs | None:
+def _paired_contents(first: Any, second: Any) -> list[tuple[Any, Any]] | None:
     """Pair up the contents of two objects; return None if their structures differ."""
-    from pyboinc.codec.nodes import node_without_registry
+    from pyboinc.codec.equality import node_without_registry
 
     if type(first) is not type(second):
         return None
@@ -143,16 +140,9 @@ def _paired_contents(first: Any, second: Any) -> Pairs | None:
 
 
 def _to_python_number(item: Any) -> Any:
-    """Convert a numpy scalar to a Python number; return anything else unchanged."""
     np: Any = sys.modules.get("numpy")
-    if np is None or not isinstance(item, np.generic):
-        return item
-    is_number = item.dtype.kind == "b" or item.dtype.kind in _NUMBER_KINDS
+    is_number = np is not None and isinstance(item, np.generic) and item.dtype.kind in "biufc"
     return item.item() if is_number else item
-
-
-def _is_number(item: Any) -> bool:
-    return type(item) in (int, float, complex)
 
 
 def _is_finite(number: Any) -> bool:

@@ -36,7 +36,6 @@ class _PendingArray(PendingValue):
         self.cls = cls
 
     def build(self, state: Any, context: LoadContext) -> Any:
-        """Return the array, with a copy of the bytes in *state*."""
         if type(state) is not tuple or len(state) != 5 or type(state[0]) is not int:
             raise Refusal("the state of a numpy array is not what numpy writes")
         _version, shape, dtype, is_fortran, data = state
@@ -83,7 +82,6 @@ def _frombuffer(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 
 def _view_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadContext) -> Any:
-    """Validate *dtype* and *shape* against *data*, and return an array view of the data."""
     np = import_numpy()
     if not is_dtype(dtype):
         raise Refusal("a numpy array without a type")
@@ -108,7 +106,6 @@ def _copy_as_array(data: Any, dtype: Any, shape: Any, order: str, context: LoadC
 
 
 def _count_items(shape: tuple[int, ...], context: LoadContext) -> int:
-    """Return the number of items in an array of this *shape*; `Refusal` if it is too large."""
     if len(shape) > _MAX_DIMENSIONS:  # checked first, because a long product is slow
         raise Refusal(f"a numpy array of more than {_MAX_DIMENSIONS} dimensions")
     # Zeros are skipped: an empty array can still have an axis that is too long to iterate over.
@@ -167,7 +164,6 @@ def _check_contents(data: Any, dtype: Any) -> None:
 
 
 def _check_fields(array: Any) -> None:
-    """Apply `_check_contents` to every field of *array*."""
     for name in array.dtype.names or ():
         _check_fields(array[name])
     if array.dtype.kind in "bU" and array.size and array.dtype.itemsize:

@@ -95,7 +95,6 @@ def is_enum(cls: type) -> bool:
 
 
 def _has_built_in_new(cls: type) -> bool:
-    """Return whether instances are created by the ``__new__`` of a built-in class."""
     owners = (base for base in cls.__mro__ if "__new__" in base.__dict__)
     # These classes define a __new__ (Generic only in Python 3.8) that merely performs checks.
     ignored = (
@@ -116,8 +115,6 @@ def is_scipy_bunch(cls: type) -> bool:
 
 def slots_of(cls: type) -> dict[str, Any]:
     """Return the slot descriptors of *cls* and its bases by name, except overridden ones."""
-    if not any("__slots__" in base.__dict__ for base in cls.__mro__):
-        return {}
     slots = {}
     seen_names = set()  # the first definition along the MRO wins
     for base in cls.__mro__:
@@ -143,7 +140,6 @@ def has_dataclass_state(cls: type) -> bool:
 
 
 def dataclass_fields(cls: type) -> dict[str, Any]:
-    """Return the fields of a dataclass, by name."""
     return {field.name: field for field in imported_attribute("dataclasses", "fields")(cls)}
 
 
@@ -169,18 +165,14 @@ def fields_with_safe_default(cls: type, slots: dict[str, Any]) -> dict[str, Any]
     return safe_fields
 
 
-def _is_generated(method: Any) -> bool:
-    """Return whether *method* was compiled from a string, as `dataclasses` compiles its own."""
-    return type(method) is FunctionType and method.__code__.co_filename == "<string>"
-
-
 def hashed_fields(cls: type) -> frozenset[str] | None:
     """Return the fields read by a generated dataclass hash; None if the hash may run user code."""
     hash_owner = next(base for base in cls.__mro__ if "__hash__" in base.__dict__)
     if hash_owner is not cls or "__dataclass_params__" not in cls.__dict__:
         return None
-    if not all(_is_generated(class_attribute(cls, name)) for name in ("__hash__", "__eq__")):
-        return None
+    for method in (class_attribute(cls, "__hash__"), class_attribute(cls, "__eq__")):
+        if type(method) is not FunctionType or method.__code__.co_filename != "<string>":
+            return None  # `dataclasses` compiles its own methods from a string
     fields = dataclass_fields(cls)
     for name in fields:
         attribute_type = type(class_attribute(cls, name))

@@ -12,21 +12,14 @@ m timedelta, S bytes, U text, O object, and V a structure of fields.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any
 
 from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, NotInstalled, Refusal, safe_repr
 from pyboinc.codec.standard_types import Constructor, PendingValue, check_types, refuse_call
 
-_ITEM_SIZES = {  # the valid sizes in bytes, by dtype.kind
-    "b": (1,),
-    "i": (1, 2, 4, 8),
-    "u": (1, 2, 4, 8),
-    "f": (2, 4, 8),
-    "c": (8, 16),
-    "M": (8,),
-    "O": (4, 8),
-    "m": (8,),
-}
+_INTEGER_TYPES = ("i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8")  # kind, and size in bytes
+_FIXED_SIZE_TYPES = (*_INTEGER_TYPES, "b1", "f2", "f4", "f8", "c8", "c16", "M8", "m8", "O4", "O8")
 _BYTE_ORDERS = {"<": "<", ">": ">", "=": "=", "|": "="}  # "|" means that order does not apply
 _TIME_UNITS = ("Y", "M", "W", "D", "h", "m", "s", "ms", "us", "ns", "ps", "fs", "as", "generic")
 _MAX_FIELDS = 10_000  # per dtype, including nested fields
@@ -35,23 +28,18 @@ _ALIGNED_FLAG = 0x80  # marks a dtype that is padded like a C struct
 
 RECORD_CLASS = Constructor("numpy.record", refuse_call)
 
-_numpy: Any = None
 
-
+@lru_cache(maxsize=None)
 def import_numpy() -> Any:
     """Import numpy and register its types as value types; raise `NotInstalled` if it is missing."""
-    global _numpy
-    if _numpy is None:
-        try:
-            import numpy as module
-        except ImportError:
-            raise NotInstalled("numpy", "a numpy array", "lists") from None
-        VALUE_TYPES.update((module.ndarray, module.recarray, module.record))
-        for code in "?bhilqBHILQefdFDSUMmOV":
-            dtype = module.dtype(code)
-            VALUE_TYPES.update((dtype.type, type(dtype)))
-        _numpy = module
-    return _numpy
+    try:
+        import numpy as np
+    except ImportError:
+        raise NotInstalled("numpy", "a numpy array", "lists") from None
+    VALUE_TYPES.update((np.ndarray, np.recarray, np.record))
+    for code in "?bhilqBHILQefdFDSUMmOV":
+        VALUE_TYPES.update((np.dtype(code).type, type(np.dtype(code))))
+    return np
 
 
 def is_dtype(value: Any) -> bool:
@@ -99,7 +87,6 @@ def _read_time_unit(metadata: Any) -> str:
 
 
 def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadContext) -> Any:
-    """Return the dtype with named fields, or with a sub-array, that *state* describes."""
     np = import_numpy()
     subarray, names, fields, size, _, flags = state[2:8]
     if type(subarray) is tuple and len(subarray) == 2 and names is None:
@@ -139,15 +126,10 @@ def _check_field_count(formats: list[Any], context: LoadContext) -> None:
         count += 1
         if depth > _MAX_FIELD_DEPTH or count + len(unvisited) > _MAX_FIELDS:
             raise Refusal("a numpy type with too many fields, or too deeply nested ones")
-        unvisited += [(part, depth + 1) for part in _inner_dtypes(dtype)]
+        if dtype.subdtype is not None:
+            unvisited.append((dtype.subdtype[0], depth + 1))
+        unvisited += [(dtype[name], depth + 1) for name in dtype.names or ()]
     context.charge_items(count)
-
-
-def _inner_dtypes(dtype: Any) -> list[Any]:
-    """Return the dtypes of the fields or the sub-array of *dtype*."""
-    if dtype.subdtype is not None:
-        return [dtype.subdtype[0]]
-    return [dtype.fields[name][0] for name in dtype.names or ()]
 
 
 def make_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -158,7 +140,7 @@ def make_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
     kind, size = spec[:1], spec[1:]
     if not (size.isascii() and size.isdigit() and len(size) < 10):
         raise Refusal(f"numpy type {safe_repr(spec)} cannot be sent")
-    if int(size) not in _ITEM_SIZES.get(kind, ()) and kind not in ("S", "U", "V"):
+    if f"{kind}{int(size)}" not in _FIXED_SIZE_TYPES and kind not in ("S", "U", "V"):
         advice = {"f": ": send float64", "c": ": send complex128"}.get(kind, "")
         raise Refusal(f"numpy type {safe_repr(spec)} cannot be sent{advice}")
     # The size of an object item is the pointer size, which varies between computers.

@@ -113,7 +113,10 @@ class _Checker:
         self._check_is_not_code(item)
         _check_is_not_array_subclass(item)
         if cls is defaultdict:
-            self._check_default_factory(item.default_factory)
+            name = getattr(item.default_factory, "__qualname__", "")
+            if "<" in name:  # a lambda, or a function inside another one
+                raise _Unsendable(f"a function cannot be sent ({name}); send dict(value)")
+            self.check_round_trip(defaultdict(item.default_factory))
         if cls in (*MAPPINGS, set, frozenset):
             self._check_keys(item)
         elif isinstance(item, Enum):
@@ -122,7 +125,6 @@ class _Checker:
             self._check_instance(item)
 
     def check_round_trip(self, item: Any) -> None:
-        """Reject *item* if it cannot be pickled and loaded on its own."""
         error = self._round_trip_error(item)
         if error is None:
             return
@@ -144,7 +146,6 @@ class _Checker:
         return type(rebuilder) is FunctionRebuilder and id(item) in rebuilder.names
 
     def _check_is_not_code(self, item: Any) -> None:
-        """Reject *item* if it is a class, a function, an exception or a module."""
         if isinstance(item, type):
             raise _Unsendable(f"a class cannot be sent ({full_name(item)}); send its name")
         if _is_function(item):
@@ -159,12 +160,6 @@ class _Checker:
         if isinstance(item, ModuleType):
             raise _Unsendable(f"a module cannot be sent ({item.__name__}); import it in the slave")
 
-    def _check_default_factory(self, factory: Any) -> None:
-        name = getattr(factory, "__qualname__", "")
-        if "<" in name:  # a lambda, or a function inside another one
-            raise _Unsendable(f"a function cannot be sent ({name}); send dict(value)")
-        self.check_round_trip(defaultdict(factory))
-
     def _check_keys(self, keys: Any) -> None:
         """Reject *keys* that are valid as list items, but not as dictionary keys or set items."""
         if self._round_trip_error(list(keys)) is None:
@@ -178,10 +173,8 @@ class _Checker:
             return
         if "<locals>" in cls.__qualname__:
             file = "the program" if self._sends_definitions else "app_types.py"
-            raise _Unsendable(
-                f"class {cls.__qualname__} is defined inside a function; "
-                f"move it to the top of {file}"
-            )
+            reason = f"class {cls.__qualname__} is defined inside a function"
+            raise _Unsendable(f"{reason}; move it to the top of {file}")
         rebuilder = self._registry.rebuilder(cls.__module__, cls.__qualname__)
         if isinstance(rebuilder, RefusingRebuilder):
             raise _Unsendable(rebuilder.reason, cls)
@@ -231,7 +224,6 @@ def _has_constructor(cls: type) -> bool:
 
 
 def _check_is_not_array_subclass(item: Any) -> None:
-    """Reject an instance of an unsupported subclass of a numpy array or pandas class."""
     supported = set(pandas_reducers())
     np: Any = sys.modules.get("numpy")
     if np is not None:

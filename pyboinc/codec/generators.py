@@ -19,16 +19,12 @@ from pyboinc.codec.load_context import VALUE_TYPES, LoadContext, Refusal
 from pyboinc.codec.standard_types import Constructor
 
 _BIT_GENERATORS = frozenset(["MT19937", "PCG64", "PCG64DXSM", "Philox", "SFC64"])
-_GENERATOR_CLASSES = frozenset(
-    [
-        ("numpy.random._generator", "Generator"),
-        ("numpy.random.mtrand", "RandomState"),
-        ("numpy.random.bit_generator", "SeedSequence"),
-    ]
+_GENERATOR_CLASSES = (
+    ("numpy.random._generator", "Generator"),
+    ("numpy.random.mtrand", "RandomState"),
+    ("numpy.random.bit_generator", "SeedSequence"),
 )
-_MAX_POSITIONS = {"pos": 624, "buffer_pos": 4}
-"""The highest valid positions in a generator's buffer, by their key in the state."""
-
+_MAX_POSITIONS = {"pos": 624, "buffer_pos": 4}  # in a generator's buffer, by key in the state
 _MAX_SEEDS = 100  # integers in the entropy or the spawn key
 _DEFAULT_POOL_SIZE = 4
 _POOL_SIZES = range(4, 65)  # mixing the pool takes quadratic time
@@ -85,7 +81,6 @@ def _seeds_of(sequence: Any) -> tuple[Any, tuple[int, ...], int]:
 
 
 def _flatten_seeds(seeds: Any) -> Iterator[int]:
-    """Yield the integers in *seeds*, which is an integer or a possibly nested sequence of them."""
     if isinstance(seeds, (int, import_numpy().integer)):
         yield int(seeds)
     else:
@@ -94,7 +89,6 @@ def _flatten_seeds(seeds: Any) -> Iterator[int]:
 
 
 def is_generator_class(cls: type) -> bool:
-    """Return whether *cls* is numpy's ``Generator``, ``RandomState`` or ``SeedSequence``."""
     return (cls.__module__, cls.__name__) in _GENERATOR_CLASSES
 
 
@@ -106,7 +100,7 @@ def _validate_and_build(context: LoadContext, args: tuple[Any, ...]) -> Any:
         _check_pool_size(state)
         _check_seeds(seeds)
     else:
-        if not _is_like(state, _fresh_state(class_name, _bit_generator_name(state))):
+        if not _is_like(state, _fresh_state(class_name, state)):
             raise Refusal("the state of a numpy generator is not what numpy writes")
         if seeds is not None:
             _check_seeds(seeds)
@@ -116,15 +110,11 @@ def _validate_and_build(context: LoadContext, args: tuple[Any, ...]) -> Any:
     return generator
 
 
-def _bit_generator_name(state: Any) -> str:
-    name = state.get("bit_generator") if type(state) is dict else None
-    if type(name) is not str or name not in _BIT_GENERATORS:
+def _fresh_state(class_name: str, state: Any) -> Any:
+    """Return the state of a new generator of the classes that *state* claims to be of."""
+    bit_generator_name = state.get("bit_generator") if type(state) is dict else None
+    if type(bit_generator_name) is not str or bit_generator_name not in _BIT_GENERATORS:
         raise Refusal("a numpy generator with an unknown bit generator")
-    return name
-
-
-def _fresh_state(class_name: str, bit_generator_name: str) -> Any:
-    """Return the state of a new generator of these classes; `Refusal` if they are unsupported."""
     random = import_numpy().random
     if class_name == "Generator":
         return getattr(random, bit_generator_name)(0).state
@@ -153,7 +143,6 @@ def _check_pool_size(size: Any) -> None:
 
 
 def _check_seeds(seeds: Any) -> None:
-    """Refuse *seeds* that are not valid arguments for `_seed_sequence`."""
     if type(seeds) is not tuple or len(seeds) not in (3, 4) or type(seeds[1]) is not tuple:
         raise Refusal("the seeds of a numpy generator are not what numpy writes")
     entropy, spawn_key, child_count, *pool_size = seeds

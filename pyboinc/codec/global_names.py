@@ -26,19 +26,14 @@ def resolve_global(context: LoadContext, module: Any, name: Any) -> Any:
     """Return the stand-in, registered function or constant for *module*.*name*."""
     if type(module) is not str or type(name) is not str:
         raise Refusal("a name that is not text")
-    if (module, name) not in KNOWN_GLOBALS:
-        _add_constructors_for(module)
+    provider = "pyboinc.codec.arrays" if module.partition(".")[0] == "numpy" else module
+    if provider in _PROVIDERS and (module, name) not in KNOWN_GLOBALS:
+        __import__(provider)
+        KNOWN_GLOBALS.update(sys.modules[provider].CONSTRUCTORS)
     if (module, name) in KNOWN_GLOBALS:
         return KNOWN_GLOBALS[module, name]
     function = _allow_function(context, module, name)
     return _allow_class(context, module, name) if function is None else function
-
-
-def _add_constructors_for(module: str) -> None:
-    provider = "pyboinc.codec.arrays" if module.partition(".")[0] == "numpy" else module
-    if provider in _PROVIDERS:
-        __import__(provider)
-        KNOWN_GLOBALS.update(sys.modules[provider].CONSTRUCTORS)
 
 
 def _allow_function(context: LoadContext, module: str, name: str) -> Any:
@@ -50,7 +45,6 @@ def _allow_function(context: LoadContext, module: str, name: str) -> Any:
 
 
 def _allow_class(context: LoadContext, module: str, name: str) -> Any:
-    """Return the rebuilder for the class *module*.*name*; `Refusal` if it is unknown."""
     rebuilder = context.registry.rebuilder(module, name)
     if rebuilder is None:
         if module.partition(".")[0] == "pandas":

@@ -66,7 +66,6 @@ def validate_value(
 def _contents_of(
     item: Any, rebuilders: Mapping[type, Rebuilder], known_contents: KnownContents
 ) -> Any:
-    """Return the values that *item* holds: items, keys, attributes."""
     cls = type(item)
     if id(item) in known_contents:
         _, contents = known_contents[id(item)]
@@ -81,13 +80,9 @@ def _contents_of(
     # A value type gets here only if it is an array type, and another array of it holds objects.
     if cls in VALUE_TYPES and not item.dtype.hasobject:
         return ()
-    raise Refusal(f"{_describe(item)}, where a value should be")
-
-
-def _describe(item: Any) -> str:
-    if issubclass(type(item), (Constructor, Rebuilder)):
-        return f"the bare name {item.name}"
-    return f"a {type(item).__name__}"
+    if issubclass(cls, (Constructor, Rebuilder)):
+        raise Refusal(f"the bare name {item.name}, where a value should be")
+    raise Refusal(f"a {cls.__name__}, where a value should be")
 
 
 def _check_expanded_size(value: Any, max_items: int, known_contents: KnownContents) -> None:

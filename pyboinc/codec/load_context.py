@@ -146,7 +146,6 @@ class LoadContext:
         return self._view[start:end]
 
     def read_unsigned(self, width: int) -> int:
-        """Read a little-endian unsigned integer of *width* bytes."""
         return int.from_bytes(self.read(width), "little")
 
     def pop_items(self, count: int | None) -> list[Any]:
@@ -180,7 +179,6 @@ class LoadContext:
             raise Refusal(f"more than {self.budget.bytes} bytes of copies")
 
     def charge_items(self, count: int) -> None:
-        """Charge *count* copied container items to the budget."""
         self.charge(_BYTES_PER_ITEM * count)
 
 
@@ -194,7 +192,6 @@ class KeyChecker:
         self.by_hash: dict[int, list[Any]] = {}
 
     def check(self, keys: list[Any]) -> None:
-        """Raise `Refusal` unless all *keys* may be hashed."""
         for key in keys:
             if type(key) is int:
                 if abs(key) >= _HASH_MODULUS:

@@ -21,25 +21,20 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any
 
-_COMPRESSED_FORMATS = {
-    b"\x1f\x8b": "gzip",
-    b"BZh": "bzip2",
-    b"\xfd7zXZ": "xz",
-    b"PK\x03\x04": "zip",
-    b"\x28\xb5\x2f\xfd": "zstd",
-}
-"""Magic numbers, so that the error can point out that a slave compressed its output."""
-
 
 def load(context: LoadContext) -> Any:
     """Return the value pickled in ``context.data``, or raise `RejectedResult`."""
-    _check_size_and_protocol(context.data, context.budget.bytes)
+    size, max_size = len(context.data), context.budget.bytes
+    if size > max_size:
+        raise RejectedResult(f"{size} bytes; at most {max_size} may be read: send it in parts")
+    if not context.data.startswith((b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")):
+        raise RejectedResult("not a pickle of protocol 2, 3, 4 or 5", 0)
     try:
         value = _run_opcodes(context)
     except IndexError:  # past the end of the data, the stack or the memo
         offset = context.opcode_offset
-        if offset + 1 >= len(context.data):
-            raise RejectedResult("the bytes end in the middle", len(context.data)) from None
+        if offset + 1 >= size:
+            raise RejectedResult("the bytes end in the middle", size) from None
         raise RejectedResult("an opcode that needs more than is there", offset) from None
     except Exception as error:  # noqa: BLE001 - whatever hostile bytes can lead to
         cause = error if type(error) is NotInstalled else None
@@ -51,39 +46,21 @@ def load(context: LoadContext) -> Any:
     return value
 
 
-def _check_size_and_protocol(data: bytes, max_bytes: int) -> None:
-    if len(data) > max_bytes:
-        raise RejectedResult(
-            f"{len(data)} bytes; at most {max_bytes} may be read: send it in parts"
-        )
-    if not data.startswith((b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")):
-        reason = "not a pickle of protocol 2, 3, 4 or 5"
-        for magic, name in _COMPRESSED_FORMATS.items():
-            if data.startswith(magic):
-                reason += f"; packed with {name}, and nothing is unpacked here"
-        raise RejectedResult(reason, 0)
-
-
 def _run_opcodes(context: LoadContext) -> Any:
     """Run the opcodes up to STOP, and return the one value that they leave on the stack."""
     for _ in range(context.budget.opcodes):
         context.opcode_offset = offset = context.position
         context.position = offset + 1
         code = context.data[offset]
-        if code in OPCODES:
-            function, parameter = OPCODES[code]
-            function(context, parameter)
-        elif code == STOP:
-            return _final_value(context)
-        else:
+        if code == STOP:
+            break
+        if code not in OPCODES:
             raise Refusal(f"the opcode {code:#04x} is not allowed")
-    raise Refusal(
-        f"more than {context.budget.opcodes} opcodes, one for each number, text or object: "
-        "send numpy arrays"
-    )
-
-
-def _final_value(context: LoadContext) -> Any:
+        function, parameter = OPCODES[code]
+        function(context, parameter)
+    else:
+        limit = f"more than {context.budget.opcodes} opcodes"
+        raise Refusal(f"{limit}, one for each number, text or object: send numpy arrays")
     if context.position != len(context.data):
         raise Refusal("there are bytes after the end of the pickle")
     if len(context.stack) != 1 or context.marks:

@@ -18,17 +18,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from typing import Any, Callable
 
-_SINCE_MARK = None
-"""Passed instead of an item count: all items pushed since the last MARK."""
-
-_ITEMS_BEFORE_ARRAY_DATA = 4
-"""The state of a numpy array is the tuple (version, shape, dtype, order, data)."""
-
-_MAX_NAME_LENGTH = 1_000
-"""The limit for a module or class name, in characters; a longer name indicates an attack."""
-
-_MAX_NESTED_DEFAULTDICTS = 1_000
-"""CPython frees nested defaultdicts recursively, and could overflow the C stack."""
+_SINCE_MARK = None  # in place of a count of items
+_ITEMS_BEFORE_ARRAY_DATA = 4  # the state of a numpy array is (version, shape, dtype, order, data)
+_MAX_NAME_LENGTH = 1_000  # of a module or class; more indicates an attack
+_MAX_NESTED_DEFAULTDICTS = 1_000  # CPython frees them recursively, and could overflow the C stack
 
 
 # ---- values ---------------------------------------------------------------------------
@@ -71,10 +64,8 @@ def _push_bytes(context: LoadContext, width: int) -> None:
 
 def _expects_array_data(context: LoadContext) -> bool:
     """Return whether the next item is the data of a pending array just below the last MARK."""
-    if len(context.stack) != _ITEMS_BEFORE_ARRAY_DATA or not context.marks:
-        return False
-    outer_stack = context.marks[-1]
-    if not outer_stack:
+    outer_stack = context.marks[-1] if context.marks else []
+    if len(context.stack) != _ITEMS_BEFORE_ARRAY_DATA or not outer_stack:
         return False
     cls = type(outer_stack[-1])
     return issubclass(cls, PendingValue) and cls.takes_memoryview
@@ -162,7 +153,6 @@ def _push_mark(context: LoadContext, _: None) -> None:
 
 
 def _begin_frame(context: LoadContext, width: int) -> None:
-    """Begin a frame.  An opcode inside it may not read beyond its end."""
     if context.opcode_offset < context.frame_end:
         raise Refusal("a frame in a frame")
     length = context.read_unsigned(width)

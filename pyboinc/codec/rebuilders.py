@@ -15,19 +15,8 @@ from __future__ import annotations
 
 from types import MethodType
 
-from pyboinc.codec.class_checks import (
-    SCALARS,
-    class_attribute,
-    dataclass_fields,
-    fields_with_safe_default,
-    full_name,
-    has_builtin_hash,
-    has_dataclass_state,
-    hashed_fields,
-    imported_attribute,
-    is_scipy_bunch,
-    slots_of,
-)
+from pyboinc.codec import class_checks
+from pyboinc.codec.class_checks import SCALARS, class_attribute, imported_attribute
 from pyboinc.codec.load_context import LoadContext, Refusal, safe_repr
 
 TYPE_CHECKING = False
@@ -52,8 +41,8 @@ class Rebuilder:
 
     def __init__(self, cls: type) -> None:
         self.cls = cls
-        self.name = full_name(cls)
-        self.is_safe_key = has_builtin_hash(cls)
+        self.name = class_checks.full_name(cls)
+        self.is_safe_key = class_checks.has_builtin_hash(cls)
 
     # -- building
 
@@ -94,7 +83,6 @@ class Rebuilder:
         return None
 
     def children(self, instance: Any) -> Sequence[Any]:
-        """Return all the values that *instance* holds."""
         return list(self.attributes(instance).values())
 
 
@@ -115,14 +103,22 @@ class RefusingRebuilder(Rebuilder):
 class _AttributesRebuilder(Rebuilder):
     """The base for classes whose instances keep attributes in ``__dict__`` or in slots."""
 
+    base: Any = object
+    """The built-in class whose ``__new__`` creates the instances."""
+
     uncharged_attributes = 0
     """A ``__dict__`` with more attributes than this counts against the budget for copies."""
 
     def __init__(self, cls: type, trusted: bool) -> None:
         super().__init__(cls)
         self.runs_setstate = trusted and class_attribute(cls, "__setstate__") is not None
-        self.slots = slots_of(cls)
-        self._fields_with_default = fields_with_safe_default(cls, self.slots)
+        self.slots = class_checks.slots_of(cls)
+        self._fields_with_default = class_checks.fields_with_safe_default(cls, self.slots)
+
+    def new(self, args: tuple[Any, ...]) -> Any:
+        if args:
+            raise Refusal(f"{self.name} takes no arguments here")
+        return self.base.__new__(self.cls)
 
     def fill(self, instance: Any, state: Any, context: LoadContext) -> None:
         context.mark_filled(instance)
@@ -142,7 +138,8 @@ class _AttributesRebuilder(Rebuilder):
         if type(state) is tuple and len(state) == 2:
             return state
         if type(state) is list:  # a dataclass with slots writes the values of its fields
-            fields = dataclass_fields(self.cls) if has_dataclass_state(self.cls) else None
+            is_dataclass = class_checks.has_dataclass_state(self.cls)
+            fields = class_checks.dataclass_fields(self.cls) if is_dataclass else None
             if fields is None or len(fields) != len(state):
                 raise Refusal(f"{self.name} was pickled with a different number of fields")
             attributes = dict(zip(fields, state))
@@ -192,10 +189,6 @@ class _AttributesRebuilder(Rebuilder):
             values.update(instance.__dict__)
         return values
 
-    def _check_no_arguments(self, args: tuple[Any, ...]) -> None:
-        if args:
-            raise Refusal(f"{self.name} takes no arguments here")
-
 
 class InstanceRebuilder(_AttributesRebuilder):
     """Rebuilds a class without a built-in base: a plain class, a dataclass, a class with slots."""
@@ -205,11 +198,7 @@ class InstanceRebuilder(_AttributesRebuilder):
         if not self.slots:
             self.uncharged_attributes = 16  # the limit on opcodes suffices for such small objects
         has_own_hash = not self.is_safe_key and cls.__hash__ is not None
-        self._hashed_fields = hashed_fields(cls) if has_own_hash else None
-
-    def new(self, args: tuple[Any, ...]) -> Any:
-        self._check_no_arguments(args)
-        return object.__new__(self.cls)
+        self._hashed_fields = class_checks.hashed_fields(cls) if has_own_hash else None
 
     def key_parts(self, instance: Any) -> Sequence[Any]:
         if self._hashed_fields is None:
@@ -232,7 +221,7 @@ class TupleRebuilder(_AttributesRebuilder):
         if len(args) != len(fields):
             raise Refusal(f"{self.name} has {len(fields)} fields, not {len(args)}")
         instance: Any = tuple.__new__(self.cls, args)
-        if is_scipy_bunch(self.cls):  # an older scipy may have pickled fewer fields
+        if class_checks.is_scipy_bunch(self.cls):  # an older scipy may have fewer fields
             instance.__dict__.update(dict.fromkeys(class_attribute(self.cls, "_extra_fields")))
         return instance
 
@@ -249,9 +238,7 @@ class TupleRebuilder(_AttributesRebuilder):
 class ListRebuilder(_AttributesRebuilder):
     """Rebuilds a subclass of list, using only the methods of list itself."""
 
-    def new(self, args: tuple[Any, ...]) -> Any:
-        self._check_no_arguments(args)
-        return list.__new__(self.cls)
+    base = list
 
     def extend(self, instance: Any, items: Iterable[Any]) -> None:
         list.extend(instance, items)
@@ -266,13 +253,10 @@ class ListRebuilder(_AttributesRebuilder):
 class DictRebuilder(_AttributesRebuilder):
     """Rebuilds a subclass of dict, using only the methods of dict itself."""
 
-    def new(self, args: tuple[Any, ...]) -> Any:
-        self._check_no_arguments(args)
-        return dict.__new__(self.cls)
+    base = dict
 
     def update(self, instance: Any, pairs: Iterable[tuple[Any, Any]]) -> None:
-        for key, value in pairs:
-            dict.__setitem__(instance, key, value)
+        dict.update(instance, pairs)
 
     def builtin_value(self, instance: Any) -> Any:
         return dict(dict.items(instance))
@@ -286,24 +270,23 @@ class ScalarRebuilder(_AttributesRebuilder):
 
     def __init__(self, cls: type, trusted: bool) -> None:
         super().__init__(cls, trusted)
-        self._base: Any = next(base for base in SCALARS if issubclass(cls, base))
+        self.base = next(base for base in SCALARS if issubclass(cls, base))
 
     def new(self, args: tuple[Any, ...]) -> Any:
-        expected = float if self._base is complex else self._base
+        expected = float if self.base is complex else self.base
         if len(args) > 2 or any(type(arg) is not expected for arg in args):
-            raise Refusal(f"{self.name} must be created from one {self._base.__name__}")
-        return self._base.__new__(self.cls, *args)
+            raise Refusal(f"{self.name} must be created from one {self.base.__name__}")
+        return self.base.__new__(self.cls, *args)
 
     def builtin_value(self, instance: Any) -> Any:
         # The base's own __getnewargs__ returns plain values, and runs no code of the subclass.
-        return self._base(*self._base.__getnewargs__(instance))
+        return self.base(*self.base.__getnewargs__(instance))
 
 
 class EnumRebuilder(Rebuilder):
     """Looks up the members of an enum class; only flag combinations are created."""
 
-    MEMBER_VALUE_TYPES = (*SCALARS, bool, tuple, type(None))
-    """The types of values by which a member can be found."""
+    MEMBER_VALUE_TYPES = (*SCALARS, bool, tuple, type(None))  # by which members can be found
 
     # The enum module caches every flag combination forever, so their number is limited.
     MAX_NEW_FLAGS_IN_PICKLE = 1_000
@@ -323,7 +306,7 @@ class EnumRebuilder(Rebuilder):
                 pass
         has_enum_hash = cls.__hash__ is imported_attribute("enum", "Enum").__hash__
         has_default_eq = class_attribute(cls, "__eq__") is object.__eq__
-        self.is_safe_key = has_builtin_hash(cls) or (has_enum_hash and has_default_eq)
+        self.is_safe_key = class_checks.has_builtin_hash(cls) or (has_enum_hash and has_default_eq)
 
     def call(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
         if len(args) != 1:

@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import os
 import sys
-from types import FunctionType, MethodType
+from types import FunctionType, MethodType, ModuleType
 
 from pyboinc.codec.class_checks import (
+    RESULT_SUFFIXES,
     SCALARS,
     SPARSE_CLASS_NAMES,
     class_attribute,
@@ -22,9 +23,10 @@ from pyboinc.codec.class_checks import (
     imported_attribute,
     is_enum,
     is_result_class,
+    result_package,
     why_not_rebuildable,
 )
-from pyboinc.codec.load_context import Refusal, safe_text
+from pyboinc.codec.load_context import NotInstalled, Refusal, safe_text
 from pyboinc.codec.rebuilders import (
     DictRebuilder,
     EnumRebuilder,
@@ -41,11 +43,12 @@ from pyboinc.codec.rebuilders import (
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from types import ModuleType
     from typing import Any, Callable, Iterable, Iterator, Mapping
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 _GETTERS = ("itemgetter", "attrgetter", "methodcaller")
+
+_result_rebuilders: dict[tuple[str, str], Rebuilder] = {}  # by (module or package, class name)
 
 
 class Registry:
@@ -108,7 +111,6 @@ class Registry:
                 self._aliases[module.__name__, name] = defined_name
 
     def add_function(self, module: str, name: str, function: Callable[..., Any]) -> None:
-        """Allow *function* in values, under the name *module*.*name*."""
         self.functions[module, name] = function
         rebuilder = self.by_class.setdefault(type(function), FunctionRebuilder(type(function)))
         assert isinstance(rebuilder, FunctionRebuilder)
@@ -164,14 +166,12 @@ class OwnClasses(Registry):
         super().__init__({})
 
     def rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Return the rebuilder for the class *name* of *module*, if the program has it."""
         rebuilder = self._rebuilders.get((module, name))
         if rebuilder is not None and rebuilder.cls is not imported_attribute(module, name):
             del self._rebuilders[module, name]  # the module was reloaded
         return super().rebuilder(module, name)
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Look up a name that `rebuilder` has not cached, among the loaded modules."""
         cls = imported_attribute(module, name)
         if not isinstance(cls, type) or (cls.__module__, cls.__qualname__) != (module, name):
             return None
@@ -208,6 +208,52 @@ def rebuilder_for(cls: type, trusted: bool = False) -> Rebuilder:
     return InstanceRebuilder(cls, trusted)
 
 
+def result_rebuilder(module: str, name: str) -> Rebuilder | None:
+    """Return the rebuilder for *module*.*name*; None if that is not a result class.
+
+    A job may return a result class, such as scipy's ``OptimizeResult``, without registering it.
+    """
+    package = result_package(module)
+    if package is None:
+        return None
+    library = package.partition(".")[0]
+    try:
+        __import__(package)
+    except ImportError:
+        value_text = f"a result of {library}"
+        raise NotInstalled(library, value_text, "tuple(value) or dict(value)") from None
+    # Classes move between modules from version to version.  A module that lacks the class is not
+    # used as a cache key, because an attacker could invent any number of module names.
+    module_to_search = module if name in _names_in_module(module) else package
+    rebuilder = _result_rebuilders.get((module_to_search, name))
+    rebuilder = rebuilder or _search_package(package, module_to_search, name)
+    if rebuilder is not None:
+        _result_rebuilders[module_to_search, name] = rebuilder
+    elif module_to_search == package and name.endswith(RESULT_SUFFIXES):
+        version = getattr(sys.modules[library], "__version__", "")
+        raise Refusal(
+            f"{safe_text(module)}.{safe_text(name)} does not exist in {library} {version}, "
+            "which is installed here; send tuple(value)"
+        )
+    return rebuilder
+
+
+def _search_package(package: str, module: str, name: str) -> Rebuilder | None:
+    """Search *module*, then the other loaded modules of *package*, for the result class *name*."""
+    others = [other for other in list(sys.modules) if result_package(other) == package]
+    for candidate in (module, *others):
+        cls = _names_in_module(candidate).get(name)
+        if isinstance(cls, type) and is_result_class(cls):
+            rebuilder = rebuilder_for(cls)
+            if type(rebuilder) is not RefusingRebuilder:
+                return rebuilder
+    return None
+
+
+def _names_in_module(module: str) -> dict[str, Any]:
+    return getattr(sys.modules.get(module), "__dict__", {})
+
+
 def is_trusted(cls: type) -> bool:
     """Return whether the module of *cls* lists it in ``trusted_setstate``."""
     return _is_among(cls, getattr(sys.modules[cls.__module__], "trusted_setstate", ()))
@@ -233,7 +279,6 @@ def _is_among(cls: object, classes: Iterable[type]) -> bool:
 
 
 def _name_of_class(value: Any) -> tuple[str, str] | None:
-    """Return the module and the qualified name of a class; None for all other values."""
     # isinstance() would consult value.__class__, which an object can override.
     return (value.__module__, value.__qualname__) if issubclass(type(value), type) else None
 

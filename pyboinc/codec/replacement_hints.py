@@ -5,65 +5,33 @@ Types are matched by module name, so none of the libraries mentioned here is imp
 
 from __future__ import annotations
 
-from collections.abc import (
-    ItemsView,
-    Iterator,
-    KeysView,
-    Mapping,
-    MutableSequence,
-    MutableSet,
-    ValuesView,
-)
+from collections import abc
 
 from pyboinc.codec.class_checks import full_name
 from pyboinc.codec.registry import why_not_users_class
 
 _FILE_HINT = "send what is in the file, or its name and open it where it is used"
-_DATABASE_HINT = "send the rows that are needed, or connect to the database where it is used"
-_CONNECTION_HINT = "send what was received, or its address and connect where it is used"
 _PROCESS_HINT = "each job has a process of its own: leave it out, or make it where it is used"
-_MODEL_HINT = (
-    "send its arrays, such as %s, or save it by %s in a file beside the slave, which loads it"
-)
+_MODEL_HINT = "send its arrays, or save it in a file beside the slave, which loads it"
 
 _HINTS_BY_NAME = {
     name: hint
     for hint, names in [
         (_FILE_HINT, "io codecs gzip bz2 lzma zipfile tarfile tempfile mmap h5py netCDF4"),
-        (
-            _DATABASE_HINT,
-            "sqlite3 psycopg psycopg2 pymysql MySQLdb mysql sqlalchemy duckdb pymongo redis",
-        ),
-        (
-            _CONNECTION_HINT,
-            "socket ssl select selectors http urllib3 requests httpx aiohttp paramiko",
-        ),
         (_PROCESS_HINT, "thread threading queue multiprocessing concurrent asyncio subprocess"),
-        ("send dict(row)", "sqlite3.Row"),
+        (_MODEL_HINT, "sklearn torch.nn torch.optim"),
         ("send its result()", "concurrent.futures.Future asyncio.Future asyncio.Task"),
-        ("await it, and send its result", "builtins.coroutine"),
-        ("make it where it is used, with logging.getLogger(name)", "logging"),
-        ("send traceback.format_exc()", "builtins.traceback builtins.frame"),
+        ("send its stdout and returncode", "subprocess.CompletedProcess"),
         ("send bytes(value)", "builtins.memoryview"),
+        ("send dict(value)", "sqlite3.Row sklearn.utils.Bunch"),
         ("send vars(value)", "types argparse.Namespace"),
-        ("send list(value), or numpy.array(value)", "array"),
         ("send the pattern's text", "re regex"),
         ("send its groups()", "re.Match"),
         ("send what it was made with", "itertools.count itertools.cycle itertools.repeat"),
-        ("send its arguments, and call the function where they are used", "functools.partial"),
         ("use zoneinfo.ZoneInfo, or send the zone's name", "pytz dateutil"),
         ("send a seed, or numpy.random.Generator(...) of it", "numpy.random"),
         ("send its tocsr()", "scipy.sparse.spmatrix scipy.sparse.sparray"),
-        (
-            "send the numbers and arrays in it that are needed",
-            "scipy statsmodels statistics numpy.poly1d numpy.polynomial",
-        ),
-        ("send its stdout and returncode", "subprocess.CompletedProcess"),
-        ("send dict(value)", "sklearn.utils.Bunch"),
-        (_MODEL_HINT % ("coef_", "joblib.dump"), "sklearn"),
-        (_MODEL_HINT % ("those of its state_dict()", "torch.save"), "torch.nn torch.optim"),
-        ("send the numbers that it shows, or what its savefig() writes", "matplotlib"),
-        ("send numpy.asarray(image)", "PIL"),
+        ("send the numbers and arrays in it that are needed", "scipy statsmodels numpy.poly1d"),
     ]
     for name in names.split()
 }
@@ -73,10 +41,10 @@ _CONVERTING_METHODS = ("to_pydatetime", "to_numpy", "to_dict", "to_pydict", "num
 """Method names that libraries commonly use to convert their objects to plain values."""
 
 _HINTS_BY_TYPE = (
-    ((Iterator, KeysView, ValuesView, ItemsView), "send a list of what is in it"),
-    ((Mapping,), "send dict(value)"),
+    ((abc.Iterator, abc.MappingView), "send a list of what is in it"),
+    ((abc.Mapping,), "send dict(value)"),
     ((tuple,), "send tuple(value)"),
-    ((MutableSequence, MutableSet), "send list(value)"),
+    ((abc.MutableSequence, abc.MutableSet), "send list(value)"),
 )
 
 

@@ -60,6 +60,5 @@ class SparseMatrixRebuilder(InstanceRebuilder):
         return not indices.size or bool(indices.min() >= 0 and indices.max() < line_length)
 
     def attributes(self, instance: Any) -> dict[str, Any]:
-        """Return the shape and the arrays of a matrix."""
         values = super().attributes(instance)
         return {name: values[name] for name in _STATE_NAMES if name in values}

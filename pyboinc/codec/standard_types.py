@@ -21,8 +21,6 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     Call = Callable[[LoadContext, Tuple[Any, ...]], Any]
 
 _ZONE_CHARACTERS = frozenset("-+/_0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz")
-"""The characters in the names of time zones."""
-
 _MAX_TEXT_LENGTH = 200  # characters in a time zone name or a Decimal; more indicates an attack
 _MAX_TYPES_SHOWN = 10  # in a message
 _FOLD_BIT = 0x80  # of the month or hour; marks the second pass through a repeated local time
@@ -67,15 +65,6 @@ def check_types(name: str, args: tuple[Any, ...], *types: type) -> tuple[Any, ..
     return args
 
 
-def _check_all_of_type(name: str, args: tuple[Any, ...], cls: type) -> None:
-    """Like `check_types`, for any number of *args* that must all be exactly of the type *cls*."""
-    check_types(name, args, *[cls] * len(args))
-
-
-def _check_no_arguments(name: str, args: tuple[Any, ...]) -> None:
-    check_types(name, args)
-
-
 def _leaf(value: Any) -> Any:
     """Return a newly built *value*, after allowing its type in the loader's final check."""
     VALUE_TYPES.add(type(value))
@@ -87,6 +76,11 @@ def refuse_call(context: LoadContext, args: tuple[Any, ...]) -> Any:
     raise Refusal("a name that may not be called")
 
 
+def _direct_maker(cls: type, *argument_types: type) -> Call:
+    """Return the maker of a class that is safe to call with any arguments of these types."""
+    return lambda context, args: cls(*check_types(cls.__name__, args, *argument_types))
+
+
 def _make_set(context: LoadContext, args: tuple[Any, ...]) -> Any:
     (items,) = check_types("set", args, list)
     context.charge_items(len(items))
@@ -96,11 +90,6 @@ def _make_set(context: LoadContext, args: tuple[Any, ...]) -> Any:
 
 def _make_frozenset(context: LoadContext, args: tuple[Any, ...]) -> Any:
     return frozenset(_make_set(context, args))
-
-
-def _make_bytes(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    _check_no_arguments("bytes", args)
-    return b""
 
 
 def _make_bytearray(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -122,23 +111,10 @@ def _encode_latin1(context: LoadContext, args: tuple[Any, ...]) -> Any:
     return text.encode("latin1")
 
 
-def _make_complex(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    return complex(*check_types("complex", args, float, float))
-
-
-def _make_range(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    return range(*check_types("range", args, int, int, int))
-
-
 def _make_slice(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if len(args) != 3 or any(arg is not None and type(arg) is not int for arg in args):
         raise Refusal("a slice whose bounds are not integers")
     return slice(*args)
-
-
-def _make_ordered_dict(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    _check_no_arguments("OrderedDict", args)
-    return OrderedDict()
 
 
 def _make_counter(context: LoadContext, args: tuple[Any, ...]) -> Any:
@@ -201,7 +177,6 @@ def _read_microseconds(raw: list[int]) -> int:
 
 
 def _zone_argument(args: tuple[Any, ...]) -> Any:
-    """Return the time zone that follows the bytes of a time in *args*, or None."""
     from datetime import tzinfo
 
     if len(args) == 1:
@@ -245,7 +220,7 @@ def _make_timezone(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from datetime import timedelta, timezone
 
     check_types("timezone", args[:1], timedelta)
-    _check_all_of_type("timezone", args[1:], str)  # the optional name
+    check_types("timezone", args[1:], *[str] * (len(args) - 1))  # the optional name
     if len(args) > 1 and len(args[1]) > _MAX_TEXT_LENGTH:
         raise Refusal(f"a time zone with a name of {len(args[1])} characters")
     return _leaf(timezone(*args))
@@ -279,7 +254,7 @@ def _path_maker(class_name: str) -> Call:
     def make(context: LoadContext, args: tuple[Any, ...]) -> Any:
         import pathlib
 
-        _check_all_of_type("a path", args, str)
+        check_types("a path", args, *[str] * len(args))
         context.charge_items(len(args))
         # Concrete paths become the local Path type, so a path pickled on Linux loads on Windows.
         cls = getattr(pathlib, class_name) if class_name.startswith("Pure") else pathlib.Path
@@ -309,7 +284,7 @@ class _PendingRandom(PendingValue):
 
 
 def _make_random(context: LoadContext, args: tuple[Any, ...]) -> Any:
-    _check_no_arguments("random.Random", args)
+    check_types("random.Random", args)
     return _PendingRandom(context)
 
 
@@ -327,18 +302,18 @@ class UuidConstructor(Constructor):
     """The constructor of UUIDs, which are pickled with NEWOBJ and BUILD rather than as a call."""
 
     def new(self, context: LoadContext, args: tuple[Any, ...]) -> Any:
-        _check_no_arguments("UUID", args)
+        check_types("UUID", args)
         return _PendingUuid(context)
 
 
 _BUILTINS = (
     Constructor("set", _make_set, set),
     Constructor("frozenset", _make_frozenset, frozenset),
-    Constructor("bytes", _make_bytes, bytes),
+    Constructor("bytes", _direct_maker(bytes), bytes),
     Constructor("bytearray", _make_bytearray, bytearray),
-    Constructor("complex", _make_complex, complex),
-    Constructor("range", _make_range),
-    Constructor("xrange", _make_range),
+    Constructor("complex", _direct_maker(complex, float, float), complex),
+    Constructor("range", _direct_maker(range, int, int, int)),
+    Constructor("xrange", _direct_maker(range, int, int, int)),
     Constructor("slice", _make_slice),
     Constructor("long", refuse_call, int),
     Constructor("unicode", refuse_call, str),
@@ -347,7 +322,7 @@ _BUILTINS = (
 )
 _LIBRARY = (
     Constructor("_codecs.encode", _encode_latin1),
-    Constructor("collections.OrderedDict", _make_ordered_dict, OrderedDict),
+    Constructor("collections.OrderedDict", _direct_maker(OrderedDict), OrderedDict),
     Constructor("collections.Counter", _make_counter, Counter),
     Constructor("collections.deque", _make_deque, deque),
     Constructor("collections.defaultdict", _make_defaultdict),

@@ -9,6 +9,7 @@ loader's budget.  They use ``type()``, because ``isinstance`` would run an objec
 from __future__ import annotations
 
 from datetime import timezone
+from functools import lru_cache
 from typing import Any, Callable
 
 from pyboinc.codec.dtypes import import_numpy
@@ -19,25 +20,18 @@ Check = Callable[[LoadContext, Any], None]
 _MAX_NAME_LENGTH = 100  # characters in a time zone name or frequency; more indicates an attack
 _NAME_CHARACTERS = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_+-/:")
 _COMPARISONS_PER_BYTE = 100  # converts the work of finding duplicates into bytes of the budget
-_pandas: Any = None
 
 
+@lru_cache(maxsize=None)
 def import_pandas() -> Any:
     """Import pandas and register its scalar types; raise `NotInstalled` if it is missing."""
-    global _pandas
-    if _pandas is None:
-        try:
-            import pandas as module
-        except ImportError:
-            value_text = "a pandas object"
-            raise NotInstalled("pandas", value_text, "numpy arrays") from None
-        VALUE_TYPES.update((module.Timestamp, module.Timedelta, module.Period, module.Interval))
-        VALUE_TYPES.update((type(module.NaT), type(module.NA)))
-        _pandas = module
-    return _pandas
-
-
-# ---- predicates ----------------------------------------------------------------------------
+    try:
+        import pandas as pd
+    except ImportError:
+        raise NotInstalled("pandas", "a pandas object", "numpy arrays") from None
+    VALUE_TYPES.update((pd.Timestamp, pd.Timedelta, pd.Period, pd.Interval))
+    VALUE_TYPES.update((type(pd.NaT), type(pd.NA)))
+    return pd
 
 
 def is_safe_name(text: Any) -> bool:
@@ -81,9 +75,6 @@ def _is_interval_edge(arg: Any) -> bool:
     return any(type(arg) is cls for cls in edge_types) or _is_scalar(arg, "iuf")
 
 
-# ---- functions that make checks ------------------------------------------------------------
-
-
 def _expect(description: str, is_valid: Callable[[Any], bool]) -> Check:
     def check(context: LoadContext, arg: Any) -> None:
         if not is_valid(arg):
@@ -119,8 +110,6 @@ def tuple_of(check_item: Check) -> Check:
 
     return check
 
-
-# ---- checks --------------------------------------------------------------------------------
 
 column = _expect("the values of a column", is_column)
 index = _expect("an index", is_index)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from datetime import timedelta, timezone
+from functools import lru_cache
 from math import isnan
 from typing import Any, Callable, Iterator, Tuple
 
@@ -18,50 +19,45 @@ from pyboinc.codec.table_checks import is_safe_name
 
 Reduced = Tuple[Callable[..., Any], Tuple[Any, ...]]
 
-_reducers: dict[type, Callable[[Any], Reduced]] = {}
-
 
 def pandas_reducers() -> dict[type, Callable[[Any], Reduced]]:
     """Return the reducers by type; empty if pandas has not been imported."""
     pd: Any = sys.modules.get("pandas")
     # The attributes are missing if pandas is not imported, or its import is still under way.
-    if not _reducers and hasattr(pd, "DataFrame") and hasattr(pd, "NaT"):
-        arrays = pd.arrays
-        numpy_array = getattr(arrays, "NumpyExtensionArray", None) or arrays.PandasArray
-        _reducers.update(
-            {
-                pd.DataFrame: _reduce_data_frame,
-                pd.Series: _reduce_series,
-                pd.RangeIndex: _reduce_range_index,
-                pd.MultiIndex: _reduce_multi_index,
-                pd.Categorical: _reduce_categorical,
-                arrays.DatetimeArray: _reduce_datetimes,
-                arrays.TimedeltaArray: _reduce_numpy_backed,
-                numpy_array: _reduce_numpy_backed,
-                arrays.PeriodArray: _reduce_period_array,
-                arrays.IntervalArray: _reduce_interval_array,
-                arrays.IntegerArray: _reduce_nullable,
-                arrays.FloatingArray: _reduce_nullable,
-                arrays.BooleanArray: _reduce_nullable,
-                pd.Timestamp: _reduce_timestamp,
-                pd.Timedelta: _reduce_timedelta,
-                pd.Period: _reduce_period,
-                pd.Interval: _reduce_interval,
-                type(pd.NaT): lambda item: (tables.make_missing_value, ("NaT",)),
-                type(pd.NA): lambda item: (tables.make_missing_value, ("NA",)),
-                _ObjectStrings: lambda item: _reduce_joined("object", item.values),
-            }
-        )
-        for cls in _class_and_subclasses(pd.Index):
-            _reducers.setdefault(cls, _reduce_index)
-        for base in (arrays.StringArray, arrays.ArrowStringArray):
-            for cls in _class_and_subclasses(base):
-                _reducers[cls] = _reduce_strings
-    return _reducers
+    return _make_reducers(pd, pd.arrays) if hasattr(pd, "DataFrame") and hasattr(pd, "NaT") else {}
+
+
+@lru_cache(maxsize=None)
+def _make_reducers(pd: Any, arrays: Any) -> dict[type, Callable[[Any], Reduced]]:
+    numpy_array = getattr(arrays, "NumpyExtensionArray", None) or arrays.PandasArray
+    return {
+        **dict.fromkeys(_class_and_subclasses(pd.Index), _reduce_index),
+        pd.RangeIndex: _reduce_range_index,
+        pd.MultiIndex: _reduce_multi_index,
+        pd.DataFrame: _reduce_data_frame,
+        pd.Series: _reduce_series,
+        pd.Categorical: _reduce_categorical,
+        numpy_array: _reduce_numpy_backed,
+        arrays.TimedeltaArray: _reduce_numpy_backed,
+        arrays.DatetimeArray: _reduce_datetimes,
+        arrays.PeriodArray: lambda item: (tables.make_period_array, (item.asi8, item.freqstr)),
+        arrays.IntervalArray: _reduce_interval_array,
+        arrays.IntegerArray: _reduce_nullable,
+        arrays.FloatingArray: _reduce_nullable,
+        arrays.BooleanArray: _reduce_nullable,
+        **dict.fromkeys(_class_and_subclasses(arrays.StringArray), _reduce_strings),
+        **dict.fromkeys(_class_and_subclasses(arrays.ArrowStringArray), _reduce_strings),
+        _ObjectStrings: lambda item: _reduce_joined("object", item.values),
+        pd.Timestamp: _reduce_timestamp,
+        pd.Timedelta: lambda item: (tables.make_timedelta, (item.to_timedelta64(),)),
+        pd.Period: lambda item: (tables.make_period, (item.ordinal, item.freqstr)),
+        pd.Interval: lambda item: (tables.make_interval, (item.left, item.right, item.closed)),
+        type(pd.NaT): lambda item: (tables.make_missing_value, ("NaT",)),
+        type(pd.NA): lambda item: (tables.make_missing_value, ("NA",)),
+    }
 
 
 def _class_and_subclasses(cls: Any) -> Iterator[Any]:
-    """Yield *cls* and those of its subclasses that pandas defines."""
     yield cls
     for subclass in cls.__subclasses__():
         if subclass.__module__.partition(".")[0] == "pandas":
@@ -124,12 +120,8 @@ def _reduce_data_frame(item: Any) -> Reduced:
         else:
             values = _values_of(item.iloc[:, positions[0]])
         blocks.append((np.array(positions, "i4"), values))
-    return tables.make_data_frame, (
-        tuple(blocks),
-        item.index,
-        item.columns,
-        tuple(item.attrs.items()),
-    )
+    attrs = tuple(item.attrs.items())
+    return tables.make_data_frame, (tuple(blocks), item.index, item.columns, attrs)
 
 
 def _reduce_series(item: Any) -> Reduced:
@@ -167,10 +159,6 @@ def _reduce_datetimes(item: Any) -> Reduced:
     return tables.make_datetime_array, (item.tz_convert(None).to_numpy(), _portable_zone(item.tz))
 
 
-def _reduce_period_array(item: Any) -> Reduced:
-    return tables.make_period_array, (item.asi8, item.freqstr)
-
-
 def _reduce_interval_array(item: Any) -> Reduced:
     return tables.make_interval_array, (item.left, item.right, item.closed)
 
@@ -189,18 +177,6 @@ def _reduce_strings(item: Any) -> Reduced:
 def _reduce_timestamp(item: Any) -> Reduced:
     zone = None if item.tz is None else _portable_zone(item.tz)
     return tables.make_timestamp, (item.to_datetime64(), zone)
-
-
-def _reduce_timedelta(item: Any) -> Reduced:
-    return tables.make_timedelta, (item.to_timedelta64(),)
-
-
-def _reduce_period(item: Any) -> Reduced:
-    return tables.make_period, (item.ordinal, item.freqstr)
-
-
-def _reduce_interval(item: Any) -> Reduced:
-    return tables.make_interval, (item.left, item.right, item.closed)
 
 
 def _portable_zone(zone: Any) -> Any:

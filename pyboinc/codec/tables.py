@@ -77,9 +77,6 @@ def _record_copies(context: LoadContext, args: Any) -> int:
     return size
 
 
-# ---- arrays --------------------------------------------------------------------------------
-
-
 @_pickled_as("texts", one_of("object", "str", "string"), of_type(str), checks.string_lengths)
 def make_string_array(dtype_name: str, joined: str, lengths: Any) -> Any:
     """Return an array of strings, by splitting *joined* into pieces of the given *lengths*."""
@@ -151,9 +148,6 @@ def make_interval_array(left: Any, right: Any, closed: str) -> Any:
     return import_pandas().arrays.IntervalArray.from_arrays(left, right, closed=closed)
 
 
-# ---- indexes -------------------------------------------------------------------------------
-
-
 @_pickled_as("index", checks.labels, checks.label, checks.optional_frequency)
 def make_index(values: Any, name: Any, frequency: str | None) -> Any:
     pd = import_pandas()
@@ -178,14 +172,10 @@ def make_multi_index(levels: Any, codes: Any, names: Any) -> Any:
     return import_pandas().MultiIndex(levels=levels, codes=codes, names=names)
 
 
-# ---- tables --------------------------------------------------------------------------------
-
-
 @_pickled_as("column", checks.column, checks.index, checks.label, tuple_of(checks.attribute))
 def make_series(values: Any, index: Any, name: Any, attrs: Pairs) -> Any:
     series = import_pandas().Series(values, index=index, dtype=values.dtype, name=name)
-    if attrs:
-        series.attrs = dict(attrs)
+    series.attrs = dict(attrs)
     return series
 
 
@@ -212,12 +202,8 @@ def make_data_frame(blocks: Pairs, index: Any, columns: Any, attrs: Pairs) -> An
         raise Refusal("a DataFrame whose values do not match its column labels")
     frame = pd.DataFrame(dict(sorted(by_position.items())), index=index)
     frame.columns = columns
-    if attrs:
-        frame.attrs = dict(attrs)
+    frame.attrs = dict(attrs)
     return frame
-
-
-# ---- scalars -------------------------------------------------------------------------------
 
 
 @_pickled_as("moment", scalar_of("M"), checks.zone)

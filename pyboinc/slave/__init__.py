@@ -17,14 +17,15 @@ Modules that few jobs need are imported inside functions, to keep start-up fast.
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
 import time
 
 from pyboinc import codec
-from pyboinc.codec.class_checks import imported_attribute, result_package
-from pyboinc.codec.rebuilders import RefusingRebuilder
-from pyboinc.codec.registry import is_trusted, rebuilder_for
+from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.codec.rebuilders import Rebuilder, RefusingRebuilder
+from pyboinc.codec.registry import is_trusted, rebuilder_for, result_rebuilder
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
@@ -34,7 +35,6 @@ if TYPE_CHECKING:  # `typing` is too slow an import for a slave
     from collections.abc import Callable, Iterable, Sequence
     from typing import Any
 
-    from pyboinc.codec.rebuilders import Rebuilder
     from pyboinc.slave.boinc_api import Task
 
 # The names of the files in a slot.
@@ -47,8 +47,7 @@ OUTPUT_TOO_BIG = "output_too_big"  # tells the emulator the size of an output th
 FILES_DIRECTORY = "files"
 
 MAX_TRICKLE_BYTES = 8192
-MAX_OUTPUT = 64_000_000
-"""The default size limit of an encoded output, in bytes."""
+MAX_OUTPUT = 64_000_000  # bytes, unless the master sets another limit
 
 PROGRESS_PERIOD_SECONDS = 0.5
 """The minimum interval between progress reports, since a slave may report from an inner loop."""
@@ -90,13 +89,11 @@ class ModuleRegistry(codec.Registry):
         return codec.decode(data, self, budget)
 
     def knows(self, cls: type) -> bool:
-        """Return whether *cls* is one of the classes of this registry."""
         return cls in self.by_class or self.rebuilder(cls.__module__, cls.__qualname__) is not None
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Return the rebuilder for the class *name* of *module*; None if it is unknown."""
         if module not in self.modules:
-            return super().find_rebuilder(module, name) or _library_rebuilder(module, name)
+            return super().find_rebuilder(module, name) or result_rebuilder(module, name)
         if module not in sys.modules:
             self._needed_module = module
             return None
@@ -113,19 +110,11 @@ class ModuleRegistry(codec.Registry):
         return rebuilder_for(cls, self._trust_all or is_trusted(cls))
 
 
-def _library_rebuilder(module: str, name: str) -> Rebuilder | None:
-    """Return the rebuilder for a record type that numpy or scipy returns, or None."""
-    if result_package(module) is None:
-        return None
-    from pyboinc.codec.result_classes import result_rebuilder
-
-    return result_rebuilder(module, name)
-
-
 class Instance:
     """One attempt at a job, which communicates only through the files in its *slot*.
 
-    *classes* are the classes allowed in its input, and *max_output* is in bytes.
+    *classes* are the classes allowed in its input, and *max_output* is in bytes.  The ``pyboinc_*``
+    functions below describe the methods of the same names.
     """
 
     task: Task | None = None
@@ -160,7 +149,6 @@ class Instance:
         return self._input
 
     def return_output(self, output: Any) -> None:
-        """Encode *output* and write the output file; see :func:`pyboinc_return_output`."""
         if self.has_returned:
             raise SlaveError(
                 "pyboinc_return_output was called a second time, but a job has only one output: "
@@ -182,7 +170,6 @@ class Instance:
         self.has_returned = True
 
     def fraction_done(self, fraction: float) -> None:
-        """Report progress; see :func:`pyboinc_fraction_done`."""
         if not fraction >= 0.0:  # also NaN
             raise SlaveError(f"pyboinc_fraction_done({fraction!r}): give a number between 0 and 1")
         now = time.monotonic()
@@ -191,7 +178,6 @@ class Instance:
             self._report_progress(min(fraction, 1.0), now)
 
     def send_trickle_up(self, text: str) -> None:
-        """Send *text* to the project; see :func:`pyboinc_send_trickle_up`."""
         data = str(text).encode("utf-8", "replace")
         if len(data) > MAX_TRICKLE_BYTES:
             raise SlaveError(
@@ -204,12 +190,10 @@ class Instance:
         self._write_trickle_up(b"<variety>pyboinc</variety>\n" + data)
 
     def save_checkpoint(self, state: Any) -> None:
-        """Save *state*; see :func:`pyboinc_save_checkpoint`."""
         data = codec.encode(state, "checkpoint", self._checkpoint_classes())
         self._write_checkpoint(_checkpoint_header(data) + b"\n" + data)
 
     def load_checkpoint(self) -> Any:
-        """Return the saved state or None; see :func:`pyboinc_load_checkpoint`."""
         try:
             header, _, data = read_bytes(f"{self.slot}/{CHECKPOINT}").partition(b"\n")
         except FileNotFoundError:
@@ -222,7 +206,6 @@ class Instance:
             return None
 
     def _checkpoint_classes(self) -> ModuleRegistry:
-        """Return the classes allowed in a checkpoint, which include those of ``__main__``."""
         return ModuleRegistry({*self.classes.modules, "__main__"})
 
     def _input_path(self) -> str:
@@ -232,10 +215,9 @@ class Instance:
         try:
             data = read_bytes(self._input_path())
         except FileNotFoundError:
-            from pyboinc.slave.remedies import why_no_input
-
             raise SlaveError(
-                f"there is no input here: no file {INPUT!r} in {self.slot}; {why_no_input()}"
+                f"there is no input here: no file {INPUT!r} in {self.slot}; a slave gets its input "
+                "from a master, which must not import it; to try one job: pyboinc replay JOB"
             ) from None
         return self.classes.decode(data)
 
@@ -275,7 +257,6 @@ class ClientInstance(Instance):
         self.task = task
 
     def finish_if_returned(self) -> None:
-        """Tell the client that the job is finished, provided that it has returned an output."""
         if self.has_returned:
             self.task.finish()
 
@@ -306,7 +287,6 @@ def _checkpoint_header(data: bytes) -> bytes:
 
 
 def create_instance(slot: str, classes: ModuleRegistry, task: Task | None) -> Instance:
-    """Return a `ClientInstance` if there is a *task*, and otherwise a plain `Instance`."""
     return Instance(slot, classes) if task is None else ClientInstance(slot, classes, task)
 
 
@@ -355,8 +335,6 @@ def _instance_started_by_hand() -> Instance:
     classes = ModuleRegistry(filter(str.isidentifier, stems))  # the modules next to the program
     instance = create_instance(slot, classes, connect_to_client(slot))
     if isinstance(instance, ClientInstance):
-        import atexit
-
         atexit.register(instance.finish_if_returned)
     return instance
 

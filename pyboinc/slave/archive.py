@@ -18,22 +18,18 @@ therefore make volunteers run only code that was already signed.
 
 from __future__ import annotations
 
+import json
 import re
 from hashlib import sha256
+from typing import Any
 
 from pyboinc.errors import RejectedArchive
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 FORMAT = "pyboinc-slave 1"
 KEY_FORMAT = "pyboinc-public-key 1"
 
 MAX_SIGNED_BYTES = 100_000_000
-
 MIN_KEY_BITS = 3072
-
 _MAX_KEY_BITS = 8192
 _EXPONENT = 65537
 _PUBLIC_KEY_PATTERN = re.compile(
@@ -52,7 +48,6 @@ def key_id(public_key: str) -> str:
 
 
 def public_key_text(modulus: int) -> str:
-    """Return the text form of the public key with this *modulus*."""
     return f"{KEY_FORMAT}\n{modulus:x}\n{_EXPONENT:x}\n"
 
 
@@ -69,23 +64,17 @@ def modulus_of(public_key: str) -> int:
             "pyboinc keygen makes one"
         )
     modulus, exponent = int(match.group(1), 16), int(match.group(2), 16)
-    if not MIN_KEY_BITS <= modulus.bit_length() <= _MAX_KEY_BITS or modulus % 2 == 0:
+    bits = modulus.bit_length()
+    if not MIN_KEY_BITS <= bits <= _MAX_KEY_BITS or modulus % 2 == 0 or exponent != _EXPONENT:
         raise RejectedArchive(
-            f"this public key of {modulus.bit_length()} bits is not supported; "
-            f"pyboinc keygen makes one of {MIN_KEY_BITS}"
-        )
-    if exponent != _EXPONENT:
-        raise RejectedArchive(
-            f"a public key with the exponent {exponent} is not supported; "
-            f"pyboinc keygen makes one with {_EXPONENT}"
+            f"this public key of {bits} bits with the exponent {exponent} is not supported; "
+            f"pyboinc keygen makes one of {MIN_KEY_BITS} bits with {_EXPONENT}"
         )
     return modulus
 
 
 def signed_part(zipped: bytes, slave: str) -> bytes:
     """Return the bytes to sign: a JSON line that names the *slave*, followed by *zipped*."""
-    import json
-
     return json.dumps({"format": FORMAT, "slave": slave}).encode() + b"\n" + zipped
 
 
@@ -124,7 +113,6 @@ def open_archive(data: bytes, public_key: str) -> tuple[dict[str, Any], bytes]:
 
 
 def _is_valid_signature(signature: str, signed: memoryview, modulus: int) -> bool:
-    """Return whether the hexadecimal *signature* is valid for the bytes *signed*."""
     size = (modulus.bit_length() + 7) // 8
     number = int(signature, 16)
     if len(signature) != 2 * size or number >= modulus:
@@ -135,9 +123,6 @@ def _is_valid_signature(signature: str, signed: memoryview, modulus: int) -> boo
 
 
 def _split_signed_part(signed: bytes) -> tuple[dict[str, Any], bytes]:
-    """Split the signed part into its JSON fields and the zip."""
-    import json
-
     line, _, zipped = signed.partition(b"\n")
     try:
         fields = json.loads(line.decode())

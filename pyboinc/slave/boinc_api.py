@@ -41,11 +41,9 @@ FINISHED_FILE = "boinc_finish_called"
 TEMPORARY_EXIT_FILE = "boinc_temporary_exit"
 LOCK_FILE = "boinc_lockfile"
 
-EXIT_ABORTED = 194
-"""The exit status of a task that the client has told to abort (``EXIT_ABORTED_BY_CLIENT``)."""
-
-EXIT_TIME_EXCEEDED, EXIT_MEMORY_EXCEEDED = 197, 198
-"""Exit statuses of a task that has exceeded a limit (``EXIT_TIME_LIMIT_EXCEEDED`` and so on)."""
+EXIT_ABORTED = 194  # BOINC's EXIT_ABORTED_BY_CLIENT
+EXIT_TIME_EXCEEDED = 197  # EXIT_TIME_LIMIT_EXCEEDED
+EXIT_MEMORY_EXCEEDED = 198  # EXIT_MEM_LIMIT_EXCEEDED
 
 EXIT_STATUS_PREFIX = "pyboinc: exit status"
 """Precedes the exit status on the last line of a failed slave's stderr.
@@ -57,8 +55,6 @@ SIGNAL_PREFIX = "pyboinc: ended by signal"
 """Precedes the signal number on the last line of stderr if a signal killed the slave."""
 
 SLOT_TIMEOUT_SECONDS = 35.0
-"""How long to wait for a previous process of the task to release the slot."""
-
 _BUSY_SLOT_RETRY_SECONDS = 600
 _MIN_WORK_BUFFER_SECONDS = 180.0
 
@@ -75,8 +71,7 @@ CHANNELS = (
 )
 """The channels, in their order in shared memory."""
 
-DEFAULT_CHECKPOINT_SECONDS = 300
-"""The checkpoint interval if the volunteer's preference is 0, as in BOINC's API."""
+DEFAULT_CHECKPOINT_SECONDS = 300  # if the volunteer's preference is 0, as in BOINC's API
 
 _SOFT_LINK_PATTERN = re.compile(rb"\A\s*<soft_link>(.*?)</soft_link>")
 _PROJECT_FILE_PATTERN = re.compile(
@@ -224,18 +219,16 @@ class Task:
         self._reporting_pid = None if is_subprocess else os.getpid()
         self._parent_pid = system.parent_pid()
         self._memory_name = self.init_data["comm_obj_name"]
-        self._channels = self._open_channels()
+        self._channels: Channels | None = None
+        try:
+            size = len(CHANNELS) * CHANNEL_SIZE
+            self._channels = Channels(system.shared_memory(slot, self._memory_name, size))
+        except FileNotFoundError:
+            pass  # the client offers none if the app version names no API version
 
     def _is_subprocess(self) -> bool:
         """Return whether the slave started this process; a fork inherits this very object."""
         return os.getpid() != self._reporting_pid
-
-    def _open_channels(self) -> Channels | None:
-        size = len(CHANNELS) * CHANNEL_SIZE
-        try:
-            return Channels(system.shared_memory(self.slot, self._memory_name, size))
-        except FileNotFoundError:  # the client offers none if the app version names no API version
-            return None
 
     def read_init_data(self) -> None:
         """Read ``init_data.xml``, at the start and when the client says that it has changed."""
@@ -271,7 +264,6 @@ class Task:
     # -- messages to the client
 
     def report_progress(self, fraction: float) -> None:
-        """Tell the client that *fraction* of the work is done (0.0 to 1.0)."""
         self.fraction_done = fraction
         self.report_status()
 
@@ -297,7 +289,6 @@ class Task:
     # -- messages and information from the client
 
     def receive(self, channel: str) -> str:
-        """Take the client's message out of *channel*; return "" if there is none."""
         return "" if self._channels is None else self._channels.receive(channel)
 
     def pause(self, seconds: float) -> None:
@@ -363,7 +354,6 @@ class Task:
                 self.save_waiting_checkpoint()
 
     def save_waiting_checkpoint(self) -> None:
-        """Write the checkpoint that is waiting, if there is one."""
         if self._waiting_checkpoint is not None:
             save, cpu_time = self._waiting_checkpoint
             self._waiting_checkpoint = None

@@ -14,16 +14,11 @@ from __future__ import annotations
 import builtins
 import os
 import sys
+from importlib.machinery import ModuleSpec
 
 from pyboinc import slave
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.program import Program
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from importlib.machinery import ModuleSpec
-    from types import ModuleType
 
 __path__: list[str] = []  # makes this module a package, so that Python looks for submodules
 
@@ -32,9 +27,7 @@ class _Finder:
     """An import finder that locates the slave's main program from its encoded module name."""
 
     @staticmethod
-    def find_spec(
-        name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
+    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Set this process up and return the program's spec; None for any other module."""
         package, _, encoded_path = name.rpartition(".")
         if package != __name__:
@@ -42,19 +35,14 @@ class _Finder:
         directory, _, slave_name = os.fsdecode(bytes.fromhex(encoded_path)).rpartition("//")
         program = Program(directory, slave_name)
         sys.meta_path.insert(0, program)
-        _attach_to_slot(program, slot=os.environ[IN_SLOT])
+        slot, task = os.environ[IN_SLOT], None
+        if os.path.exists(slot + "/init_data.xml"):
+            from pyboinc.slave.boinc_api import Task
+
+            task = Task(slot, is_subprocess=True)
+        slave.set_current(slave.create_instance(slot, program.classes, task))
         program.add_implicit_imports(vars(builtins))  # multiprocessing creates the module itself
         return program.find_spec(name)
-
-
-def _attach_to_slot(program: Program, slot: str) -> None:
-    """Give this process the input of *program*, whose job runs in the directory *slot*."""
-    task = None
-    if os.path.exists(slot + "/init_data.xml"):
-        from pyboinc.slave.boinc_api import Task
-
-        task = Task(slot, is_subprocess=True)
-    slave.set_current(slave.create_instance(slot, program.classes, task))
 
 
 sys.meta_path.append(_Finder)

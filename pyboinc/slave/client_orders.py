@@ -20,23 +20,13 @@ import _thread  # `threading` takes longer to import
 import os
 import sys
 import time
+from typing import NoReturn
 
-from pyboinc.slave.boinc_api import EXIT_ABORTED, EXIT_MEMORY_EXCEEDED, EXIT_TIME_EXCEEDED
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import NoReturn
-
-    from pyboinc.slave.boinc_api import Task
+from pyboinc.slave.boinc_api import EXIT_ABORTED, EXIT_MEMORY_EXCEEDED, EXIT_TIME_EXCEEDED, Task
 
 POLL_SECONDS = 0.1
-"""The interval between polls for an order."""
-
-REPORT_SECONDS = 1.0
-"""The interval between status reports, and between checks that the client is alive."""
-
+REPORT_SECONDS = 1.0  # also between checks that the client is alive
 SHORTEST_NAP_SECONDS, LONGEST_NAP_SECONDS = 0.2, 1.6
-"""How long a suspended task sleeps between polls."""
 
 THROTTLE_SECONDS = 5.0
 """After a suspension has lasted this long, the naps start to double in length.
@@ -102,7 +92,10 @@ class Watcher:
         self._task.receive("heartbeat")  # discarded: is_orphan() detects a dead client instead
         order = self._task.receive("process_control_request")
         if "<reread_app_info/>" in order:
-            self._reread_init_data()
+            try:
+                self._task.read_init_data()
+            except OSError:
+                pass  # keep the data that was read earlier
         if "<quit/>" in order:
             with self._task.critical:
                 try:
@@ -128,14 +121,7 @@ class Watcher:
         self._task.process_group.end_on_exit()
         os._exit(status)
 
-    def _reread_init_data(self) -> None:
-        try:
-            self._task.read_init_data()
-        except OSError:
-            pass  # keep the data that was read earlier
-
     def _stay_suspended(self) -> None:
-        """Keep all processes of this task paused until the client sends ``<resume/>``."""
         nap, slept = SHORTEST_NAP_SECONDS, 0.0
         order = ""
         while "<resume/>" not in order:

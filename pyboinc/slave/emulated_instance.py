@@ -42,7 +42,6 @@ class EmulatedInstance(Instance):
         super()._write_output(data)
 
     def _records_are_within(self, name: str, max_bytes: int) -> bool:
-        """Return whether the file *name* exists and has no more than *max_bytes* so far."""
         try:
             return os.path.getsize(f"{self.slot}/../../{name}") <= max_bytes
         except OSError:
@@ -53,7 +52,5 @@ class EmulatedInstance(Instance):
             descriptor = os.open(f"{self.slot}/../../{name}", os.O_WRONLY | os.O_APPEND)
         except OSError:
             return  # the master has removed the file in the meantime
-        try:
-            os.write(descriptor, record)
-        finally:
-            os.close(descriptor)
+        with open(descriptor, "ab", buffering=0) as file:
+            file.write(record)

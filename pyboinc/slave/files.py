@@ -24,20 +24,15 @@ READ_BY_SLAVES = "read_by_slaves"
 """The directory in ``.pyboinc`` in which local slaves record the files that they read."""
 
 _MAX_COPY_BYTES = 1 << 20
-"""Data files up to this size are copied into the working directory; larger ones are linked."""
-
-_ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
-"""Unpacked files are made writable on Windows, which cannot delete read-only files."""
+_ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0  # Windows cannot delete read-only files
 
 
 def read_bytes(path: str) -> bytes:
-    """Return the content of the file *path*."""
     with open(path, "rb") as file:
         return file.read()
 
 
 def write_bytes(path: str, data: bytes) -> None:
-    """Write *data* to the file *path*, replacing its content."""
     with open(path, "wb") as file:
         file.write(data)
 

@@ -12,39 +12,36 @@ import __future__
 
 import ast
 import sys
+from types import CodeType, ModuleType
+from typing import Iterator
 
 from pyboinc.errors import NoMasterHere
 from pyboinc.slave import MASTER_MARK
 from pyboinc.slave.files import read_bytes
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from types import CodeType, ModuleType
-
-_DEFINING_STATEMENTS = (
-    ast.FunctionDef,
-    ast.AsyncFunctionDef,
-    ast.ClassDef,
-    ast.Import,
-    ast.ImportFrom,
-)
 _FUTURE_FLAGS = sum(
     getattr(__future__, name).compiler_flag for name in __future__.all_feature_names
 )
 
 
+def compiled_statements(module_code: CodeType) -> Iterator[tuple[ast.stmt, CodeType]]:
+    """Yield each top-level statement in the file of *module_code*, with code for it alone."""
+    path, flags = module_code.co_filename, module_code.co_flags & _FUTURE_FLAGS
+    for statement in ast.parse(read_bytes(path)).body:
+        tree = ast.Module([statement], [])
+        yield statement, compile(tree, path, "exec", flags, dont_inherit=True)
+
+
 def resume_after_error(module: ModuleType, code: CodeType, error: BaseException) -> None:
     """Execute the rest of *module*, a master's file, after its *code* raised *error*."""
-    path, failed_line = code.co_filename, _line_of(code, error)
+    failed_line = _line_of(code, error)
     _handle_error(module, failed_line, error)
-    for statement in ast.parse(read_bytes(path)).body:
+    for statement, compiled in compiled_statements(code):
         if statement.lineno <= failed_line:
             continue
         is_past_master_call = MASTER_MARK in vars(module)
         if is_past_master_call and not _is_definition(statement):
             continue
-        tree = ast.Module([statement], [])
-        compiled = compile(tree, path, "exec", code.co_flags & _FUTURE_FLAGS, dont_inherit=True)
         try:
             exec(compiled, module.__dict__)
         except (Exception, SystemExit, NoMasterHere) as next_error:  # noqa: BLE001  # any user error
@@ -63,7 +60,6 @@ def _handle_error(module: ModuleType, line: int, error: BaseException) -> None:
 
 
 def _line_of(code: CodeType, error: BaseException) -> int:
-    """Return the line of the module's *code* in which *error* was raised."""
     trace = error.__traceback__
     while trace is not None and trace.tb_frame.f_code is not code:
         trace = trace.tb_next
@@ -74,4 +70,5 @@ def _is_definition(statement: ast.stmt) -> bool:
     """Return whether *statement* is an import, a definition, or an assignment without calls."""
     if isinstance(statement, (ast.Assign, ast.AnnAssign)):
         return not any(isinstance(node, (ast.Call, ast.Await)) for node in ast.walk(statement))
-    return isinstance(statement, _DEFINING_STATEMENTS)
+    definitions = ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef
+    return isinstance(statement, (ast.Import, ast.ImportFrom, *definitions))

@@ -13,15 +13,11 @@ import json
 import os
 import sys
 from reprlib import Repr
-from types import FunctionType
+from types import FunctionType, ModuleType
+from typing import Any, Iterator
 
 from pyboinc.slave import MASTER_MARK
 from pyboinc.slave.program import names_in
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from types import ModuleType
-    from typing import Any, Iterator
 
 _PLAIN_TYPES = (bool, int, float, str, list, tuple, dict)
 

@@ -191,5 +191,4 @@ class ProcessGroup:
                 pass  # the client, if there is one, also kills them
 
     def _start_shell(self, script: str) -> int:
-        """Start a shell that runs *script*, outside of this process group."""
         return os.posix_spawn("/bin/sh", ["sh", "-c", script], {}, setpgroup=0)

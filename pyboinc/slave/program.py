@@ -47,29 +47,23 @@ class _Loader(SourceFileLoader):
         super().__init__(name, path)
         self.compiled: CodeType | None = None
 
-    def get_code(self, fullname: str) -> CodeType | None:
+    def get_code(self, fullname: str) -> CodeType:
         if self.compiled is None:
             self.compiled = compile_file(self.path)
         return self.compiled
 
     def exec_module(self, module: ModuleType) -> None:
-        """Run the module, or raise its syntax error."""
+        """Run *module*.  If it is the master, which submits the jobs, skip what fails."""
         code = self.get_code(module.__name__)
-        assert code is not None
-        _run_module(module, code)
+        try:
+            exec(code, module.__dict__)
+        except (Exception, SystemExit, NoMasterHere) as error:  # a master may raise anything
+            is_master = isinstance(error, NoMasterHere) or "pyboinc_master" in names_in(code)
+            if not is_master:
+                raise
+            from pyboinc.slave.masters_file import resume_after_error
 
-
-def _run_module(module: ModuleType, code: CodeType) -> None:
-    """Execute *code* in *module*.  If it is the master, which submits the jobs, skip what fails."""
-    try:
-        exec(code, module.__dict__)
-    except (Exception, SystemExit, NoMasterHere) as error:  # a master's set-up may raise anything
-        is_master = isinstance(error, NoMasterHere) or "pyboinc_master" in names_in(code)
-        if not is_master:
-            raise
-        from pyboinc.slave.masters_file import resume_after_error
-
-        resume_after_error(module, code, error)
+            resume_after_error(module, code, error)
 
 
 class _MainSpec(ModuleSpec):
@@ -168,10 +162,7 @@ class Program:
             self._omits_imports = "pyboinc" not in names_in(self.code)
         return self.code
 
-    def find_spec(
-        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        """Return the spec of a module in the archive, or None (the import finder protocol)."""
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         return self._main_spec if name == self._main_spec.name else self.specs.get(name)
 
 
@@ -225,7 +216,6 @@ def _search_path(directory: str) -> list[str]:
 
 
 def _is_installed(name: str) -> bool:
-    """Return whether the package *name* is installed."""
     from importlib.util import find_spec
 
     try:
@@ -243,12 +233,9 @@ def _data_files(program: Program) -> list[str]:
     module_paths = {spec.origin for spec in program.specs.values()} | {program.path}
     paths = []
     for parent, subdirectories, files in os.walk(program.directory, onerror=_raise):
-        subdirectories[:] = [
-            name for name in subdirectories if name not in ("__pycache__", EXECUTOR_DIRECTORY)
-        ]
-        for name in files:
-            if name not in (PACKAGE_FILE, SEARCH_PATH_FILE):
-                paths.append(os.path.join(parent, name))
+        subdirectories[:] = set(subdirectories) - {"__pycache__", EXECUTOR_DIRECTORY}
+        for name in set(files) - {PACKAGE_FILE, SEARCH_PATH_FILE}:
+            paths.append(os.path.join(parent, name))
     sources = [read_bytes(path) for path in paths if path in module_paths]
 
     def is_data(path: str) -> bool:

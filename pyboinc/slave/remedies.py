@@ -13,13 +13,7 @@ from __future__ import annotations
 import os
 import sys
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # `typing` is too slow an import for a slave
-    from types import FrameType
-
-_SYSTEM_DIRECTORIES = tuple(
-    f"/{name}/" for name in ("bin", "dev", "etc", "lib", "opt", "proc", "sys", "usr")
-)
+_SYSTEM_DIRECTORIES = ("/bin/", "/dev/", "/etc/", "/lib/", "/opt/", "/proc/", "/sys/", "/usr/")
 """Files in these directories are never sent with a job, so no advice mentions them."""
 
 _WRITE_MODE_PATTERN = r"""["'][wax][bt+]*["']"""  # such as "wb"
@@ -42,7 +36,9 @@ def remedy(
     *program_directory* holds the files that were sent.  *from_executor* is true if the error comes
     from a function called by an ``Executor`` rather than from a slave program.
     """
-    not_found = _find_file_error(error)
+    not_found: BaseException | None = error
+    while not_found is not None and not isinstance(not_found, FileNotFoundError):
+        not_found = not_found.__cause__
     if not_found is not None:
         name = _missing_file_name(not_found, (program_directory, working_directory))
         if name and os.path.exists(os.path.join(program_directory, name)):
@@ -50,37 +46,15 @@ def remedy(
                 "the file was sent, but is not in the current directory: "
                 f"open it as Path(__file__).parent / {name!r}"
             )
-        command = _missing_command(not_found)
-        advice = _advice_on_command(command) if command else _advice_on_writing(not_found)
-        return advice or (_advice_on_sending(name, from_executor) if name else None)
+        if name is None or _is_about_a_command(not_found):
+            return None
+        return _advice_on_writing(not_found) or _advice_on_sending(name, from_executor)
     if isinstance(error, ModuleNotFoundError) and error.name:
         return _advice_on_module(error.name)
-    if isinstance(error, TypeError) and str(error).startswith("pyboinc_return_output() "):
-        return "a job has one output: put several values into a tuple"
-    if isinstance(error, EOFError) and str(error) == "EOF when reading a line":
-        return "nobody can answer a slave's input(): ask in the master, and send the answer"
     sent_files = program_directory + os.sep
     if isinstance(error, PermissionError) and str(error.filename).startswith(sent_files):
         return "files sent with a slave are read-only: write into the current directory instead"
     return None
-
-
-def why_no_input() -> str:
-    """Return advice for a slave that asks for its input and has none."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None and frame.f_code.co_name != "<module>":
-        frame = frame.f_back
-    if frame is not None and _was_called_by_import(frame):
-        return (
-            f"importing the slave {frame.f_globals['__name__']} started its work: put that work "
-            'under if __name__ == "__main__":, or move the imported names to another module'
-        )
-    return "a slave gets its input from a master; to try one job by itself: pyboinc replay JOB"
-
-
-def _was_called_by_import(frame: FrameType) -> bool:
-    caller = frame.f_back
-    return caller is not None and caller.f_code.co_filename.startswith("<frozen importlib")
 
 
 def _advice_on_module(name: str) -> str | None:
@@ -140,55 +114,15 @@ def _advice_on_writing(error: FileNotFoundError) -> str | None:
     )
 
 
-def _advice_on_command(command: str) -> str | None:
-    """Return advice on starting *command*; None if it is simply a file that was not sent."""
-    if os.path.exists(command):
-        return (
-            f"{command} exists, but the interpreter named in its first line does not: check that "
-            "path, and that the line does not end with a Windows carriage return"
-        )
-    if " " in command:
-        return "give the program and its arguments as a list, or add shell=True"
-    if os.sep not in command:
-        return (
-            f"this computer has no program {command}: if it is your own file, give its path, as "
-            f"in ./{command}; otherwise it must be installed on each computer"
-        )
-    return None
+def _is_about_a_command(error: FileNotFoundError) -> bool:
+    """Return whether ``subprocess`` failed to start something that sending a file won't supply."""
+    from traceback import extract_tb
 
-
-def _find_file_error(error: BaseException | None) -> FileNotFoundError | None:
-    """Return *error*, or the nearest of its causes, that is a ``FileNotFoundError``; or None."""
-    while error is not None and not isinstance(error, FileNotFoundError):
-        error = error.__cause__ or _implicit_cause(error)
-    return error
-
-
-def _implicit_cause(error: BaseException) -> BaseException | None:
-    """Return the exception that was being handled in the frame that raised *error*, or None.
-
-    An error raised deeper down, in a function called by the handler, is considered unrelated.
-    """
-    caught = None if error.__suppress_context__ else error.__context__
-    if caught is None or caught.__traceback__ is None:
-        return None
-    return caught if caught.__traceback__.tb_frame is _raising_frame(error) else None
-
-
-def _raising_frame(error: BaseException) -> FrameType | None:
-    frame, trace = None, error.__traceback__
-    while trace is not None:
-        frame, trace = trace.tb_frame, trace.tb_next
-    return frame
-
-
-def _missing_command(error: FileNotFoundError) -> str | None:
-    """Return the command that ``subprocess`` could not start; None for any other error."""
-    frame = _raising_frame(error)
-    if frame is None or frame.f_code.co_name not in ("_execute_child", "_posix_spawn"):
-        return None
-    is_missing_directory = error.filename == frame.f_locals.get("cwd")
-    return None if is_missing_directory or not error.filename else os.fsdecode(error.filename)
+    frames = extract_tb(error.__traceback__)
+    if not frames or frames[-1].name not in ("_execute_child", "_posix_spawn"):
+        return False
+    command = os.fsdecode(error.filename or "")
+    return os.sep not in command or " " in command or os.path.exists(command)
 
 
 def _missing_file_name(error: FileNotFoundError, directories: tuple[str, ...]) -> str | None:

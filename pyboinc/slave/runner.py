@@ -30,12 +30,10 @@ from pyboinc.slave.remedies import remedy
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from collections.abc import Sequence
-    from typing import Any
 
     from pyboinc.slave.boinc_api import Task
 
-PROGRAM_DIRECTORY = "program"
-"""The directory in a slot that an archive is unpacked into."""
+PROGRAM_DIRECTORY = "program"  # in a slot; the archive is unpacked there
 
 
 def run(program: Program) -> int:
@@ -43,7 +41,7 @@ def run(program: Program) -> int:
 
     0 means that it returned an output without error.  Any BOINC client has then been notified.
     """
-    called_exit = False
+    ending = "ended"
     instance = slave.current()
     try:
         os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
@@ -55,19 +53,15 @@ def run(program: Program) -> int:
             stdout.flush_with_tail()  # so that its output precedes any error message
         status = 0
     except SystemExit as exit_:
-        status = _exit_status(exit_)
-        called_exit = True
+        status, ending = _exit_status(exit_), "called sys.exit(0)"
     except BaseException as error:  # noqa: BLE001  # whatever a slave raises ends the job
         status = 1
         _print_error(error, program.directory, instance.working_directory)
     if "threading" in sys.modules:
         _join_threads()
     if status == 0 and not instance.has_returned:
-        ended = "called sys.exit(0)" if called_exit else "ended"
-        sys.stderr.write(
-            f"{program.slave} {ended} without an output: "
-            "it must call pyboinc_return_output(output) once\n"
-        )
+        advice = "it must call pyboinc_return_output(output) once"
+        sys.stderr.write(f"{program.slave} {ending} without an output: {advice}\n")
         status = 1
     _run_exitfuncs()
     stdout.flush_with_tail()
@@ -81,7 +75,6 @@ def run(program: Program) -> int:
 
 
 def _exit_status(exit_: SystemExit) -> int:
-    """Return the exit status that the interpreter would use for *exit_*."""
     code = exit_.code
     if code is None:
         return 0
@@ -92,9 +85,7 @@ def _exit_status(exit_: SystemExit) -> int:
 
 
 def _join_threads() -> None:
-    """Wait for the slave's threads, as the interpreter does at shutdown."""
-    threading: Any = sys.modules["threading"]
-    threading._shutdown()
+    sys.modules["threading"]._shutdown()  # as the interpreter does when it exits
 
 
 def _print_error(error: BaseException, program_directory: str, working_directory: str) -> None:
@@ -145,9 +136,8 @@ def main(arguments: Sequence[str]) -> int:
     archive, name = arguments[:2]
     slot = os.getcwd()
     task = slave.connect_to_client(slot)
-    unpack(
-        archive if task is None else task.resolve(archive), os.path.join(slot, PROGRAM_DIRECTORY)
-    )
+    path = archive if task is None else task.resolve(archive)
+    unpack(path, os.path.join(slot, PROGRAM_DIRECTORY))
     max_output = int(arguments[2]) if len(arguments) == 3 else None
     return run_unpacked(slot, name, task, max_output)
 

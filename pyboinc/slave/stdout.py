@@ -10,15 +10,8 @@ import io
 import os
 import sys
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-HEAD_BYTES = 1 << 20
-"""How many bytes are passed on to stderr immediately."""
-
+HEAD_BYTES = 1 << 20  # passed on immediately
 TAIL_BYTES = 1 << 14
-"""How many bytes of the tail are kept beyond that."""
 
 
 class _ToStderr(io.RawIOBase):
@@ -39,27 +32,19 @@ class _ToStderr(io.RawIOBase):
         """Return the descriptor for subprocesses, whose output is not redirected or limited."""
         return 1
 
-    def write(self, data: Any) -> int:
-        """Write *data* to stderr up to the limit, and buffer the tail of the rest."""
+    def write(self, data: bytes) -> int:  # type: ignore[override]  # TextIOWrapper writes bytes
         written = bytes(data)
         head, rest = written[: self._head_bytes_left], written[self._head_bytes_left :]
         self._head_bytes_left -= len(head)
         _write_to_stderr(head)
         if rest:
-            self._tail += rest
-            if len(self._tail) > 2 * TAIL_BYTES:
-                self._drop_middle()
+            tail = self._tail + rest
+            self._tail = tail[-TAIL_BYTES:]
+            self._dropped_bytes += len(tail) - len(self._tail)
         return len(written)
-
-    def _drop_middle(self) -> None:
-        self._dropped_bytes += max(0, len(self._tail) - TAIL_BYTES)
-        self._tail = self._tail[-TAIL_BYTES:]
 
     def write_tail(self) -> None:
         """Write the buffered tail, preceded by the number of bytes that were dropped."""
-        if not self._tail:
-            return
-        self._drop_middle()
         if self._dropped_bytes:
             _write_to_stderr(b"\n[... %d bytes left out ...]\n" % self._dropped_bytes)
         _write_to_stderr(self._tail)
@@ -75,7 +60,6 @@ def _write_to_stderr(data: bytes) -> None:
 
 
 def send_to_stderr() -> None:
-    """Redirect ``sys.stdout`` to stderr."""
     sys.stdout = io.TextIOWrapper(
         _ToStderr(),
         encoding="utf-8",

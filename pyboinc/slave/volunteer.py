@@ -24,17 +24,14 @@ import errno
 import io
 import os
 import sys
+from collections.abc import Sequence
+from typing import NoReturn
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, RejectedArchive, SlaveError
 from pyboinc.slave import runner
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, open_archive
 from pyboinc.slave.files import unpack
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import NoReturn
 
 RETRY_SECONDS = 600
 """The delay before the client retries a task whose code could not be unpacked (a full disk)."""
@@ -46,7 +43,6 @@ A client starts one task per available core, so each task should use a single th
 """
 
 ARCHIVE = "slave.zip"
-"""The name of the signed archive in a slot."""
 
 
 def run(public_key: str) -> int:

@@ -61,7 +61,6 @@ def shared_memory(slot: str, memory_name: str, size: int) -> mmap.mmap:
 
 
 def _full_memory_name(name: str) -> str:
-    """Return the name of the Windows file mapping for the shared memory *name*."""
     for full_name in (f"Global\\shm_{name}", f"shm_{name}"):  # the first if the client is a service
         handle = _kernel.OpenFileMappingW(_FILE_MAP_READ_WRITE, False, full_name)
         if handle:

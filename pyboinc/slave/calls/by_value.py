@@ -14,28 +14,23 @@ import marshal
 import operator
 import pickle
 import sys
+from collections.abc import Callable, Iterator, Mapping
 from types import CellType, CodeType, FunctionType
+from typing import Any
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.slave.program import compile_file
 
 from . import SIGNED_BUDGET
 from .portable_paths import decode_path
 from .random_generators import new_generator
 from .random_streams import Streams
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from collections.abc import Callable, Iterator, Mapping
-    from typing import Any
-
 _ALLOW_TOP_LEVEL_AWAIT = 0x2000
 """``ast.PyCF_ALLOW_TOP_LEVEL_AWAIT``, for notebooks; the module ``ast`` takes long to import."""
 
 _MISSING = object()
-
-_function_codes: dict[str | bytes, list[CodeType]] = {}
-"""A cache of the code objects of all functions in a source."""
 
 
 def codes_in_line(source: str | bytes, name: str, line: int) -> list[CodeType]:
@@ -44,17 +39,16 @@ def codes_in_line(source: str | bytes, name: str, line: int) -> list[CodeType]:
     There can be several, if they are lambdas.  *source* is a file's path (str) or the text of a
     notebook cell (bytes).
     """
-    if source not in _function_codes:
-        if isinstance(source, str):
-            with open(source, "rb") as file:
-                module_code = compile(file.read(), source, "exec", dont_inherit=True)
-        else:
-            module_code = compile(
-                source, "<cell>", "exec", _ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True
-            )
-        _function_codes[source] = list(_codes_within(module_code))
-    codes = _function_codes[source]
+    codes = _codes_within(_compile(source))
     return [code for code in codes if (code.co_name, code.co_firstlineno) == (name, line)]
+
+
+@functools.lru_cache(maxsize=None)
+def _compile(source: str | bytes) -> CodeType:
+    if isinstance(source, str):
+        return compile_file(source)
+    code: CodeType = compile(source, "<cell>", "exec", _ALLOW_TOP_LEVEL_AWAIT, dont_inherit=True)
+    return code
 
 
 def _codes_within(code: CodeType) -> Iterator[CodeType]:
@@ -65,7 +59,6 @@ def _codes_within(code: CodeType) -> Iterator[CodeType]:
 
 
 def code_from_source(source: str | bytes, name: str, line: int, index: int) -> CodeType:
-    """Return the code object at index *index* of :func:`codes_in_line`."""
     return codes_in_line(source, name, line)[index]
 
 
@@ -75,9 +68,7 @@ def code_from_bytes(data: bytes, version: list[int]) -> CodeType:
     Raises ``ImportError`` unless this is the Python *version* that marshalled it.
     """
     if version != list(sys.version_info[:2]):
-        raise ImportError(
-            "a function without source code needs Python " + ".".join(map(str, version))
-        )
+        raise ImportError(f"a function without source code needs Python {version[0]}.{version[1]}")
     return marshal.loads(data)  # type: ignore[no-any-return]
 
 

@@ -13,22 +13,18 @@ replaced with its encoding.  Likewise, an exception's arguments are replaced wit
 from __future__ import annotations
 
 import os
+from copy import deepcopy
+from typing import Any, Dict, Sequence, Tuple
 
 from pyboinc import codec, slave
 from pyboinc.codec.class_checks import imported_attribute
-from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.slave.remedies import remedy
 
 from . import CALLS_BUDGET, PLAIN_TYPES, SIGNED_BUDGET, portable_paths
 from .script import ImportedProgram, skipped_statements
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # `typing` is too slow an import for a slave
-    from collections.abc import Sequence
-    from typing import Any
-
-    EncodedException = tuple[str, str, Any, dict[str, Any], str]
+EncodedException = Tuple[str, str, Any, Dict[str, Any], str]
 
 
 class _ObjectRegistry(slave.ModuleRegistry):
@@ -45,30 +41,20 @@ class _ObjectRegistry(slave.ModuleRegistry):
         return portable_paths.decode_path(name, self._program.directory)
 
 
-class _PlainRegistry(codec.Registry):
-    """Allows neither objects nor the job's paths, which are valid only on this computer."""
-
-    def __init__(self, program: ImportedProgram) -> None:
-        super().__init__({})
-        self._program = program
-
-    def persistent_id(self, item: Any) -> None:
-        if self._program.encode_path(item) is not None:
-            raise Refusal("a path in the job's directory")
-
-
 class CallResults:
     """The outcomes of a job's calls so far.  *installed* are the allowed classes of packages."""
 
     def __init__(self, program: ImportedProgram, installed: Sequence[type]) -> None:
         self._program = program
         self._objects = _ObjectRegistry(program, installed)
-        self._plain = _PlainRegistry(program)
+        # This one loads no persistent ids, and so refuses the job's paths as well as objects.
+        self._plain = codec.Registry({})
+        self._plain.persistent_id = program.encode_path
         self._results: list[Any] = []
         self._exceptions: dict[int, EncodedException] = {}
 
     def add_result(self, result: Any) -> None:
-        self._results.append(_copy_if_mutable(result))
+        self._results.append(_copy_of(result))
 
     def add_exception(self, error: BaseException) -> None:
         self._exceptions[len(self._results)] = self._encode_exception(error)
@@ -149,15 +135,11 @@ def _can_encode(value: Any, registry: codec.Registry) -> bool:
     return True
 
 
-def _copy_if_mutable(result: Any) -> Any:
-    """Return *result*, or a copy if a later call could change it, for example a shared buffer."""
+def _copy_of(result: Any) -> Any:
+    """Copy *result*, because a later call could change it, for example a shared buffer."""
     cls = type(result)
-    if cls in PLAIN_TYPES:
-        return result
     if cls in (list, tuple) and PLAIN_TYPES.issuperset(map(type, result)):
         return cls(result)  # about 100 times faster than deepcopy
-    from copy import deepcopy
-
     try:
         return deepcopy(result)
     except MemoryError:

@@ -17,11 +17,13 @@ import operator
 import os
 import sys
 from types import SimpleNamespace
+from typing import Any, Callable, Mapping, Sequence, Tuple, Union
 
 from pyboinc import slave
 from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import SlaveError
 from pyboinc.in_slave import IN_SLOT
+from pyboinc.slave import ModuleRegistry
 from pyboinc.slave.files import read_bytes, write_atomically
 from pyboinc.slave.files_left import files_in, report_new_files
 
@@ -39,17 +41,10 @@ from .random_generators import generators_in
 from .random_streams import seed_for_call
 from .script import ImportedProgram
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # `typing` is too slow an import for a slave
-    from collections.abc import Callable, Mapping, Sequence
-    from typing import Any, Union
-
-    Call = Union[tuple[Any, ...], bytes]
+Call = Union[Tuple[Any, ...], bytes]
 
 KEY_BYTES = 16
-
-FILE_PREFIX = "file "
-"""The name prefix of attachments that are files."""
+FILE_PREFIX = "file "  # of the names of attachments that are files
 
 _HOST_ERRORS = (ImportError, MemoryError)
 """Errors that are the host's fault: they fail the job, so that another host retries it."""
@@ -100,7 +95,6 @@ def do_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) ->
 
 
 def split_keys(keys: bytes) -> list[bytes]:
-    """Split the concatenated *keys* of a job's input into one key per call."""
     return [keys[start : start + KEY_BYTES] for start in range(0, len(keys), KEY_BYTES)]
 
 
@@ -154,7 +148,7 @@ def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
     return dict(zip(value, new_items)) if cls is dict else cls(new_items)
 
 
-class _CallDecoder(slave.ModuleRegistry):
+class _CallDecoder(ModuleRegistry):
     """Decodes calls, which may refer to the archive's *definitions*: functions and classes."""
 
     def __init__(
@@ -219,11 +213,7 @@ class CallInstance(slave.Instance):
     """
 
     def __init__(
-        self,
-        job: slave.Instance,
-        index: int,
-        total: int,
-        classes: slave.ModuleRegistry | None = None,
+        self, job: slave.Instance, index: int, total: int, classes: ModuleRegistry | None = None
     ) -> None:
         super().__init__(job.slot, classes or job.classes)
         self._job, self._index, self._total = job, index, total

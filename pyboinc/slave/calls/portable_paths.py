@@ -7,12 +7,9 @@ A path is encoded relative to the program's directory, after a prefix that gives
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from pathlib import Path
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from collections.abc import Callable
-    from typing import Any
+from typing import Any
 
 _STR_PREFIX, _PATH_PREFIX = "path ", "Path "
 """The prefixes of an encoded ``str`` and an encoded ``Path``; stored jobs fix them."""
@@ -42,7 +39,6 @@ def encode_path(value: Any, directory: str, is_sent: Callable[[str], bool]) -> s
 
 
 def is_encoded_path(text: str) -> bool:
-    """Return whether *text* was produced by :func:`encode_path`."""
     return text.startswith((_STR_PREFIX, _PATH_PREFIX))
 
 

@@ -21,49 +21,29 @@ if TYPE_CHECKING:  # `typing` is too slow an import for a slave
 
 
 class Adapter:
-    """A common interface to one random *generator*."""
+    """A common interface to a ``random.Random``; subclasses adapt other libraries' generators."""
 
     def __init__(self, generator: Any) -> None:
         self.generator = generator
 
     def state(self) -> Any:
         """Return the generator's state as plain numbers and arrays."""
-        raise NotImplementedError
-
-    def restore(self, state: Any) -> None:
-        """Restore a state returned by `state`."""
-        raise NotImplementedError
-
-    def is_seed_chosen(self) -> bool:
-        """Return whether the program, rather than the system, chose the seed."""
-        raise NotImplementedError
-
-    def seed(self, key: bytes) -> None:
-        """Reseed the generator with a 16-byte *key*."""
-        raise NotImplementedError
-
-    def fingerprint(self) -> Any:
-        """Return a value that changes whenever a number is drawn; ten times faster than `state`."""
-        raise NotImplementedError
-
-
-class _PythonGenerator(Adapter):
-    """Adapts a ``random.Random``."""
-
-    def state(self) -> Any:
         return random.Random.getstate(self.generator)
 
     def restore(self, state: Any) -> None:
         self.generator.setstate(state)
 
     def is_seed_chosen(self) -> bool:
+        """Return whether the program, rather than the system, chose the seed."""
         return random_seeds.is_python_seed_chosen(self.state())
 
     def seed(self, key: bytes) -> None:
+        """Reseed the generator with a 16-byte *key*."""
         self.generator.seed(int.from_bytes(key, "little"))
 
     def fingerprint(self) -> Any:
-        return _bytes_in_memory(self.generator)
+        """Return a value that changes whenever a number is drawn, and that ``==`` can compare."""
+        return self.state()
 
 
 class _NumpyGenerator(Adapter):
@@ -102,12 +82,13 @@ class _NumpyGenerator(Adapter):
     def fingerprint(self) -> Any:
         sequence = random_seeds.numpy_seed_sequence(self._bit_generator)
         children = getattr(sequence, "n_children_spawned", 0)
-        return _bytes_in_memory(self._bit_generator), children
+        # Reading the object's memory is ten times faster than `state`; its `id` is its address.
+        header = object.__basicsize__  # the reference count and the type
+        size = type(self._bit_generator).__basicsize__ - header
+        return string_at(id(self._bit_generator) + header, size), children
 
 
 class _TorchGenerator(Adapter):
-    """Adapts a ``torch.Generator``."""
-
     def state(self) -> Any:
         return self.generator.get_state()
 
@@ -126,7 +107,7 @@ class _TorchGenerator(Adapter):
 
 
 class _NumbaGenerator(Adapter):
-    """Adapts one of the two generators that numba's compiled functions use.
+    """Adapts one of the two generators of numba's compiled functions, which work like Python's.
 
     They are not objects, so ``generator`` is a function that returns the address of the state.
     No variable can refer to them, and therefore they are never restored.
@@ -135,19 +116,13 @@ class _NumbaGenerator(Adapter):
     def state(self) -> Any:
         return random_seeds.numba_state(self.generator())
 
-    def is_seed_chosen(self) -> bool:
-        return random_seeds.is_python_seed_chosen(self.state())  # numba seeds as Python does
-
     def seed(self, key: bytes) -> None:
         sys.modules["numba._helperlib"].rnd_seed(self.generator(), key)
-
-    def fingerprint(self) -> Any:
-        return string_at(self.generator(), 4 * 625)  # a position and 624 words, 4 bytes each
 
 
 _ADAPTERS: dict[str, type[Adapter] | None] = {
     "random.SystemRandom": None,
-    "random.Random": _PythonGenerator,
+    "random.Random": Adapter,
     "numpy.Generator": _NumpyGenerator,
     "numpy.RandomState": _NumpyGenerator,
     "numpy.BitGenerator": _NumpyGenerator,
@@ -156,7 +131,6 @@ _ADAPTERS: dict[str, type[Adapter] | None] = {
 """Adapters by "package.Class".  The first match along an object's MRO applies."""
 
 _MAX_OBJECTS_SEARCHED = 10_000
-"""How many objects in the arguments of a call are searched for generators."""
 
 _MODULE_GENERATORS = {
     "random": "_inst",
@@ -165,12 +139,10 @@ _MODULE_GENERATORS = {
 }
 """For each module, the attribute holding the global generator behind its functions."""
 
-_ATTRIBUTES_OF_CALLABLES = ("__self__", "func", "args", "keywords")
-"""The attributes through which bound methods and partials refer to other objects."""
+_ATTRIBUTES_OF_CALLABLES = ("__self__", "func", "args", "keywords")  # of methods and partials
 
 
 def adapt(generator: object) -> Adapter:
-    """Return the adapter for *generator*; ``TypeError`` if it is not supported."""
     adapter_class = _adapter_class(generator)
     if adapter_class is None:
         raise TypeError(f"{type(generator).__name__} is not a random generator")
@@ -215,7 +187,6 @@ def generators_in(value: object) -> list[Any]:
 
 
 def global_generators() -> dict[str, Adapter]:
-    """Return adapters for the global generators of the imported modules, by name."""
     generators = {module: generator_of_module(module) for module in _MODULE_GENERATORS}
     adapters = {module: adapt(item) for module, item in generators.items() if is_generator(item)}
     for name, get_address in random_seeds.numba_address_getters().items():
@@ -277,9 +248,3 @@ def new_generator(name: str, class_name: str, bit_generator_name: str, subclass:
 
 def _package_of(cls: type) -> str:
     return str(cls.__module__).partition(".")[0]
-
-
-def _bytes_in_memory(item: object) -> bytes:
-    """Return the raw memory of *item* without its header; in CPython, `id` is the address."""
-    header_size = object.__basicsize__  # the reference count and the type
-    return string_at(id(item) + header_size, type(item).__basicsize__ - header_size)

@@ -111,12 +111,9 @@ def _scramble(word: int, multiplier: int) -> int:
 
 
 def is_numpy_seed_chosen(bit_generator: Any) -> bool:
-    """Return whether the program chose the seed of a numpy bit generator."""
     sequence = numpy_seed_sequence(bit_generator)
-    if (
-        type(getattr(sequence, "entropy", None)) is not int
-        or sequence.entropy < _MIN_NUMPY_SYSTEM_SEED
-    ):
+    is_one_integer = type(getattr(sequence, "entropy", None)) is int
+    if not is_one_integer or sequence.entropy < _MIN_NUMPY_SYSTEM_SEED:
         return True
     # If the program supplied the long seed, it has a reference that a fresh system seed lacks.
     system_sequence = sys.modules["numpy"].random.SeedSequence()
@@ -134,5 +131,4 @@ def is_torch_seed_chosen(seed: int) -> bool:
 
 
 def numpy_seed_sequence(bit_generator: Any) -> Any:
-    """Return the ``SeedSequence`` of a numpy bit generator, or None."""
     return getattr(bit_generator, "seed_seq", None) or getattr(bit_generator, "_seed_seq", None)

@@ -1,35 +1,34 @@
 """Imports the user's script on a volunteer's computer, so that a job can call its functions.
 
 As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``__main__`` during the
-import.  Afterwards, `by_value` sets the variables of the script and of the user's other
-modules to their values in the submitting program.
+import.  Afterwards, `by_value` sets the variables of the script and of the user's other modules
+to their values in the submitting program.
+
+The script may import packages that its function does not use and that volunteers lack, such as
+matplotlib.  It then gets a *stand-in* module that tolerates attribute access, calls, subclassing
+and iteration during the import.  Using it later raises ``ModuleNotFoundError``.
 """
 
 from __future__ import annotations
-import __future__
 
-import ast
 import os
 import sys
 import time
-from importlib.machinery import SourceFileLoader
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from types import ModuleType
+from typing import Any
 
 from pyboinc import codec
 from pyboinc.errors import NoMasterHere
 from pyboinc.slave.files import copy_or_link, read_bytes
+from pyboinc.slave.masters_file import compiled_statements
 from pyboinc.slave.program import compile_file
 
 from . import FILES_DIRECTORY, MANIFEST_FILE
-from .missing_packages import stand_in_for
 from .portable_paths import absolute_path, encode_path, relative_name
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from collections.abc import Mapping, Sequence
-    from importlib.machinery import ModuleSpec
-    from typing import Any
 
 
 class ImportedProgram:
@@ -63,21 +62,16 @@ class ImportedProgram:
         """Make this process resemble the user's, and import the script and the user's modules."""
         manifest = self.manifest
         script = self.path_of(manifest["script"]) if manifest["script"] else ""  # "" in a notebook
-        self._create_files()
+        _copy_files(os.path.join(self.archive, FILES_DIRECTORY), self.root, manifest["executable"])
+        for name in (manifest["working_directory"], *manifest["output_folders"]):
+            os.makedirs(self.path_of(name), exist_ok=True)
         self._set_up_process(script)
         modules = {name: self.path_of(file) for name, file in manifest["modules"].items()}
         sys.meta_path.insert(0, _Finder(modules))
-        imported_libraries, package_of_script = manifest["packages"], manifest["package"]
-        with stand_in_for(imported_libraries):
-            import_script(script, package_of_script)
+        with _stand_ins_for(manifest["packages"]):
+            import_script(script, manifest["package"])
             for module in modules:
                 __import__(module)
-
-    def _create_files(self) -> None:
-        source = os.path.join(self.archive, FILES_DIRECTORY)
-        _copy_files(source, self.root, self.manifest["executable"])
-        for name in (self.manifest["working_directory"], *self.manifest["output_folders"]):
-            os.makedirs(self.path_of(name), exist_ok=True)
 
     def _set_up_process(self, script: str) -> None:
         os.chdir(self.path_of(self.manifest["working_directory"]))
@@ -90,7 +84,6 @@ class ImportedProgram:
 
 
 def _copy_files(source: str, target: str, executable: Sequence[str]) -> None:
-    """Copy all files of the directory *source*, which jobs share, into *target*."""
     for directory, _, names in os.walk(source):
         for name in names:
             path = os.path.join(directory, name)
@@ -118,10 +111,6 @@ class _Loader(SourceFileLoader):
         _run_statements(module, self.path)
 
 
-_FUTURE_FLAGS = sum(
-    getattr(__future__, name).compiler_flag for name in __future__.all_feature_names
-)
-
 skipped_statements: list[str] = []
 """The location and error of each statement that `_run_statements` skipped."""
 
@@ -132,9 +121,7 @@ def _run_statements(module: ModuleType, path: str) -> None:
     A statement that fails, for example by reading a file that only the user's computer has, is
     skipped.  The variables that it would have set are supplied by the archive.
     """
-    flags = compile_file(path).co_flags & _FUTURE_FLAGS  # these apply to every statement
-    for statement in ast.parse(read_bytes(path)).body:
-        code = compile(ast.Module([statement], []), path, "exec", flags, dont_inherit=True)
+    for statement, code in compiled_statements(compile_file(path)):
         try:
             exec(code, module.__dict__)
         except NoMasterHere:  # raised by Executor() inside a job
@@ -168,3 +155,70 @@ def _move_to_main(owner: Any, seen: set[int]) -> None:
                 continue
             if isinstance(item, type):
                 _move_to_main(item, seen)
+
+
+class _StandIn(ModuleType):
+    """Stands in for a missing module, and for any attribute of it."""
+
+    __path__: list[str] = []  # noqa: RUF012  # it may be a package
+    _is_script_imported = False
+    """True once the script's import has finished; any later use of a stand-in is an error."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__") and name.endswith("__"):
+            raise AttributeError(name)
+        self._raise_if_import_finished()
+        return _StandIn(f"{self.__name__}.{name}")
+
+    def __call__(self, *arguments: Any, **_: Any) -> Any:
+        self._raise_if_import_finished()
+        is_decorator = len(arguments) == 1 and callable(arguments[0])
+        return arguments[0] if is_decorator else _StandIn(self.__name__)
+
+    def _raise_if_import_finished(self) -> None:
+        if _StandIn._is_script_imported:
+            package = self.__name__.partition(".")[0]
+            raise ModuleNotFoundError(f"No module named {package!r}", name=package)
+
+    def __mro_entries__(self, _: object) -> tuple[type, ...]:
+        return ()  # allows the script to subclass a class of the missing package
+
+    def __enter__(self) -> Any:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def __iter__(self) -> Iterator[Any]:
+        self._raise_if_import_finished()
+        return iter(())
+
+
+class _StandInFinder:
+    """A last-resort import finder and loader that supplies stand-ins for *packages*."""
+
+    def __init__(self, packages: Collection[str]) -> None:
+        self._packages = packages
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name.partition(".")[0] not in self._packages:
+            return None
+        return ModuleSpec(name, self)  # type: ignore[arg-type]  # it has a loader's methods
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return _StandIn(spec.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        pass
+
+
+@contextmanager
+def _stand_ins_for(packages: Collection[str]) -> Iterator[None]:
+    """Within this context, importing a missing package among *packages* yields a stand-in."""
+    finder: Any = _StandInFinder(packages)
+    sys.meta_path.append(finder)
+    try:
+        yield
+    finally:
+        sys.meta_path.remove(finder)
+        _StandIn._is_script_imported = True
