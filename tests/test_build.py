@@ -27,8 +27,14 @@ from test_layering import MODULES, SLAVE_HALF, room_of
 from pyboinc import codec
 from pyboinc.app import signing
 from pyboinc.app import versions as build
-from pyboinc.app.versions import bytecode, slave_half, system_python, unix
-from pyboinc.app.versions.manifest import bundled_modules, version_xml
+from pyboinc.app.versions import (
+    bundled_modules,
+    bytecode,
+    slave_half,
+    system_python,
+    unix,
+    version_xml,
+)
 from pyboinc.app.versions.runtimes import PYTHON_VERSION
 from pyboinc.app.versions.self_contained import Builder
 from pyboinc.app.zip_writer import uncompressed_zip

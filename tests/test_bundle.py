@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyboinc.app import archive_size
+from pyboinc.app import job_files
 from pyboinc.app.bundle import pack
 from pyboinc.app.program_files import describe_changes_since, find_program_files
 from pyboinc.app.zip_writer import uncompressed_zip
@@ -150,7 +150,7 @@ def test_an_include_that_brings_nothing_is_refused(job: Path, pattern: str, says
 
 def test_too_much_is_refused(job: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An archive that no volunteer should download is refused, naming the largest file."""
-    monkeypatch.setattr(archive_size, "MAX_ARCHIVE_BYTES", 1_000)
+    monkeypatch.setattr(job_files, "MAX_ARCHIVE_BYTES", 1_000)
     (job / "data/table.csv").write_bytes(bytes(2_000))
 
     with pytest.raises(
@@ -161,7 +161,7 @@ def test_too_much_is_refused(job: Path, monkeypatch: pytest.MonkeyPatch) -> None
 
 def test_too_many_files(job: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A zip file has room for 65,534 members; the message says what to do with more."""
-    monkeypatch.setattr(archive_size, "MAX_MEMBERS", 10)
+    monkeypatch.setattr(job_files, "MAX_MEMBERS", 10)
     for number in range(10):
         (job / f"data/{number}.png").touch()
     with pytest.raises(ConfigurationError, match=r"10 at most: put small files together"):

@@ -81,7 +81,7 @@ def site(
 
     release = tmp_path / "site" / pythons.RELEASE
     shutil.copytree(folder, release)
-    monkeypatch.setattr(runtimes, "_PINNED", folder / runtimes.CHECKSUMS_FILE)
+    monkeypatch.setattr(runtimes, "_PINNED", folder / "SHA256SUMS")
     handler = functools.partial(Handler, directory=str(release.parent))
     with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
@@ -209,9 +209,9 @@ def test_a_folder_without_the_archive_is_told(typed: Path, folder: Path, tmp_pat
     (tmp_path / "empty").mkdir()
     refused = run("build", "--mirror", tmp_path / "empty")
     assert (refused.exit_code, "cannot be read: No such file" in refused.output) == (2, True)
-    sums = (folder / runtimes.CHECKSUMS_FILE).read_text()
+    sums = (folder / "SHA256SUMS").read_text()
     other = sums.replace(f"cpython-{PYTHON_VERSION}.", "cpython-3.99.")
-    (tmp_path / "empty" / runtimes.CHECKSUMS_FILE).write_text(other)
+    (tmp_path / "empty" / "SHA256SUMS").write_text(other)
     refused = run("build", "--mirror", tmp_path / "empty")
     assert (refused.exit_code, "it has 3.99: run pyboinc with" in refused.output) == (2, True)
 
@@ -244,7 +244,7 @@ def test_builds_are_the_same_wherever_they_are_made(typed: Path, folder: Path) -
 
 def test_every_platform_has_every_python() -> None:
     """Maintainers: the list that is shipped is of one release, and has no gap."""
-    archives = runtimes._parse_checksums(runtimes._PINNED.read_text())
+    archives = runtimes.Runtimes()._archives
     assert len({archive.release for archive in archives.values()}) == 1
     shipped = {python for python, _ in archives}
     assert {"3.11", "3.12", "3.13"} <= shipped

@@ -13,7 +13,7 @@ from served_masters import put_keys, serve, stop
 from test_boinc_quorum import side
 
 from pyboinc.app import signing, versions
-from pyboinc.app.versions.manifest import version_xml
+from pyboinc.app.versions import version_xml
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.calls import Calls
 from pyboinc.master.notes import invalid_on_windows, notes_on_hosts

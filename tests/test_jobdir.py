@@ -24,8 +24,8 @@ from pyboinc.jobdir import (
     RunRecord,
     cleaning,
     locks,
-    output_of,
     previous,
+    read_outcome,
 )
 from pyboinc.jobdir.archives import read_signed
 from pyboinc.jobdir.compact import CallJobMap
@@ -566,7 +566,7 @@ def test_an_output_is_found_while_a_master_begins_again(
         raise FileNotFoundError(path)
 
     monkeypatch.setattr(disk, "read_bounded", look_too_early)
-    assert output_of(directory.path, "1_0", 100) == b"1_0.out"
+    assert read_outcome(directory.path, "1_0.out", 100) == b"1_0.out"
 
 
 def test_no_outcome_is_hidden_while_a_master_begins_again(

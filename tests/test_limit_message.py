@@ -9,8 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyboinc.backends.causes import LIMIT_REACHED
-from pyboinc.config.limit_message import limit_message
-from pyboinc.config.limits import Limits
+from pyboinc.config.limits import Limits, limit_message
 
 SAID = {
     ("memory", 500e6, 612.4e6): ("memory limit 500 MB reached (it used 612 MB); give --memory 1GB"),

@@ -206,7 +206,7 @@ def test_an_archive_of_data_outside(shared: Path, monkeypatch: pytest.MonkeyPatc
     """Of thousands of files that a slave may open, none is read, and a line says so."""
     monkeypatch.setattr(outside_files, "MAX_FILES_COMPARED", 3)
     monkeypatch.setattr(data_files, "MAX_FILES_COMPARED", 3)
-    monkeypatch.setattr(outside_files, "_may_track", pytest.fail)
+    monkeypatch.setattr(outside_files, "is_secret", pytest.fail)
     for number in range(9):
         (shared / f"day_{number}.csv").touch()
     bundle = packed(shared, "def f(n): open(f'SHARED/day_{n}.csv')")

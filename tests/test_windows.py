@@ -25,7 +25,7 @@ from wine import WindowsClient, Wine
 from pyboinc import close_to, codec
 from pyboinc.app import signing, versions
 from pyboinc.app.bundle import pack
-from pyboinc.app.versions.manifest import version_xml
+from pyboinc.app.versions import version_xml
 
 pytestmark = [wine.needs_wine, pytest.mark.unmeasured]
 

@@ -45,10 +45,9 @@ def environment_variables_read(sources: Iterable[bytes]) -> list[str]:
 
 
 def _parse(source: bytes) -> ast.Module:
-    """Parse *source*, without ``argv[0]``, which is the program's name rather than an argument."""
     tree = parse(source, Path("<archive>"))  # it has been parsed before, when it was packed
     for node in ast.walk(tree):
-        match node:
+        match node:  # hide argv[0], which is the program's name rather than an argument
             case ast.Subscript(value, ast.Constant(0)) if last_name(value) == "argv":
                 node.value = ast.Constant(None)
     return tree

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
-from pyboinc.app.archive_size import check_size
+from pyboinc.app.job_files import check_size
 from pyboinc.app.outside_files import find_outside_files
 from pyboinc.app.program_files import find_program_files
 from pyboinc.app.zip_writer import uncompressed_zip

@@ -13,11 +13,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 _MAX_HASHED_BYTES = 256_000_000
-"""Larger files are not hashed; their size and modification time serve as the key."""
 
 
 def hash_file(path: str) -> str:
-    """Return the SHA-256 of a file."""
     with open(path, "rb") as file:
         return file_digest(file, "sha256").hexdigest()
 

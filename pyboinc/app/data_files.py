@@ -11,6 +11,8 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Iterator, Sequence, Set
+from contextlib import suppress
+from functools import cache
 from itertools import islice, takewhile
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
@@ -117,11 +119,9 @@ class DataFiles:
 def _is_stdout_or_stderr(path: Path) -> bool:
     """Return whether this process prints to the file, as in ``python app_master.py > results``."""
     for descriptor in (1, 2):
-        try:
+        with suppress(OSError):  # the descriptor is closed, or the file was just removed
             if os.path.samestat(os.fstat(descriptor), path.stat()):
                 return True
-        except OSError:  # the descriptor is closed, or the file was just removed
-            continue
     return False
 
 
@@ -142,7 +142,7 @@ class _FileFinder:
     def __init__(self, root: Path, working_directories: Sequence[Path]) -> None:
         self._root = root
         self._working_directories = working_directories
-        self._listings: dict[Path, frozenset[str]] = {}
+        self._listing = cache(_listing)
 
     def inside(self, pattern: str, module: Path) -> Iterator[_FoundFile]:
         """Yield the matches in the job directory, named relative to it."""
@@ -164,7 +164,6 @@ class _FileFinder:
                     yield _FoundFile(os.path.relpath(path, self._root), path)
 
     def _resolve(self, pattern: str, module: Path) -> list[Path]:
-        """Return the absolute forms that the relative *pattern* may have."""
         if MODULE_DIRECTORY in pattern:
             relative = pattern.rpartition(MODULE_DIRECTORY)[2].lstrip("/")
             return [Path(os.path.normpath(module.parent / relative))]
@@ -202,7 +201,6 @@ class _FileFinder:
                 yield entry
 
     def _matching_names(self, directory: Path, part: str) -> Iterator[tuple[str, str]]:
-        """Yield the entries of *directory* that match *part*, as spelt in source and on disk."""
         listing = self._listing(directory)
         if part in listing:
             yield part, part
@@ -216,18 +214,14 @@ class _FileFinder:
                 if normalize("NFC", entry) == normalize("NFC", part):
                     yield part, entry
 
-    def _listing(self, directory: Path) -> frozenset[str]:
-        if directory not in self._listings:
-            try:
-                self._listings[directory] = frozenset(os.listdir(directory))
-            except OSError:  # it does not exist, or can't be read
-                self._listings[directory] = frozenset()
-        return self._listings[directory]
+
+def _listing(directory: Path) -> frozenset[str]:
+    try:
+        return frozenset(os.listdir(directory))
+    except OSError:  # it does not exist, or can't be read
+        return frozenset()
 
 
 def _is_shared(directory: Path) -> bool:
     """Return whether *directory* is shared by all users, like ``/tmp`` (it has the sticky bit)."""
-    try:
-        return bool(directory.stat().st_mode & stat.S_ISVTX)
-    except OSError:
-        return False
+    return os.path.isdir(directory) and bool(directory.stat().st_mode & stat.S_ISVTX)

@@ -55,7 +55,6 @@ def _differences(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[st
 
 
 def _differences_of_objects(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
-    """Compare two objects of one type part by part, or as a whole if they have no parts."""
     old_parts, new_parts = _parts(old), _parts(new)
     if old_parts is None or new_parts is None:
         if not _is_same(old, new):
@@ -123,7 +122,6 @@ def _parts(value: Any) -> dict[str, Any] | None:
 
 
 def _parts_of_pandas_object(value: Any) -> dict[str, Any] | None:
-    """Return the index and columns or values of a pandas object; None for a scalar."""
     if hasattr(value, "columns"):
         columns = {f"[{name!r}]": column.to_numpy() for name, column in value.items()}
         return {".columns": list(value.columns), ".index": value.index.to_numpy(), **columns}

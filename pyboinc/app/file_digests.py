@@ -2,16 +2,20 @@
 
 A program may read a large data set to prepare its jobs, and hashing it on every run would be slow.
 Digests are therefore cached, and trusted as long as the file's inode, size and timestamps match.
+Source files have a second digest, which stays the same when only comments or formatting change.
 """
 
 from __future__ import annotations
 
+import ast
 import json
 import os
 import time
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 from pyboinc import disk
 from pyboinc.app.content_key import content_key, hash_file
@@ -31,6 +35,8 @@ _CACHE_FILE = "large_files.json"
 # By path: the file's inode, size, modification time, change time and digest.
 _used: dict[str, tuple[int, int, int, int, str]] = {}  # in this run
 _saved: dict[str, tuple[int, int, int, int, str]] = {}
+
+_FIELDS_WITHOUT_EFFECT = frozenset({"ctx", "kind", "type_comment", "type_ignores"})
 
 
 def _cached_digest(path: str) -> str:
@@ -65,10 +71,7 @@ def save_digests(directory: Path) -> None:
 
 
 def file_fingerprint(path: str) -> str | None:
-    """Return a text that changes with the content of a file; None if the file can't be read.
-
-    It is the SHA-256, or for a file of hundreds of megabytes its size and modification time.
-    """
+    """Return a text that changes with the content of a file; None if the file can't be read."""
     try:
         if not os.path.isfile(path):
             return None  # reading a pipe or a device could consume its data, or block forever
@@ -111,3 +114,55 @@ def wait_for_clock_tick(*paths: str) -> None:
             seconds_left = os.stat(path).st_mtime + _TICK_SECONDS - time.time()
             if 0 < seconds_left <= _TICK_SECONDS:  # otherwise the timestamp is old or in the future
                 time.sleep(seconds_left)
+
+
+@lru_cache(maxsize=512)
+def source_digest(name: str, data: bytes) -> str:
+    """Return a digest of the file *name*, whose content is *data*.
+
+    Python files are hashed by syntax tree, which ignores comments and, unless the source mentions
+    ``__doc__``, docstrings.  Other files are hashed by their bytes.
+    """
+    if name.endswith(".py"):
+        try:
+            return tree_digest(ast.parse(data), b"__doc__" in data)
+        except (SyntaxError, ValueError, RecursionError, MemoryError):
+            pass  # not valid in this version of Python, so fall back to the bytes
+    return "bytes " + sha256(data).hexdigest()
+
+
+def tree_digest(tree: ast.AST, keeps_docstrings: bool) -> str:
+    """Return a digest of a syntax tree that is stable across Python versions.
+
+    The tree is flattened into words, such as ``Name id= x )``: a node ends with ")" and a list with
+    "]".  Empty fields are skipped, because newer versions add fields to the nodes.  The walk is
+    iterative, because generated code can be nested deeper than Python's recursion limit.
+    """
+    words: list[str] = []
+    pending: list[Any] = [tree]  # a stack of nodes, lists of nodes, field values and finished words
+    while pending:
+        node = pending.pop()
+        node_type = type(node)
+        if node_type is str:
+            words.append(node)
+        elif node_type is ast.Constant:  # its value may be None, and 1, "1" and 1.0 must differ
+            words += ["Constant", "value=", f"{type(node.value).__name__} {node.value!r}", ")"]
+        elif node_type is list:
+            pending += ["]", *reversed(node)]
+        elif isinstance(node, ast.AST):
+            words.append(node_type.__name__)
+            pending.append(")")
+            for name in reversed(node._fields):
+                value: Any = getattr(node, name, None)
+                if name == "body" and not keeps_docstrings and _has_docstring(node):
+                    value = value[1:]
+                if value is not None and value != [] and name not in _FIELDS_WITHOUT_EFFECT:
+                    pending += [value, f"{name}="]
+        else:
+            words.append(repr(node))
+    return "code " + sha256("\0".join(words).encode("utf-8", "surrogatepass")).hexdigest()
+
+
+def _has_docstring(node: ast.AST) -> bool:
+    scopes = ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef
+    return isinstance(node, scopes) and ast.get_docstring(node, clean=False) is not None

@@ -48,7 +48,6 @@ def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[
 
 
 def _imports_by(node: ast.AST, evaluator: PathEvaluator) -> Iterator[Import]:
-    """Yield the imports that *node* makes, whose names may be relative."""
     match node:
         case ast.Import(names=aliases):
             yield from (Import(alias.name) for alias in aliases)

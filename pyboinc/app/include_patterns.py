@@ -9,7 +9,7 @@ from itertools import takewhile
 from pathlib import Path
 from unicodedata import normalize
 
-from pyboinc.app.masters import is_master
+from pyboinc.app.program_modules import is_master
 from pyboinc.app.send_policy import (
     PRIVATE_KEY_REASON,
     RequestedBy,
@@ -21,7 +21,6 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.printed import printable_line, shorten_list
 
 _WILDCARD_PATTERN = re.compile(r"[*?\[]")
-_MAX_NAMES_SHOWN = 3
 
 
 class IncludedFiles:
@@ -77,20 +76,16 @@ class IncludedFiles:
             if reason == PRIVATE_KEY_REASON:
                 private_keys[name] = reason
             else:
-                others[_shortened_to_hidden_directory(name)] = reason
+                # Report the thousands of files in a directory such as "a/.git/" only once.
+                hidden_directory = re.match(r"(.*?/)??\.[^/]*/", name, re.DOTALL)
+                others[hidden_directory[0] if hidden_directory else name] = reason
         # Private keys come first, so that shortening the list does not hide them.
         entries = sorted(private_keys.items()) + sorted(others.items())
         if not entries:
             return None
         texts = [f"{printable_line(name)} ({reason})" for name, reason in entries]
         advice = "; if hosts need such a file, include it by its full name" if others else ""
-        return f"not sent: {shorten_list(texts, _MAX_NAMES_SHOWN)}{advice}"
-
-
-def _shortened_to_hidden_directory(name: str) -> str:
-    """Return "a/.git/" for "a/.git/b/c", so that its thousands of files are reported once."""
-    match = re.match(r"(.*?/)??\.[^/]*/", name, re.DOTALL)
-    return match[0] if match else name
+        return f"not sent: {shorten_list(texts, max_shown=3)}{advice}"
 
 
 def _matching_files(root: Path, pattern: str) -> list[Path]:
@@ -113,7 +108,6 @@ def _matching_files(root: Path, pattern: str) -> list[Path]:
 
 
 def _path_from_root(root: Path, pattern: str) -> str:
-    """Return *pattern* relative to the job directory, with forward slashes."""
     if not pattern.strip():
         raise ConfigurationError("include has an empty entry; remove it")
     relative_pattern = os.path.normpath(pattern.replace("\\", "/"))

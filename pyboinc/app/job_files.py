@@ -1,25 +1,28 @@
-"""Locates and reads the user's files, refusing any that lie outside the job directory.
+"""Reads the user's files for sending, refusing any outside the job directory, or too many.
 
-The restriction matters because these files are sent to strangers' computers.  The job directory is
-the directory of the program that submits jobs, and a slave is a program that computes one.
+These files are sent to strangers' computers, and every host has to download them.  The job
+directory is that of the program that submits jobs, and a slave is a program that computes one.
 """
 
 from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Mapping
 from pathlib import Path
 
-from pyboinc.app import archive_size
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import suggest_name
 
+#: The maximum size of an archive, not counting the small overhead of the zip format.
+MAX_ARCHIVE_BYTES = 64_000_000
+
+#: The maximum number of entries (files and directories) in a zip file that every system can read.
+MAX_MEMBERS = 65_534
+
 
 def program_path(root: Path, program: str) -> Path:
-    """Return the path of *program* in the job directory *root*, which must be a resolved path.
-
-    Raises ``ConfigurationError`` unless it names an existing Python program inside *root*.
-    """
+    """Return the path of *program*; raise unless it is a file in the resolved directory *root*."""
     if not isinstance(program, str | os.PathLike):
         raise ConfigurationError(
             f"{program!r:.80} is not the file name of a slave; write a program that gets its input"
@@ -76,26 +79,17 @@ class FileSet:
         return path.relative_to(self.root).as_posix()
 
     def add(self, path: Path, name: str | None = None) -> bytes:
-        """Read *path*, add it (under *name*, if given) and return its content.
-
-        Raises ``ArchiveTooLarge`` before reading a file that would make the set too large.
-        """
+        """Read *path*, add it (under *name*, if given) and return its content."""
         name = name or self.name_of(path)
         size = os.stat(path).st_size if os.path.isfile(path) else 0
-        self._total_bytes += size
-        if self._total_bytes > archive_size.MAX_ARCHIVE_BYTES:
-            archive_size.check_size(self.program_name, {**self.sizes(), name: size})
+        self._total_bytes += size  # check this before reading, as the file may be huge
+        if self._total_bytes > MAX_ARCHIVE_BYTES:
+            check_size(self.program_name, {**self.sizes(), name: size})
         data = self.contents[name] = read_inside(self.root, path)
         # File systems such as FAT mark every file as executable, so a module also needs a shebang.
         if path.stat().st_mode & stat.S_IXUSR and (path.suffix != ".py" or data.startswith(b"#!")):
             self.executable.add(name)
         return data
-
-    def merge(self, other: FileSet) -> None:
-        """Add the files of *other* that are not here yet."""
-        for name, data in other.contents.items():
-            self.contents.setdefault(name, data)
-        self.executable |= other.executable
 
     def rename(self, name: str, new_name: str) -> None:
         self.contents[new_name] = self.contents.pop(name)
@@ -104,5 +98,28 @@ class FileSet:
             self.executable.add(new_name)
 
     def sizes(self) -> dict[str, int]:
-        """Return the size of each file in bytes."""
         return {name: len(data) for name, data in self.contents.items()}
+
+
+class ArchiveTooLarge(ConfigurationError):
+    """A program's files are too large or too numerous to send to every host."""
+
+
+def check_size(program: str, sizes: Mapping[str, int]) -> None:
+    """Raise :class:`ArchiveTooLarge` if the *sizes* of *program*'s files add up to too much."""
+    if sum(sizes.values()) > MAX_ARCHIVE_BYTES:
+        largest = max(sizes, key=lambda name: sizes[name])
+        raise ArchiveTooLarge(
+            f"the files of {program} are too large to send to every host: "
+            f"{MAX_ARCHIVE_BYTES:,} bytes at most; the largest is {largest} with "
+            f"{sizes[largest]:,}. Pass each job its share of large data as input"
+        )
+
+
+def check_member_count(members: int) -> None:
+    """Raise :class:`ArchiveTooLarge` if *members* is more entries than an archive can hold."""
+    if members > MAX_MEMBERS:
+        raise ArchiveTooLarge(
+            f"{members:,} files and directories are too many to send to every host, "
+            f"{MAX_MEMBERS:,} at most: put small files together into one, such as a zip file"
+        )

@@ -172,7 +172,6 @@ class ModuleSearch:
 
 
 def _sys_path_additions(tree: ast.Module) -> Iterator[str]:
-    """Yield the entries that a module inserts into or appends to ``sys.path``, in source order."""
     evaluator = PathEvaluator(tree)
     for node, _ in walk_runtime_code(tree):
         match node:

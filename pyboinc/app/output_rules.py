@@ -26,8 +26,8 @@ from types import ModuleType
 from typing import Any, Protocol
 
 from pyboinc import codec
-from pyboinc.app.partial_import import first_line, import_as_package
 from pyboinc.app.program_modules import package_name_of
+from pyboinc.app.slave_modules import first_line, import_as_package
 from pyboinc.app.syntax import module_level_nodes, names_bound
 from pyboinc.app.user_classes import TYPES_FILE, UserClasses
 from pyboinc.codec.agreement import bitwise, close_to
@@ -76,10 +76,7 @@ class OutputValidator:
 
     @classmethod
     def load(cls, job_directory: Path, modules: Iterable[str], max_output: int) -> OutputValidator:
-        """Load the rules of a job directory, allowing outputs to use the classes of *modules*.
-
-        Raises :class:`ConfigurationError`, with file and line, if the user's rules are unusable.
-        """
+        """Load the rules of a job directory, allowing outputs to use the classes of *modules*."""
         classes = UserClasses(job_directory)
         classes.add(modules)
         return cls(classes, max_output, load_user_rules(job_directory))
@@ -121,13 +118,11 @@ class OutputValidator:
         try:
             return bool(self._user_rules.compare(first, second))
         except (Exception, SystemExit) as error:  # noqa: BLE001  # whatever the user's code raises
-            self._say_once(_describe_error("compare", error))
+            problem = _describe_error("compare", error)
+            if problem not in self._errors_shown and len(self._errors_shown) < _MAX_ERRORS_SHOWN:
+                self._errors_shown.add(problem)
+                say(f"pyboinc: {problem}; the outputs do not agree")
             return False
-
-    def _say_once(self, description: str) -> None:
-        if description not in self._errors_shown and len(self._errors_shown) < _MAX_ERRORS_SHOWN:
-            self._errors_shown.add(description)
-            say(f"pyboinc: {description}; the outputs do not agree")
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,11 +159,7 @@ def _describe_error(name: str, error: BaseException) -> str:
 
 
 def load_user_rules(job_directory: Path) -> UserRules:
-    """Return the rules in the ``app_types.py`` of a job directory.
-
-    The file is imported only if its source defines rules.  Raises :class:`ConfigurationError` if
-    the import fails, or if the rules are unusable.
-    """
+    """Return the rules in ``app_types.py``, which is imported only if its source defines any."""
     path = job_directory / TYPES_FILE
     lines = _lines_of_names(path)
     if lines.keys().isdisjoint([*_RULE_PARAMETERS, "*"]):  # "from x import *" may bring rules
@@ -214,7 +205,6 @@ def _import_types(path: Path) -> ModuleType:
 
 
 def _problem_with_rule(name: str, function: object) -> str | None:
-    """Return why *function* can't be called as the rule *name*; None if it can."""
     parameters = _RULE_PARAMETERS[name]
     call = f"{name}({', '.join(parameters)})"
     if function is close_to:

@@ -8,18 +8,16 @@ Digests are recorded for at most ``MAX_FILES_COMPARED`` files; beyond that, for 
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Mapping, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 
 from pyboinc.app.data_files import MAX_FILES_COMPARED
-from pyboinc.app.file_digests import file_fingerprint
+from pyboinc.app.file_digests import file_fingerprint, source_digest
 from pyboinc.app.program_files import ProgramFiles
 from pyboinc.app.program_modules import ProgramModules
 from pyboinc.app.send_policy import is_secret, problem_with_name
-from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.files import OUTSIDE_DIRECTORY
 from pyboinc.users_files import is_users_file
@@ -27,7 +25,7 @@ from pyboinc.users_files import is_users_file
 _MAX_NOTES = 3
 
 #: Suffixes of files that change merely by being used.
-_VOLATILE_SUFFIX_PATTERN = re.compile(r"\.(db|sqlite3?|lock|pid)", re.IGNORECASE)
+_VOLATILE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".lock", ".pid")
 
 
 def find_outside_files(slave: ProgramFiles) -> tuple[dict[str, bytes], list[str]]:
@@ -86,7 +84,6 @@ def _new_outside_modules(program: ProgramModules, seen_modules: set[str]) -> dic
 
 
 def _find_users_module(name: str, directories: Sequence[Path]) -> Path | None:
-    """Return the file of the top-level module *name* if it is the user's code, not a library."""
     spec = PathFinder.find_spec(name, [*map(str, directories), *sys.path])
     for finder in list(sys.meta_path):  # ``pip install -e`` usually installs its own finder
         if spec is None and finder is not PathFinder and hasattr(finder, "find_spec"):
@@ -103,19 +100,16 @@ def _data_to_track(program: ProgramFiles) -> dict[str, Path]:
     if len(files) > MAX_FILES_COMPARED:
         return {}
     sent = {program.files.root / name for name in program.files.contents}
-    return {
-        name: path
-        for name, path in files.items()
-        if path not in sent and name not in program.data.updated_outside and _may_track(name, path)
-    }
-
-
-def _may_track(name: str, path: Path) -> bool:
-    if not name.startswith(("/", "~")):
-        return False  # a slave runs in a directory of its own, so "../a.csv" does not reach it
-    is_volatile = _VOLATILE_SUFFIX_PATTERN.fullmatch(path.suffix) is not None
-    # A short secret could be guessed from its digest.
-    return not (is_volatile or is_secret(path) or problem_with_name(name))
+    tracked = {}
+    for name, path in files.items():
+        # A slave runs in a directory of its own, so "../a.csv" does not reach the file.
+        if path in sent or name in program.data.updated_outside or not name.startswith(("/", "~")):
+            continue
+        is_volatile = path.suffix.lower() in _VOLATILE_SUFFIXES
+        # A short secret could be guessed from its digest.
+        if not (is_volatile or is_secret(path) or problem_with_name(name)):
+            tracked[name] = path
+    return tracked
 
 
 def _digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:

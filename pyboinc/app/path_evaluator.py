@@ -43,7 +43,6 @@ class PathEvaluator:
     def __init__(self, tree: ast.AST, package: str = "") -> None:
         self._tree = tree
         self._nesting = 0
-        #: a cache of the possible values of each variable
         self._cache: dict[str, tuple[str, ...]] = {"__file__": (f"{MODULE_DIRECTORY}/{UNKNOWN}",)}
         if package:
             self._cache |= dict.fromkeys(["__name__", "__package__"], (package,))
@@ -214,7 +213,6 @@ def _distinct_or_unknown(values: Iterable[str]) -> tuple[str, ...]:
 
 
 def _assignment_in(node: ast.AST) -> tuple[ast.AST | None, Sequence[ast.expr | None]]:
-    """Return the target of an assignment or a loop, and the values assigned to it."""
     match node:
         case ast.Assign(targets=[target], value=value) | ast.NamedExpr(target=target, value=value):
             return target, [value]
@@ -228,7 +226,6 @@ def _assignment_in(node: ast.AST) -> tuple[ast.AST | None, Sequence[ast.expr | N
 
 
 def _parameters(arguments: ast.arguments) -> Iterator[tuple[str, ast.expr | None]]:
-    """Yield the name of each parameter of a function, and its default if it has one."""
     positional = arguments.posonlyargs + arguments.args
     no_defaults = [None] * (len(positional) - len(arguments.defaults))
     defaults = [*no_defaults, *arguments.defaults, *arguments.kw_defaults]

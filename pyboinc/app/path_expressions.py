@@ -15,11 +15,19 @@ from itertools import chain, islice, product
 from typing import NamedTuple
 
 from pyboinc.app.path_evaluator import LISTING_FUNCTIONS, MAX_VALUES, PathEvaluator
-from pyboinc.app.path_patterns import MODULE_DIRECTORY, UNKNOWN
-from pyboinc.app.syntax import keyword_arguments, last_name, literal_text, operands_of, receiver_of
+from pyboinc.app.path_patterns import ANY_DEPTH, MODULE_DIRECTORY, UNKNOWN, has_wildcard
+from pyboinc.app.syntax import (
+    called_names,
+    keyword_arguments,
+    last_name,
+    literal_text,
+    operands_of,
+    receiver_of,
+)
+from pyboinc.slave.files_left import LOG_FILE_NAME
 
 #: Functions of ``os`` and ``subprocess`` that run a command.
-COMMAND_FUNCTIONS = frozenset(
+_COMMAND_FUNCTIONS = frozenset(
     {"system", "popen", "run", "Popen", "call", "check_call", "check_output", "getoutput"}
 )
 _READING_PATTERN = re.compile("read|load|open")
@@ -118,7 +126,6 @@ def _reading_calls_in(written: ast.expr) -> Iterator[ast.Call]:
 
 
 def _paths_in_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExpression]:
-    """Yield the paths that *call* checks or changes, and those in a command that it runs."""
     function, written = last_name(call.func), path_written(call)
     match function, operands_of(call):
         case "exists" | "lexists" | "isfile" | "is_file", [*_, path]:
@@ -131,7 +138,7 @@ def _paths_in_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExp
         yield PathExpression(PathUse.UPDATED, evaluator.evaluate(updated))
     if written:
         yield PathExpression(PathUse.WRITTEN, evaluator.evaluate(written))
-    elif function in COMMAND_FUNCTIONS and call.args:
+    elif function in _COMMAND_FUNCTIONS and call.args:
         yield from _paths_in_command(call.args[0], evaluator)
 
 
@@ -187,3 +194,62 @@ def _path_updated(call: ast.Call) -> ast.expr | None:
         if literal_text(argument) in _UPDATING_MODES:
             return receiver_of(call) if position == 0 else arguments[0]
     return None
+
+
+def files_only_written(tree: ast.AST) -> list[str]:
+    """Return globs for the result files that the program writes and never uses otherwise.
+
+    The list is empty if the program runs commands, which may read any file.
+    """
+    if called_names(tree) & _COMMAND_FUNCTIONS:
+        return []
+    written: dict[str, None] = {}  # an ordered set
+    used_otherwise: set[str] = set()
+    for use, patterns in paths_in(tree):
+        for pattern in patterns:
+            path = pattern.removeprefix(f"{MODULE_DIRECTORY}/").removeprefix("./")
+            if use is not PathUse.WRITTEN:
+                used_otherwise.add(path)
+            elif _is_result_file(path):
+                written[path] = None
+    return [path.replace(UNKNOWN, "*") for path in written if path not in used_otherwise]
+
+
+def _is_result_file(path: str) -> bool:
+    """Return whether *path* is recognisably a file below the working directory, and not a log."""
+    starts_elsewhere = path.startswith(("/", "~", "../", f"{UNKNOWN}/")) or MODULE_DIRECTORY in path
+    if starts_elsewhere or ANY_DEPTH in path or LOG_FILE_NAME.search(path):
+        return False
+    directory, _, name = path.rpartition("/")
+    has_stem_and_suffix = re.search(r"\w.*\.\w+$", path) is not None
+    is_in_known_directory = re.search(r"\w", directory) is not None
+    return has_stem_and_suffix or (is_in_known_directory and UNKNOWN in name)
+
+
+def paths_looked_for(tree: ast.AST) -> set[str]:
+    """Return patterns for the files whose absence may change what the program does.
+
+    These are the files that the program mentions by exact name, lists, checks for existence, or
+    uses inside a ``try`` that handles a missing file.
+    """
+    paths: set[str] = set()
+    for use, patterns in paths_in(tree):
+        if use is PathUse.READ:
+            paths.update(pattern for pattern in patterns if not has_wildcard(pattern))
+        elif use in (PathUse.LISTED, PathUse.CHECKED_FOR_EXISTENCE):
+            paths.update(patterns)
+    evaluator = PathEvaluator(tree)
+    for call in _calls_allowed_to_miss_a_file(tree):
+        for operand in operands_of(call):
+            paths.update(evaluator.evaluate(operand))
+    return paths
+
+
+def _calls_allowed_to_miss_a_file(tree: ast.AST) -> Iterator[ast.Call]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Try):
+            types = [handler.type or ast.Name("Exception") for handler in node.handlers]
+            caught = " ".join(map(ast.unparse, types))
+            if re.search(r"\b(FileNotFoundError|OSError|IOError|Exception)\b", caught):
+                for statement in node.body:
+                    yield from (call for call in ast.walk(statement) if isinstance(call, ast.Call))

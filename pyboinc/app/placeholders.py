@@ -117,8 +117,6 @@ class _Placeholder(Rebuilder):
 
 
 class _PlaceholderRegistry(Registry):
-    """A registry that resolves every class and function to a placeholder."""
-
     def find_rebuilder(self, module: str, name: str) -> Rebuilder:
         return _Placeholder(name)
 

@@ -12,13 +12,12 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 
-from pyboinc.app.archive_size import ArchiveTooLarge, check_member_count
 from pyboinc.app.data_files import DataFiles
 from pyboinc.app.include_patterns import IncludedFiles
+from pyboinc.app.job_files import ArchiveTooLarge, check_member_count
 from pyboinc.app.master_outputs import add_master_outputs
-from pyboinc.app.masters import is_master
-from pyboinc.app.path_questions import files_only_written
-from pyboinc.app.program_modules import ProgramModules
+from pyboinc.app.path_expressions import files_only_written
+from pyboinc.app.program_modules import ProgramModules, is_master
 from pyboinc.app.send_policy import (
     PRIVATE_KEY_REASON,
     RequestedBy,
@@ -111,8 +110,11 @@ class ProgramFiles:
             check_member_count(len(self.files.contents) + len(new_files))
             seen_names.update(new_files)
             for name, path in new_files.items():
+                requested_by = RequestedBy.SOURCE
+                if path in matched_by_include:
+                    requested_by |= RequestedBy.PATTERN
                 try:
-                    self._add_referenced(name, path, path in matched_by_include)
+                    self._add_referenced(name, path, requested_by)
                 except ArchiveTooLarge:
                     raise
                 except ConfigurationError as reason:
@@ -123,7 +125,7 @@ class ProgramFiles:
         self.scan_modules()
         return {name: path for name, path in self.data.files_read().items() if name not in names}
 
-    def _add_referenced(self, name: str, path: Path, is_matched_by_include: bool) -> None:
+    def _add_referenced(self, name: str, path: Path, requested_by: RequestedBy) -> None:
         """Add the file that the source calls *name*, or raise an error that says why not."""
         name_on_disk = self.files.name_of(path)
         if name_on_disk in self.files.contents:
@@ -132,13 +134,19 @@ class ProgramFiles:
             return
         if name in self.files.contents or is_pyboinc_file(name):
             return
-        _check_may_be_sent(name, path, is_matched_by_include)
+        reason = reason_not_to_send(name, path, requested_by)
+        if reason and reason != PRIVATE_KEY_REASON:
+            reason += f'; if hosts need it, add include = ["{name}"] to pyboinc.toml'
+        if problem := reason or problem_with_name(name):
+            raise ConfigurationError(problem)
         if path.suffix == ".py":
             program = ProgramModules(self.files.root, name_on_disk)
             if program.contains_master:
                 raise ConfigurationError("it is a master")
             self._programs.append(program)
-            self.files.merge(program.files)
+            for file, content in program.files.contents.items():
+                self.files.contents.setdefault(file, content)
+            self.files.executable |= program.files.executable
         else:
             self._add_data_or_script(path, name)
         self.referenced_files.append(name)
@@ -159,17 +167,6 @@ class ProgramFiles:
             size = sum(len(self.files.contents[name]) for name in self.referenced_files)
             names = _format_names(self.referenced_files)
             self.notes.append(f"{self.name} is sent with {names} ({size:,} bytes)")
-
-
-def _check_may_be_sent(name: str, path: Path, is_matched_by_include: bool) -> None:
-    requested_by = RequestedBy.SOURCE
-    if is_matched_by_include:
-        requested_by |= RequestedBy.PATTERN
-    reason = reason_not_to_send(name, path, requested_by)
-    if reason and reason != PRIVATE_KEY_REASON:
-        reason += f'; if hosts need it, add include = ["{name}"] to pyboinc.toml'
-    if problem := reason or problem_with_name(name):
-        raise ConfigurationError(problem)
 
 
 def _format_names(names: Iterable[str]) -> str:

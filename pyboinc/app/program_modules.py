@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import ast
 import sys
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from itertools import accumulate
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.app.imports import Import, imports_in, names_in_all
-from pyboinc.app.job_files import FileSet, program_path
-from pyboinc.app.masters import MASTER_FUNCTIONS, masters_in
+from pyboinc.app.job_files import FileSet, program_path, read_inside
 from pyboinc.app.module_search import ModuleSearch, package_name_at
 from pyboinc.app.syntax import called_names, parse
 from pyboinc.errors import ConfigurationError
@@ -28,6 +27,8 @@ _ALWAYS_AVAILABLE = frozenset({"pyboinc", "__future__", "__main__"})
 
 #: ``from pyboinc import Job`` loads ``pyboinc.backends``, which takes longer than a short job.
 _SLOW_NAMES_OF_PYBOINC = frozenset({"*", "Job", "Failure"})
+
+MASTER_FUNCTIONS = frozenset({"pyboinc_master", "pyboinc_call"})
 
 
 class Module(NamedTuple):
@@ -41,10 +42,7 @@ class Module(NamedTuple):
 
 
 class ProgramModules:
-    """The modules of *program*, a path in *job_directory*.
-
-    Raises ``ConfigurationError`` if a module is invalid, ambiguous or outside the job directory.
-    """
+    """The modules of *program*, a path in *job_directory*; may raise ``ConfigurationError``."""
 
     def __init__(self, job_directory: Path, program: str) -> None:
         self.root = job_directory.resolve()
@@ -137,7 +135,6 @@ class ProgramModules:
             self.preload += [name for name in names if name not in self.preload]
 
     def _read(self, path: Path, package: str, by_master: bool) -> None:
-        """Read a module of *package*, and all that it imports."""
         tree = parse(self.files.add(path), path)
         self.search.follow_sys_path_changes(tree, path)
         functions = called_names(tree)
@@ -182,7 +179,6 @@ class ProgramModules:
             self._add_local(name, by_master)
 
     def _submodule_names(self, imported: Import) -> list[str]:
-        """Return the names of the submodules that *imported* may load."""
         directories = self._package_directories.get(imported.module, ())
         if imported.names == ("*",):
             names = self._exported_names(self.local.get(imported.module))
@@ -210,3 +206,28 @@ def package_name_of(job_directory: Path, program: str = "app_types.py") -> str:
         return ""  # this error is reported when the program is run
     modules.detect_root_package()
     return modules.root_package or ""
+
+
+def is_master(root: Path, path: Path) -> bool:
+    """Return whether the file *path* in the job directory *root* is a master."""
+    return _tree_of_master(root, path) is not None
+
+
+def masters_in(root: Path) -> Iterator[tuple[Path, ast.Module]]:
+    """Yield each master directly in *root*, with its syntax tree."""
+    for path in sorted(root.glob("*.py")):
+        if tree := _tree_of_master(root, path):
+            yield path, tree
+
+
+def _tree_of_master(root: Path, path: Path) -> ast.Module | None:
+    if path.suffix != ".py":
+        return None
+    try:
+        source = read_inside(root, path)
+        if any(name.encode() in source for name in MASTER_FUNCTIONS):
+            tree = parse(source, path)
+            return None if MASTER_FUNCTIONS.isdisjoint(called_names(tree)) else tree
+    except ConfigurationError:
+        pass  # the error is reported if the file is needed
+    return None

@@ -111,10 +111,7 @@ def is_hidden(name: str) -> bool:
 
 
 def has_private_key(path: Path) -> bool:
-    """Return whether a file holds a private key, in any encoding that `pyboinc sign` reads.
-
-    For a file that can't be read, return False.
-    """
+    """Return whether a readable file holds a private key, in any encoding that we can sign with."""
     try:
         with path.open("rb") as file:
             start = file.read(_BYTES_SEARCHED)

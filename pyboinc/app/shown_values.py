@@ -24,8 +24,6 @@ from pyboinc.printed import excerpt_line, printable
 from pyboinc.slave.calls.call_runner import calls_and_attachments
 
 MAX_CHARACTERS = 4_000
-"""The text of a value is truncated to this length."""
-
 MAX_CALLS = 100
 
 PICKLE_MARK = b"pickle "
@@ -129,10 +127,7 @@ def _text_of_call(slave: str, call: tuple[Any, ...] | bytes) -> str:
 
 
 def _read_results(output: bytes) -> _CallResults:
-    """Return the results in a job's *output*, which is a pair of results and exceptions.
-
-    The results are a list, or a list that is encoded once more, or signed records of local calls.
-    """
+    """Return the results in a job's *output*: a list, an encoded list, or signed local records."""
     returned, exceptions = decode_for_display(output)
     if type(returned) is bytes and returned.startswith(PICKLE_MARK):
         records, _files_written = decode_for_display(returned[SEAL_BYTES:])

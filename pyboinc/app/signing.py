@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
 DEFAULT_SLAVE = "app_slave.py"
-"""The program to run if the archive contains this file and no other program is specified."""
 
 
 def generate() -> RSAPrivateKey:
@@ -72,51 +71,28 @@ def save(private_key: RSAPrivateKey, path: Path, passphrase: str = "") -> None:
 
 def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
     """Load a private key; raise :class:`~pyboinc.errors.ConfigurationError` if it is unusable."""
-    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
-
-    key = _decrypt_key_file(path, passphrase)
-    if not isinstance(key, RSAPrivateKey):
-        raise ConfigurationError(f"{path} is not an RSA key; pyboinc keygen makes one")
-    modulus_of(public_key(key))  # raises if hosts would not accept this key
-    if not _can_sign(key):
-        raise ConfigurationError(
-            f"{path} is damaged: nobody would accept what it signs; use a copy of this key"
-        )
-    return key
-
-
-def _decrypt_key_file(path: Path, passphrase: str) -> object:
-    """Return the private key in a PEM file, whatever its algorithm."""
     from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     pem = _read_key_file(path).encode()
     for spelling in _passphrases_to_try(passphrase):
         try:
-            # OpenSSL's validation takes fifty times as long as a signature; _can_sign() stands in.
-            return load_pem_private_key(
-                pem, spelling.encode() or None, unsafe_skip_rsa_key_validation=True
-            )
+            key = load_pem_private_key(pem, spelling.encode() or None)
         except TypeError:  # this is how the library reports a missing or superfluous passphrase
             problem = "has no passphrase" if passphrase else "has a passphrase, and none was given"
             raise ConfigurationError(f"the private key {path} {problem}") from None
         except (ValueError, UnsupportedAlgorithm):
             continue
+        if not isinstance(key, RSAPrivateKey):
+            raise ConfigurationError(f"{path} is not an RSA key; pyboinc keygen makes one")
+        modulus_of(public_key(key))  # raises if hosts would not accept this key
+        return key
     wrong = ", or the passphrase is wrong" if passphrase else ""
-    raise ConfigurationError(f"{path} is not a usable private key{wrong}; pyboinc keygen makes one")
-
-
-def _can_sign(key: RSAPrivateKey) -> bool:
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives import hashes
-    from cryptography.hazmat.primitives.asymmetric import padding
-
-    scheme = padding.PKCS1v15(), hashes.SHA256()
-    try:
-        key.public_key().verify(key.sign(b"", *scheme), b"", *scheme)
-    except (InvalidSignature, ValueError):
-        return False
-    return True
+    raise ConfigurationError(
+        f"{path} is damaged or is not a usable private key{wrong}; use a copy of your key "
+        "(pyboinc keygen makes a new one)"
+    )
 
 
 def _read_key_file(path: Path) -> str:
@@ -128,10 +104,7 @@ def _read_key_file(path: Path) -> str:
 
 
 def normalized_passphrase(passphrase: str) -> str:
-    """Strip surrounding whitespace from a new *passphrase* and normalise its accents to NFC.
-
-    The result does not depend on which keyboard or file the passphrase came from.
-    """
+    """Return a new *passphrase* in a form that is the same from every keyboard and file."""
     return normalize("NFC", passphrase.strip())
 
 
@@ -176,10 +149,7 @@ def public_key(private_key: RSAPrivateKey) -> str:
 
 
 def sign_archive(zipped: bytes, slave: str, private_key: RSAPrivateKey) -> bytes:
-    """Sign the zip archive *zipped*, with *slave* as its program, and return the signed archive.
-
-    The same arguments always give the same bytes.
-    """
+    """Sign the zip archive *zipped*, with *slave* as its program; the result is reproducible."""
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import padding
 
@@ -213,11 +183,7 @@ def checked_names(zipped: bytes) -> list[str]:
 
 
 def program_in(zipped: bytes, slave: str = "") -> str:
-    """Return the name of the program to run in the archive *zipped*.
-
-    In order of preference: *slave*, ``app_slave.py``, the only file that returns an output, or the
-    only Python file.
-    """
+    """Return the program to run in *zipped*: *slave*, ``app_slave.py``, or the only candidate."""
     names = checked_names(zipped)
     if slave and slave not in names:
         raise ConfigurationError(

@@ -2,21 +2,34 @@
 
 The classes of inputs and outputs are defined in these modules.  Importing one can have any side
 effect, and hosts choose which classes their outputs name, so a module's source is checked first.
+
+An import may fail partway through: the module may need packages that only hosts have, or read a
+job's input.  The classes defined before the failure are still usable.  A call to ``pyboinc_master``
+aborts the import instead of submitting jobs.
 """
 
 from __future__ import annotations
 
 import ast
+import os
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 
-from pyboinc.app.partial_import import import_as_package, import_tolerantly
 from pyboinc.app.syntax import module_level_nodes, names_bound
+from pyboinc.errors import NoMasterHere
+from pyboinc.in_slave import IN_SLOT, master_only_stub
 
 _Bindings = set[tuple[str, str | None]]
 """The names in a module that may be classes, each with the module it is imported from, if any."""
+
+_MAX_ERROR_CHARACTERS = 200
+
+_imports_in_progress = 0
 
 
 class SlaveModules:
@@ -71,11 +84,8 @@ class SlaveModules:
         names = (class_name.partition(".")[0], "*")
         # An import from another of these modules counts: the class may have been moved there.
         sources = [source for name, source in bindings if name in names]
-        return any(source is None or self._may_be_one_of_ours(source) for source in sources)
-
-    def _may_be_one_of_ours(self, module: str) -> bool:
-        """Return whether *module* is one of these modules, or the end of such a name."""
-        return any(name == module or name.endswith(f".{module}") for name in self._names)
+        ours = [f".{name}" for name in self._names]  # a relative import gives only a name's end
+        return None in sources or any(name.endswith(f".{end}") for name in ours for end in sources)
 
     def _import(self, name: str) -> None:
         if module := sys.modules.get(name):
@@ -85,7 +95,7 @@ class SlaveModules:
         sys.path[:0] = [directory for directory in directories if directory not in sys.path]
         if package := self._root_package_in(name):
             import_as_package(self._job_directory, package)
-        self._imported[name], error = import_tolerantly(name)
+        self._imported[name], error = _import_tolerantly(name)
         if error:
             self.errors[name] = error
 
@@ -113,10 +123,8 @@ class SlaveModules:
         for directory in self._search_directories:
             path = directory.joinpath(*module.split("."))
             for file in (path / "__init__.py", path.with_suffix(".py")):
-                try:
+                with suppress(OSError, SyntaxError, ValueError):
                     return _bindings_in(ast.parse(file.read_bytes()))
-                except (OSError, SyntaxError, ValueError):
-                    continue
         return None
 
 
@@ -128,3 +136,59 @@ def _bindings_in(tree: ast.Module) -> _Bindings:
         elif isinstance(node, ast.ClassDef | ast.Name):  # as in Point = namedtuple(...)
             bindings.update((name, None) for name in names_bound(node))
     return bindings
+
+
+def check_master_may_start() -> None:
+    """Raise ``NoMasterHere`` in a process that computes a job, or during a tolerant import."""
+    if IN_SLOT in os.environ or _imports_in_progress:
+        refuse = master_only_stub("pyboinc_master")  # what such a process gets for that name
+        refuse()
+
+
+def _import_tolerantly(
+    name: str, spec: ModuleSpec | None = None
+) -> tuple[ModuleType | None, str | None]:
+    """Import *name*; return the module as far as it was executed, and what went wrong.
+
+    A module that fails is not left in ``sys.modules``, so that the program's own import of it still
+    raises.  Its parent package stays there in any case, because submodules need it.
+    """
+    global _imports_in_progress
+    package = name.rpartition(".")[0]
+    if package and package not in sys.modules:
+        stand_in = module_from_spec(ModuleSpec(package, None, is_package=True))
+        parent, _error = _import_tolerantly(package)
+        sys.modules[package] = parent or stand_in
+    _imports_in_progress += 1
+    module = None
+    try:
+        spec = spec or find_spec(name)
+        if spec is None:
+            return None, f"there is no module {name} here"
+        module = sys.modules[name] = module_from_spec(spec)
+        if spec.loader is not None:
+            spec.loader.exec_module(module)
+        return sys.modules.get(name, module), None
+    except (Exception, SystemExit, NoMasterHere) as error:  # noqa: BLE001  # from the user's code
+        sys.modules.pop(name, None)
+        return module, f"{type(error).__name__}: {first_line(error)}"
+    finally:
+        _imports_in_progress -= 1
+
+
+def first_line(error: BaseException) -> str:
+    """Return the first line of the message of *error*, truncated if it is long."""
+    lines = str(error).splitlines()
+    return lines[0][:_MAX_ERROR_CHARACTERS] if lines else ""
+
+
+def import_as_package(directory: Path, package: str) -> None:
+    """Import *directory* under the name *package*, regardless of its name on disk."""
+    if package not in sys.modules:
+        init_file = directory / "__init__.py"
+        spec = spec_from_file_location(package, init_file) if init_file.exists() else None
+        spec = spec or ModuleSpec(package, None, is_package=True)
+        spec.submodule_search_locations = [str(directory)]
+        module, _error = _import_tolerantly(package, spec)
+        if module:
+            sys.modules[package] = module

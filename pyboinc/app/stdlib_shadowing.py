@@ -50,16 +50,12 @@ def install_shadowing_hooks() -> None:
 
 
 class _StandardModuleFinder:
-    """Finds the standard library module when an import has the same name as the main program.
-
-    Otherwise the import would run the program a second time.
-    """
+    """Finds the standard module that the main program shadows, so as not to run that twice."""
 
     @staticmethod
     def find_spec(
         name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of the standard module *name*, if the main program shadows it."""
         program = getattr(sys.modules.get("__main__"), "__file__", None) or ""
         if name not in sys.stdlib_module_names or os.path.basename(program) != f"{name}.py":
             return None

@@ -53,10 +53,7 @@ class UserClasses:
         self._registry = None
 
     def encode(self, value: Any, description: str) -> bytes:
-        """Encode *value*, which may contain instances of the allowed classes.
-
-        Raises :class:`EncodeError`, whose message has the *description* of the value.
-        """
+        """Encode *value*; raises :class:`EncodeError`, whose message has its *description*."""
         return self.call_with_registry(lambda registry: codec.encode(value, description, registry))
 
     def decode(self, data: bytes, budget: codec.Budget = codec.DEFAULT) -> Any:
@@ -127,7 +124,6 @@ class _Registry(codec.Registry):
         return super().persistent_load(name)
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Return how to rebuild a class; if it is unknown, remember that and return None."""
         rebuilder = super().find_rebuilder(module, name) or result_rebuilder(module, name)
         if rebuilder is None:
             self.missed_classes.add((module, name))

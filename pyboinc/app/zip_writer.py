@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from pathlib import PurePosixPath
 from zlib import crc32
 
-from pyboinc.app.archive_size import check_member_count
+from pyboinc.app.job_files import check_member_count
 
 # Field values defined by the zip format.
 _ZIP_VERSION = 20  # 2.0

@@ -35,7 +35,6 @@ from pyboinc.jobdir import (
     OutcomeFile,
     copies,
     locks,
-    output_of,
     read_outcome,
 )
 from pyboinc.jobdir.compact import jobs_in
@@ -133,7 +132,8 @@ class StoredBatch:
 
     def read_output(self, sequence: int) -> bytes | None:
         """Return a job's encoded output, or None if it has none."""
-        return output_of(self.path, self.job_name(sequence), self.settings.max_output)
+        name = f"{self.job_name(sequence)}.{OUTPUT}"
+        return read_outcome(self.path, name, self.settings.max_output)
 
     def counts(self) -> Counts:
         """Return the progress of the program's calls; those without a job yet count as queued."""

@@ -14,7 +14,7 @@ avoids argparse, and imports a TOML parser only if there is a ``pyboinc.toml``.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -22,22 +22,23 @@ from typing import Any, NamedTuple
 
 from pyboinc.config.command_line import (
     as_argv,
+    asks_for_help,
     flags_of_run,
     original_arguments,
     settings_from_command_line,
     split_argv,
     strip_flags_from_argv,
+    usage,
 )
-from pyboinc.config.environment import notes_on_variables, settings_from_environment
 from pyboinc.config.limits import LIMIT_READERS, Limits
 from pyboinc.config.readers import format_value
 from pyboinc.config.settings_file import FILE_NAME, find_settings_file, settings_from_file
-from pyboinc.config.table import BY_NAME, SETTINGS, GivenValue, Setting
-from pyboinc.config.usage import asks_for_help, usage
+from pyboinc.config.table import BY_NAME, BY_VARIABLE, SETTINGS, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, check_probabilities
 from pyboinc.faults.latency import Latency
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.typed.characters import unquoted
+from pyboinc.typed.spelling import find_misspelt, suggest_name
 
 __all__ = [
     "FILE_NAME",
@@ -53,6 +54,25 @@ __all__ = [
 ]
 
 _DEFAULT_ORIGIN = "default"
+
+_PREFIX = "PYBOINC_"
+
+# Maps what a user may write after PYBOINC_ to the variable that is meant; case is ignored later.
+# It has both the settings' names and the variables' own endings: project_dir and DIR.
+_VARIABLES_BY_ENDING = {
+    **{setting.name: setting.variables[0] for setting in SETTINGS},
+    **{name.removeprefix(_PREFIX): name for name in BY_VARIABLE if name.startswith(_PREFIX)},
+}
+
+# Prefixes of variables that are not settings.  They are used internally by slave processes,
+# `pyboinc replay`, the simulator and our own tests.
+_INTERNAL_PREFIXES = (
+    "PYBOINC_SLOT",
+    "PYBOINC_REPLAY",
+    "PYBOINC_SIMULATION",
+    "PYBOINC_TEST_",
+    "PYBOINC_SOAK_",
+)
 
 
 class SettingDescription(NamedTuple):
@@ -154,11 +174,6 @@ class Settings:
         return rows
 
 
-class _Resolved(NamedTuple):
-    value: Any
-    origin: str
-
-
 def load(
     job_directory: Path,
     *,
@@ -179,53 +194,47 @@ def load(
     sources = (
         from_arguments,
         from_flags,
-        settings_from_environment(environ),
+        _settings_from_environment(environ),
         settings_from_file(file),
     )
 
-    resolved = {setting.name: _resolve(setting, sources) for setting in SETTINGS}
-    resolved["backend"] = _choose_backend(
-        resolved["backend"], resolved["lab"], resolved["project_dir"]
-    )
-    check_probabilities(resolved["fault"].value, resolved["failure_rate"].value)
+    values = {setting.name: setting.default_value() for setting in SETTINGS}
+    origins = dict.fromkeys(values, _DEFAULT_ORIGIN)
+    for source in reversed(sources):
+        for name, given in source.items():
+            try:
+                values[name] = BY_NAME[name].read(given.value)
+            except ValueError as error:
+                message = f"{given.exact_location}: {given.value!r} {error}"
+                raise ConfigurationError(message) from None
+            origins[name] = given.origin
+    values["backend"], origins["backend"] = _choose_backend(values, origins)
+    check_probabilities(values["fault"], values["failure_rate"])
     return Settings(
-        **{name: value for name, (value, _) in resolved.items()},
-        notes=(*notes_on_flags, *notes_on_variables(environ), *notes_on_files),
+        **values,
+        notes=(*notes_on_flags, *_notes_on_variables(environ), *notes_on_files),
         color=not environ.get("NO_COLOR") and environ.get("TERM") != "dumb",
         _runs_in_ci=environ.get("CI", "").lower() not in ("", "0", "false"),
-        _origins={name: origin for name, (_, origin) in resolved.items()},
+        _origins=origins,
     )
 
 
-def _resolve(setting: Setting, sources: Iterable[Mapping[str, GivenValue]]) -> _Resolved:
-    """Parse the value of *setting* in all *sources*, and return the first, or else the default."""
-    values = [_parse(setting, source[setting.name]) for source in sources if setting.name in source]
-    return values[0] if values else _Resolved(setting.default_value(), _DEFAULT_ORIGIN)
-
-
-def _parse(setting: Setting, given: GivenValue) -> _Resolved:
-    try:
-        return _Resolved(setting.read(given.value), given.origin)
-    except ValueError as error:
-        raise ConfigurationError(f"{given.exact_location}: {given.value!r} {error}") from None
-
-
-def _choose_backend(backend: _Resolved, lab: _Resolved, project_dir: _Resolved) -> _Resolved:
-    """Return where the jobs run: on a lab's shared server, on a BOINC project, or locally."""
-    if lab.value:
-        if backend.value not in (None, "lab"):
+def _choose_backend(values: Mapping[str, Any], origins: Mapping[str, str]) -> tuple[str, str]:
+    """Return where the jobs run (a lab's shared server, a BOINC project, or here), and why."""
+    if values["lab"]:
+        if values["backend"] not in (None, "lab"):
             raise ConfigurationError(
-                f"{lab.origin} sends the jobs to the lab, and {backend.origin} to the "
-                f"backend {backend.value!r}; leave one of them out"
+                f"{origins['lab']} sends the jobs to the lab, and {origins['backend']} to the "
+                f"backend {values['backend']!r}; leave one of them out"
             )
-        return _Resolved("lab", lab.origin)
-    if backend.value is not None:
-        return backend
+        return "lab", origins["lab"]
+    if values["backend"] is not None:
+        return values["backend"], origins["backend"]
     # Many administrators always have BOINC_PROJECT_DIR in their environment, and a trial run must
     # not reach a real project by accident.
-    if project_dir.origin in (_DEFAULT_ORIGIN, "BOINC_PROJECT_DIR"):
-        return _Resolved("local", _DEFAULT_ORIGIN)
-    return _Resolved("boinc", f"default, as {project_dir.origin} names a project")
+    if origins["project_dir"] in (_DEFAULT_ORIGIN, "BOINC_PROJECT_DIR"):
+        return "local", _DEFAULT_ORIGIN
+    return "boinc", f"default, as {origins['project_dir']} names a project"
 
 
 def _settings_from_arguments(arguments: Mapping[str, object]) -> dict[str, GivenValue]:
@@ -237,3 +246,38 @@ def _settings_from_arguments(arguments: Mapping[str, object]) -> dict[str, Given
         for name, value in arguments.items()
         if value is not None
     }
+
+
+def _unknown_variables(environ: Mapping[str, str]) -> list[str]:
+    foreign = [name for name in environ if not name.startswith(_INTERNAL_PREFIXES)]
+    return [name for name in foreign if name not in BY_VARIABLE]
+
+
+def _settings_from_environment(environ: Mapping[str, str]) -> dict[str, GivenValue]:
+    """Return the settings given in *environ*; raise for a misspelt ``PYBOINC_`` variable."""
+    for variable in _unknown_variables(environ):
+        if variable.upper().startswith(_PREFIX):
+            suggestion = find_misspelt(variable[len(_PREFIX) :], _VARIABLES_BY_ENDING)
+            if suggestion:
+                raise ConfigurationError(
+                    f"the environment variable {variable} is not a setting; did you mean"
+                    f" {_VARIABLES_BY_ENDING[suggestion]}?"
+                )
+    settings: dict[str, GivenValue] = {}
+    for variable, setting in BY_VARIABLE.items():
+        text = unquoted(environ.get(variable, ""))
+        if text and setting.name not in settings:
+            settings[setting.name] = GivenValue(text, variable, variable)
+    return settings
+
+
+def _notes_on_variables(environ: Mapping[str, str]) -> Iterator[str]:
+    """Warn of variables that resemble ours; they may belong to another tool, so do not raise."""
+    for variable in _unknown_variables(environ):
+        if "PYBOINC" in variable.upper() or find_misspelt(variable.partition("_")[0], ["PYBOINC"]):
+            suggestion = find_misspelt(variable, BY_VARIABLE)
+            hint = f" (did you mean {suggestion}?)" if suggestion else ""
+            yield (
+                f"the environment variable {variable} is not a setting{hint}; pyboinc config"
+                " shows the settings"
+            )

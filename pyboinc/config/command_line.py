@@ -14,6 +14,7 @@ well, it always gets that flag, and we read it too unless
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -22,7 +23,7 @@ from typing import NamedTuple
 
 from pyboinc.config.program_flags import ProgramFlags, scan_program_flags
 from pyboinc.config.readers import format_value
-from pyboinc.config.table import BY_FLAG, BY_NAME, GivenValue, Setting
+from pyboinc.config.table import BY_FLAG, BY_NAME, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters, unquoted
 from pyboinc.typed.spelling import find_misspelt
@@ -34,6 +35,10 @@ flags_of_run: list[str] = []
 
 _argv_before_stripping: list[str] = []
 _argv_after_stripping: list[str] = []
+
+_WIDTH = 100
+_TEXT_COLUMN = 26
+_HELP_WORDS = ("-h", "-help", "-?", "/?", "help")
 
 
 class GivenFlag(NamedTuple):
@@ -83,18 +88,14 @@ def split_argv(
 
 
 def _repair_dashes(name: str) -> str:
-    """Repair the dashes of a flag that was pasted from a word processor or a web page.
-
-    Any other *name* is returned unchanged; ``-seed`` is not taken to mean ``--seed``.
-    """
+    """Repair the dashes of a pasted flag, but do not take ``-seed`` to mean ``--seed``."""
     plain_name = plain_characters(name)
     if plain_name == name or not plain_name.startswith("-"):
         return name
     return "--" + plain_name.lstrip("-")
 
 
-def before_double_dash(argv: Sequence[str]) -> Sequence[str]:
-    """Return the arguments that may be flags: those before ``--``."""
+def _before_double_dash(argv: Sequence[str]) -> Sequence[str]:
     return argv[: argv.index("--")] if "--" in argv else argv
 
 
@@ -177,7 +178,7 @@ def settings_from_command_line(
 
 
 def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]:
-    for word in before_double_dash(argv):
+    for word in _before_double_dash(argv):
         written = word.partition("=")[0]
         name, repaired = plain_characters(written), _repair_dashes(written)
         if repaired != written and repaired in BY_FLAG:
@@ -186,3 +187,45 @@ def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]
         is_unknown = _FLAG_PATTERN.match(name) and not (name in BY_FLAG or program.may_accept(name))
         if is_unknown and (meant := find_misspelt(name, BY_FLAG)):
             yield f"PyBOINC leaves {written} to the program; did you mean {meant}?"
+
+
+def asks_for_help(argv: Sequence[str]) -> bool:
+    """Return whether the command line asks for the help text, as ``--help`` does.
+
+    A program with its own help text will already have shown it and exited.  ``-h`` counts only if
+    it is the sole argument and the program does not define it.
+    """
+    words = [plain_characters(word) for word in _before_double_dash(argv)]
+    # Two or more dashes will do, because pasting often changes them.
+    if any(word.lstrip("-") == "help" and word.startswith("--") for word in words):
+        return True
+    if len(words) != 1 or words[0] not in _HELP_WORDS:
+        return False
+    return words[0] not in scan_program_flags().flags
+
+
+def usage(program: str) -> str:
+    """Return the help text of the master *program*."""
+    from textwrap import wrap  # rarely needed
+
+    name = os.path.basename(program) or "app_master.py"
+    lines = [
+        f"Usage: python {name} [FLAGS] [ARGUMENTS]",
+        "",
+        f"{name} runs its jobs with PyBOINC, which reads these flags.  All other arguments are",
+        "the program's own.",
+        "",
+    ]
+    for setting in SETTINGS:
+        flag = f"  {setting.flag} {setting.metavar}".rstrip()
+        text = f"{setting.help[0].upper()}{setting.help[1:]}."
+        if not setting.is_flag:
+            text += f" Default: {setting.default_in_words}."
+        first_line, *more_lines = wrap(text, _WIDTH - _TEXT_COLUMN)
+        lines.append(f"{flag:{_TEXT_COLUMN - 1}} {first_line}")
+        lines += [" " * _TEXT_COLUMN + line for line in more_lines]
+    lines += [
+        "",
+        "pyboinc config shows the current settings, and pyboinc --help lists all commands.",
+    ]
+    return "\n".join(lines)

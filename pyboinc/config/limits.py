@@ -1,4 +1,4 @@
-"""Defines and validates the limits of a job: time, memory, disk, retries and redundancy.
+"""Defines the limits of a job (time, memory, disk, retries, redundancy) and their messages.
 
 An *instance* is one attempt at a job on one host.  The names follow BOINC, except that
 ``max_errors`` is BOINC's ``max_error_results``; the other two result maxima are derived from it.
@@ -6,9 +6,9 @@ An *instance* is one attempt at a job on one host.  The names follow BOINC, exce
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from math import ceil, floor, log10
 
 from pyboinc.config.readers import Reader, positive_number, whole_number
 from pyboinc.errors import ConfigurationError
@@ -39,6 +39,10 @@ recent jobs.  After a few one-second jobs, that estimate can be a thousand times
 
 _INTERPRETER_BYTES = 250_000_000
 """Disk space allowed for the interpreter and packages like numpy, on top of the job's files."""
+
+_UNITS_OF_SIZE = ("bytes", "kB", "MB", "GB", "TB", "PB")
+
+_TITLES = {"memory": "memory", "disk": "disk", "max_output": "output", "delay_bound": "time"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +98,7 @@ class Limits:
             "rsc_memory_bound": self.memory,
             "rsc_disk_bound": _INTERPRETER_BYTES + self.disk,
             "rsc_fpops_est": self.fpops,
-            "rsc_fpops_bound": max(self.fpops, _MAX_HOST_FLOPS) * math.ceil(self.delay_bound),
+            "rsc_fpops_bound": max(self.fpops, _MAX_HOST_FLOPS) * ceil(self.delay_bound),
         }
 
 
@@ -104,10 +108,7 @@ def max_instances(quorum: int, max_errors: int) -> int:
 
 
 def read_limits(changes: Mapping[str, object]) -> dict[str, float | int]:
-    """Parse the limits in *changes* into plain numbers, omitting those that are None.
-
-    Raises ``ConfigurationError`` for an unknown name or an invalid value.
-    """
+    """Parse the limits in *changes* that are not None; may raise ``ConfigurationError``."""
     return {name: _read_limit(name, value) for name, value in changes.items() if value is not None}
 
 
@@ -119,3 +120,70 @@ def _read_limit(name: str, value: object) -> float | int:
     except ValueError as error:
         raise ConfigurationError(f"{name}: {value!r} {error}") from None
     return limit
+
+
+def format_size(number: float) -> str:
+    """Format a number of bytes with a unit: "500 MB" for 500000000."""
+    rounded = float(f"{number:.3g}")
+    power = min(len(_UNITS_OF_SIZE) - 1, int(log10(max(1.0, rounded)) / 3))
+    return f"{rounded / 1000**power:.10g} {_UNITS_OF_SIZE[power]}"
+
+
+def _format_duration(seconds: float) -> str:
+    """Format a duration with a unit: "7 days" for 604800."""
+    unit_seconds, unit = _time_unit(seconds)
+    rounded = float(f"{seconds / unit_seconds:.4g}")
+    return f"{rounded:.10g} {unit}"
+
+
+def _time_unit(seconds: float) -> tuple[int, str]:
+    """Return the length and name of the largest unit that fits at least twice into *seconds*."""
+    for unit_seconds, unit in (86_400, "days"), (3_600, "hours"):
+        if seconds >= 2 * unit_seconds:
+            return unit_seconds, unit
+    return 1, "s"
+
+
+def _larger_size(needed: float) -> str:
+    """Suggest a round size of at least 1.5 times *needed*, as a flag value such as "1GB"."""
+    minimum = 1.5 * max(1.0, needed)
+    power = 10 ** floor(log10(minimum))
+    number = next(step * power for step in (1, 2, 5, 10) if step * power >= minimum)
+    return format_size(number).replace(" bytes", "").replace(" ", "")
+
+
+def _longer_time(needed: float) -> str:
+    """Suggest about twice the time *needed*, as a flag value such as "14d"."""
+    unit_seconds, unit = _time_unit(needed)
+    return f"{max(1, round(2 * needed / unit_seconds))}{unit[0]}"  # d, h or s
+
+
+def _how_to_set(name: str, value: str, in_program: bool) -> str:
+    if in_program:
+        return f'{name}="{value}" in the program'
+    return f"--{name.replace('_', '-')} {value}"
+
+
+def limit_message(name: str, limit: float, used: float = 0.0, in_program: bool = False) -> str:
+    """Return a line about the limit *name*: "memory limit 500 MB reached (it used 612 MB); ...".
+
+    *used* is the amount that the job consumed, or 0 if unknown.  *in_program* means that the limit
+    was set by a keyword argument in the user's program, so a flag would have no effect.
+    """
+    is_time = name == "delay_bound"
+    format_amount, enlarge = (
+        (_format_duration, _longer_time) if is_time else (format_size, _larger_size)
+    )
+    limit_text, used_text = format_amount(limit), format_amount(used)
+    usage = f" (it used {used_text})" if used > limit and used_text != limit_text else ""
+    remedy = _how_to_set(name, enlarge(max(limit, used)), in_program)
+    return f"{_TITLES[name]} limit {limit_text} reached{usage}; give {remedy}"
+
+
+def deadline_message(delay_bound: float, host_count: int, in_program: bool = False) -> str:
+    """Return a line about a job whose hosts all missed the deadline: "no answer within ..."."""
+    hosts_text = "its host" if host_count == 1 else f"any of its {host_count} hosts"
+    return (
+        f"no answer within {_format_duration(delay_bound)} from {hosts_text}; if it takes that "
+        f"long, give {_how_to_set('delay_bound', _longer_time(delay_bound), in_program)}"
+    )

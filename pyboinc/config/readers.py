@@ -91,7 +91,6 @@ def probability(value: object) -> float:
 
 
 def boolean(value: object) -> bool:
-    """Read a boolean: true/false, yes/no, on/off or 1/0."""
     text = str(value).strip().lower()  # works for True, 1 and numpy's True as well
     if text in ("1", "true", "yes", "on"):
         return True
@@ -101,7 +100,6 @@ def boolean(value: object) -> bool:
 
 
 def choice(*names: str) -> Callable[[object], str]:
-    """Return a reader that accepts only one of *names*."""
 
     def read(value: object) -> str:
         text = value.strip().lower() if isinstance(value, str) else ""

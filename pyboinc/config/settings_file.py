@@ -43,9 +43,10 @@ def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
             f" {FILE_NAME}"
         )
     chosen = variants[0] if len(variants) == 1 else FILE_NAME
-    ignored = [
-        name for name in names if name != chosen and (name in variants or _has_similar_name(name))
-    ]
+    ignored = [name for name in variants if name != chosen]
+    for match in filter(None, map(_CONFIG_FILE_PATTERN.fullmatch, names)):
+        if match.string not in variants and find_misspelt(match[1], ["pyboinc"]):
+            ignored.append(match.string)
     with suppress(OSError):
         if _TOOL_TABLE_PATTERN.search((directory / "pyproject.toml").read_bytes()):
             ignored.append("[tool.pyboinc] in pyproject.toml")
@@ -62,16 +63,8 @@ def _names_in(directory: Path) -> list[str]:
         return []
 
 
-def _has_similar_name(name: str) -> bool:
-    match = _CONFIG_FILE_PATTERN.fullmatch(name)
-    return match is not None and find_misspelt(match[1], ["pyboinc"]) is not None
-
-
 def _files_in_current_directory(job_directory: Path) -> list[str]:
-    """Return the settings files in the current directory, unless it is the job directory.
-
-    A user may expect these files to apply, but they only affect programs in that directory.
-    """
+    """Return the settings files in the current directory, which the user may expect to apply."""
     try:
         cwd = Path.cwd()
     except OSError:  # it was removed
@@ -128,7 +121,6 @@ def _check_table(path: Path, key: str, value: object, names: Iterable[str]) -> d
 
 
 def _check_name(name: str, location: str, settings: Mapping[str, GivenValue]) -> None:
-    """Raise if the setting *name* is not allowed in the file, or is already in *settings*."""
     possible = [setting.name for setting in SETTINGS if setting.in_file]
     if name in BY_NAME and name not in possible:
         flag = BY_NAME[name].flag

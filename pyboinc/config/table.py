@@ -57,12 +57,10 @@ class Setting:
         return not self.metavar
 
     def default_value(self) -> Any:
-        """Return the default, calling it first if it is a function."""
         return self.default() if callable(self.default) else self.default
 
     @property
     def default_in_words(self) -> str:
-        """The default as help texts show it."""
         return self.default_text or readers.format_value(self.default_value())
 
 

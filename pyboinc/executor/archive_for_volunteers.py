@@ -18,8 +18,8 @@ from typing import Any
 from zipfile import ZipFile
 
 from pyboinc import codec
-from pyboinc.app.archive_size import check_size
 from pyboinc.app.bundle import FUNCTION_SUFFIX
+from pyboinc.app.job_files import check_size
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
 from pyboinc.app.zip_writer import uncompressed_zip

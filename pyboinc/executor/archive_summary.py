@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from types import ModuleType
 from typing import Any
 
-from pyboinc.config.limit_message import format_size
+from pyboinc.config.limits import format_size
 
 _LINE_WIDTH = 110
 _INDENT = 16

@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from pyboinc.backends import Failure, Job, failure_to_bytes
 from pyboinc.backends.local import LocalBackend
-from pyboinc.config.limit_message import limit_message
+from pyboinc.config.limits import limit_message
 from pyboinc.errors import JobsFailed
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierResults

@@ -28,7 +28,6 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, RejectedResult
@@ -41,9 +40,9 @@ from pyboinc.jobdir.outcomes import (
     OUTPUT,
     OutcomeDirectories,
     OutcomeFile,
-    output_of,
     read_outcome,
 )
+from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import FORMAT, RunRecord, check_format, parse_record
 from pyboinc.jobdir.spool import Spool
 from pyboinc.printed import printable
@@ -55,14 +54,8 @@ __all__ = [
     "OutcomeFile",
     "RunRecord",
     "check_archive",
-    "output_of",
     "read_outcome",
 ]
-
-
-class _Logs(NamedTuple):
-    spool: Spool
-    journal: Journal
 
 
 class JobDirectory(OutcomeDirectories):
@@ -82,17 +75,19 @@ class JobDirectory(OutcomeDirectories):
         self.jobs_made = 0
         #: whether this process created ``.pyboinc``
         self.is_new = False
-        self._open_logs: _Logs | None = None
+        self._open_logs: tuple[Spool, Journal] | None = None
 
     @property
     def spool(self) -> Spool:
         """The log of every call that created a job here, with its input."""
-        return self._logs().spool
+        spool, _ = self._logs()
+        return spool
 
     @property
     def journal(self) -> Journal:
         """The log of which calls are committed, and of the order in which outcomes were handled."""
-        return self._logs().journal
+        _, journal = self._logs()
+        return journal
 
     @property
     def program(self) -> CallJobMap:
@@ -104,7 +99,7 @@ class JobDirectory(OutcomeDirectories):
         handled = JobSet(self.journal.handled.jobs)
         return all(job in handled for job in self.program.jobs_up_to(phase))
 
-    def _logs(self) -> _Logs:
+    def _logs(self) -> tuple[Spool, Journal]:
         if self._open_logs is None:
             # Opening for writing truncates an incomplete tail, which only the lock holder may do.
             read_only = self.read_only or not self.master_lock.is_held
@@ -114,7 +109,7 @@ class JobDirectory(OutcomeDirectories):
             self._check_journal(journal)
             spool = Spool(self.state / "spool", read_only)
             spool.load(journal.job_count)
-            self._open_logs = _Logs(spool, journal)
+            self._open_logs = spool, journal
         return self._open_logs
 
     def _check_journal(self, journal: Journal) -> None:
@@ -231,14 +226,11 @@ class JobDirectory(OutcomeDirectories):
             self.save(self.record)
 
     def set_batch_aside(self) -> Path | None:
-        """Move all files of the earlier batch to ``.pyboinc/previous/N``, and return that path.
-
-        Return None if there is nothing to move.  It is safe to call this again after a crash.
-        """
+        """Move the earlier batch to ``.pyboinc/previous/N``; return that path, or None if empty."""
         self.close_logs()
         target = previous.move_batch(self.path, self.batches)
         if target is not None:
-            self.quarantined.reset()
+            self.quarantined = Quarantine(self.state / "quarantine")
             self.record = None
             self.jobs_made = 0
         return target
@@ -306,13 +298,11 @@ class JobDirectory(OutcomeDirectories):
             self._open_logs = None
 
     def close(self) -> None:
-        """Close the logs and release the lock."""
         self.close_logs()
         self.master_lock.release()
 
 
 def _job_count_in(checkpoint: Path) -> int | None:
-    """Return the number of jobs that *checkpoint* counts, or None if the file does not exist."""
     try:
         text = _read_state_file(checkpoint).decode("utf-8", "replace")
     except FileNotFoundError:

@@ -11,10 +11,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection
+from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.jobdir.stored_files import MAX_STORED_BYTES, read_verified, write_if_changed
+from pyboinc.errors import DirectoryDamaged, RejectedResult
+
+_MAX_STORED_BYTES = 128_000_000
 
 
 class ArchiveStore:
@@ -35,12 +39,12 @@ class ArchiveStore:
         write_if_changed(self.path_of(digest), data)
 
     def read(self, digest: str) -> bytes:
-        return disk.read_bounded(self.path_of(digest), MAX_STORED_BYTES)
+        return disk.read_bounded(self.path_of(digest), _MAX_STORED_BYTES)
 
     def imports_of(self, digest: str) -> list[str]:
         """Return the installed packages that an archive imports."""
         try:
-            data = disk.read_bounded(self._directory / f"{digest}.imports", MAX_STORED_BYTES)
+            data = disk.read_bounded(self._directory / f"{digest}.imports", _MAX_STORED_BYTES)
         except FileNotFoundError:
             return []
         return data.decode().split()
@@ -61,5 +65,26 @@ def read_signed(archive: Path) -> bytes:
         state_directory = archive.parent.parent
         earlier = state_directory.glob(f"previous/*/bundles/{signed.name}")
         if latest := max(earlier, key=os.path.getmtime, default=None):
-            write_if_changed(signed, disk.read_bounded(latest, MAX_STORED_BYTES))
-    return disk.read_bounded(signed, MAX_STORED_BYTES)
+            write_if_changed(signed, disk.read_bounded(latest, _MAX_STORED_BYTES))
+    return disk.read_bounded(signed, _MAX_STORED_BYTES)
+
+
+def read_verified(path: Path, digest: str, description: str) -> bytes:
+    """Return the content of *path*; raise :class:`DirectoryDamaged` unless it has this *digest*."""
+    with suppress(FileNotFoundError, RejectedResult):  # missing, too large, or not a regular file
+        data = disk.read_bounded(path, _MAX_STORED_BYTES)
+        if sha256(data).hexdigest() == digest:
+            return data
+    raise DirectoryDamaged(
+        f"{path} is missing or is not {description}; restore it from a backup, or start a new "
+        "batch with --fresh"
+    )
+
+
+def write_if_changed(path: Path, data: bytes) -> None:
+    """Write *data* to *path*, unless the file already has that content."""
+    with suppress(FileNotFoundError, RejectedResult):
+        if disk.read_bounded(path, len(data)) == data:
+            return
+    disk.make_directory(path.parent)
+    disk.publish(path, data)

@@ -70,16 +70,11 @@ def _restore_users_files(job_directory: Path) -> None:
         for source, target in _ORIGINAL_DIRECTORY.items():
             for name in sorted(disk.listing_if_any(parent / source)):
                 file = parent / source / name
-                if not _is_outcome_or_reason(file, batches):
+                match = ownership.OUTCOME_NAME.match(name)
+                is_outcome = match is not None and match[1] in batches
+                if not (_is_plain_file(file) and (is_outcome or file.suffix == ".reason")):
                     disk.make_directory(job_directory / target)
                     disk.move("restore", file, _unused_path(job_directory / target / name))
-
-
-def _is_outcome_or_reason(path: Path, batches: set[str]) -> bool:
-    """Return whether *path* is an outcome of *batches*, or says why a file was quarantined."""
-    match = ownership.OUTCOME_NAME.match(path.name)
-    is_outcome = match is not None and match[1] in batches
-    return _is_plain_file(path) and (is_outcome or path.suffix == ".reason")
 
 
 def _is_plain_file(path: Path) -> bool:

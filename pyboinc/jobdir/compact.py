@@ -18,7 +18,6 @@ from typing import NamedTuple
 KINDS = ("out", "error")
 """The kinds of outcome: a job's output, or a report that it failed."""
 
-_KIND_NUMBERS = {kind: number for number, kind in enumerate(KINDS)}
 _NO_CALL = -1
 _FIELD_COUNT = 4  # of a HandledOutcome
 
@@ -42,11 +41,10 @@ class HandledLog:
         self._numbers = array("Q")  # the fields of each HandledOutcome, with the kind as a number
 
     def append(self, job: int, kind: str, calls_made: int, first_call: int) -> None:
-        """Add an outcome; raise ``KeyError`` or ``OverflowError`` for a bad kind or number."""
-        self._numbers += array("Q", (job, _KIND_NUMBERS[kind], calls_made, first_call))
+        """Add an outcome; raise ``ValueError`` or ``OverflowError`` for a bad kind or number."""
+        self._numbers += array("Q", (job, KINDS.index(kind), calls_made, first_call))
 
     def forget(self, jobs: Collection[int]) -> None:
-        """Remove the outcomes of these jobs."""
         remaining = (row for row in self._rows() if row[0] not in jobs)
         self._numbers = array("Q", chain.from_iterable(remaining))
 
@@ -57,8 +55,7 @@ class HandledLog:
 
     @property
     def failures(self) -> int:
-        """The number of outcomes that are failure reports."""
-        return self._numbers[1::_FIELD_COUNT].count(_KIND_NUMBERS["error"])
+        return self._numbers[1::_FIELD_COUNT].count(KINDS.index("error"))
 
     def _rows(self) -> Iterator[tuple[int, ...]]:
         # This is itertools.batched of Python 3.12; slicing the array would be slower.
@@ -122,13 +119,11 @@ class CallJobMap:
         self._calls[jobs[call]], self._calls[jobs[other]] = call, other
 
     def truncated_copy(self, count: int) -> CallJobMap:
-        """Return a copy that contains only the first *count* calls."""
         calls = deepcopy(self)
         calls.truncate(count)
         return calls
 
     def job_of(self, call: int) -> int:
-        """Return the job number of *call*."""
         return self._jobs[call]
 
     def jobs(self, first: int = 0, end: int | None = None) -> Sequence[int]:

@@ -74,10 +74,6 @@ class _State:
         self.job_count = max(self.job_count, *(calls.first_job + calls.length for calls in ranges))
         return ranges
 
-    def count_phase(self, phase: int, call_count: int) -> None:
-        """Commit the calls up to *call_count* as those that *phase* submitted."""
-        self.phases[phase] = self.call_count = call_count
-
     def count_outcome(self, job: int, kind: str, call_count: int) -> None:
         """Add a handled outcome, and commit the calls up to *call_count* as its handler's."""
         self.handled.append(job, kind, call_count - self.call_count, self.call_count)
@@ -104,7 +100,7 @@ class _Replay:
             case [b"calls", phase, call_count]:
                 self._apply_pending()
                 self._state.assign_jobs(int(call_count), int(phase))
-                self._state.count_phase(int(phase), int(call_count))
+                self._state.phases[int(phase)] = self._state.call_count = int(call_count)
             case [b"forget", job]:
                 self._forgotten_jobs.add(int(job))
             case [b"anew"]:
@@ -160,7 +156,7 @@ class Journal(_State):
             try:
                 if replay.apply(line):
                     committed_bytes = position + len(line) + 1
-            except (ValueError, KeyError, OverflowError):
+            except (ValueError, OverflowError):
                 raise self._damaged_error(position) from None
         replay.drop_forgotten()
         return committed_bytes
@@ -190,7 +186,7 @@ class Journal(_State):
         """Record durably that *phase* has submitted its jobs, making *call_count* calls in all."""
         self._append_uses(self.assign_jobs(call_count, phase))
         self._append(b"calls %d %d" % (phase, call_count))
-        self.count_phase(phase, call_count)
+        self.phases[phase] = self.call_count = call_count
         self.sync()
 
     def add_handled(self, job: int, kind: str, call_count: int) -> None:

@@ -13,8 +13,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc.disk import close, crash_point, wrap_os_errors
-from pyboinc.errors import DirectoryBusy
+from pyboinc.disk import close, crash_point, make_directory, wrap_os_errors
+from pyboinc.errors import DirectoryBusy, JobDirectoryError
 
 _MAX_HOLDER_BYTES = 300  # enough for a process ID and a host name
 _SECONDS_BEFORE_ATTEMPTS = (0.0, 0.01, 0.05)
@@ -27,10 +27,7 @@ The status reveals a descriptor that was closed and whose number was reused for 
 
 
 def take_lock(path: Path) -> int:
-    """Lock the file *path*, which is ``DIRECTORY/.pyboinc/NAME``, and return its descriptor.
-
-    Raises :class:`DirectoryBusy`, naming the holder's process ID, if it is already locked.
-    """
+    """Lock ``DIRECTORY/.pyboinc/NAME`` and return its descriptor, or raise ``DirectoryBusy``."""
     # If stderr is closed (``2>&-``), the lock would get its number, and children would write to it.
     for standard_descriptor in range(3):
         try:
@@ -97,11 +94,9 @@ def _try_flock(descriptor: int, shared: bool) -> bool:
     mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
     for pause in _SECONDS_BEFORE_ATTEMPTS:
         time.sleep(pause)
-        try:
+        with suppress(BlockingIOError):
             fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
             return True
-        except BlockingIOError:
-            pass
     return False
 
 
@@ -149,3 +144,105 @@ def _close_after_fork() -> None:
 
 
 os.register_at_fork(after_in_child=_close_after_fork)
+
+
+class MasterLock:
+    """Reserves *job_directory* for one master, the user's program that submits jobs.
+
+    Between its *phases*, one for each ``pyboinc_master``, a master may idle for days, as in a
+    notebook, so it lets other commands in.  ``release`` leads back to free from either state::
+
+        free --acquire--> held --suspend--> idle --resume--> held
+    """
+
+    def __init__(self, job_directory: Path) -> None:
+        self._job_directory = job_directory
+        self._state_directory = job_directory / ".pyboinc"
+        self._path = self._state_directory / "lock"
+        self._held_descriptor: int | None = None
+        self._idle_descriptor: int | None = None
+        self._versions_when_suspended: dict[str, tuple[int, int, int]] | None = None
+
+    @property
+    def is_held(self) -> bool:
+        return self._held_descriptor is not None
+
+    def acquire(self) -> None:
+        """Create ``.pyboinc`` if needed and take the lock, or raise ``DirectoryBusy``."""
+        while True:
+            if not self._job_directory.is_dir():
+                raise JobDirectoryError(
+                    f"{self._job_directory} is not a directory; name the job's directory"
+                )
+            make_directory(self._state_directory)
+            try:
+                self._held_descriptor = take_lock(self._path)
+                return
+            except JobDirectoryError as error:
+                # Try again only if `pyboinc clean` has just removed .pyboinc.
+                if not isinstance(error.__cause__, FileNotFoundError):
+                    raise
+
+    def suspend(self) -> None:
+        """Let other processes in, by renaming the lock file to ``idle``.
+
+        The renamed file stays locked, so that `pyboinc status` can still find this process.
+        """
+        if self._held_descriptor is None:
+            return
+        self._versions_when_suspended = self._versions_of_batch_files()
+        with wrap_os_errors("unlock", self._path):
+            crash_point("unlock", self._path)
+            if is_open_file_at(self._held_descriptor, self._path):
+                os.replace(self._path, self._path.with_name("idle"))
+        self._idle_descriptor, self._held_descriptor = self._held_descriptor, None
+
+    def resume(self) -> None:
+        """Take the lock again; raise if another process has changed the batch in the meantime."""
+        self.acquire()
+        self._close_idle_descriptor()
+        if self.has_batch_changed():
+            raise JobDirectoryError(
+                f"another command has changed the batch in {self._job_directory} between two "
+                "phases of this program. Nothing is lost: run it again"
+            )
+
+    def has_batch_changed(self) -> bool:
+        """Return whether the batch of jobs in the directory has changed since :meth:`suspend`."""
+        return self._versions_of_batch_files() != self._versions_when_suspended
+
+    def _versions_of_batch_files(self) -> dict[str, tuple[int, int, int]]:
+        versions = {}
+        for name in ("run.json", "journal"):  # every change to a batch touches one of these
+            with suppress(FileNotFoundError):
+                status = os.stat(self._state_directory / name)
+                versions[name] = status.st_ino, status.st_size, status.st_mtime_ns
+        return versions
+
+    def verify(self) -> None:
+        """Raise if the directory was moved, or the lock file removed, while the lock was held.
+
+        Another job directory, with its own master, may now occupy the path.
+        """
+        descriptor = self._held_descriptor
+        if descriptor is not None and not is_open_file_at(descriptor, self._path):
+            raise directory_moved_error(self._job_directory)
+
+    def release(self) -> None:
+        self._close_idle_descriptor()
+        if self._held_descriptor is not None:
+            close(self._held_descriptor)
+            self._held_descriptor = None
+
+    def _close_idle_descriptor(self) -> None:
+        if self._idle_descriptor is not None:
+            close(self._idle_descriptor)
+            self._idle_descriptor = None
+
+
+def directory_moved_error(job_directory: Path) -> JobDirectoryError:
+    """Return the error for a job directory that is no longer at its path."""
+    return JobDirectoryError(
+        f"{job_directory} was moved or replaced while a master was running in it; nothing is "
+        "lost: run the same command where the directory is now"
+    )

@@ -18,7 +18,7 @@ from pyboinc import disk
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import ownership
 from pyboinc.jobdir.compact import KINDS
-from pyboinc.jobdir.master_lock import MasterLock
+from pyboinc.jobdir.locks import MasterLock
 from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import RunRecord
@@ -145,16 +145,8 @@ class OutcomeDirectories:
         self.quarantined.add([(source or self.new) / name for name in names], reason)
 
 
-def output_of(directory: Path, name: str, limit: int) -> bytes | None:
-    """Return the output of the job *name* in a job directory; None if it can't be read."""
-    return read_outcome(directory, f"{name}.{OUTPUT}", limit)
-
-
 def read_outcome(directory: Path, name: str, limit: int = MAX_FAILURE_BYTES) -> bytes | None:
-    """Return the content of the outcome file *name* in new/ or old/, up to *limit* bytes.
-
-    Return None if the file is missing, or if a master would refuse it.
-    """
+    """Return the outcome *name* in new/ or old/; None if it is missing or would be refused."""
     # Check new/ twice, because a master may be moving the file between the directories.
     for subdirectory in ("new", "old", "new"):
         with suppress(FileNotFoundError, RejectedResult):
@@ -164,11 +156,7 @@ def read_outcome(directory: Path, name: str, limit: int = MAX_FAILURE_BYTES) -> 
 
 
 def gunzip_if_compressed(data: bytes, limit: int) -> bytes:
-    """Return *data*, decompressed if it is in gzip format.
-
-    Raises :class:`~pyboinc.errors.RejectedResult` if the result has more than *limit* bytes, or if
-    *data* is damaged.
-    """
+    """Expand *data* if it is gzipped; raise ``RejectedResult`` if damaged or over *limit* bytes."""
     if not data.startswith(_GZIP_MAGIC):
         return data
     decompressor = zlib.decompressobj(_WINDOW_BITS_FOR_GZIP)

@@ -31,10 +31,6 @@ class Quarantine:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self.reset()
-
-    def reset(self) -> None:
-        """Forget what is in the directory, because it has been moved away."""
         self._taken_names: set[str] = set()
         self._bytes_kept = 0
         self._has_read_earlier_files = False

@@ -19,7 +19,6 @@ from pyboinc.jobdir.compact import jobs_in
 FORMAT = 2
 """The format version of a job directory's files; newer ones are refused."""
 
-READABLE_FORMATS = (1, FORMAT)
 _MAX_FORMAT_DIGITS = 9  # int() raises for the thousands of digits that a damaged file may have
 
 EXECUTOR_ORIGIN = "executor"
@@ -91,7 +90,6 @@ class RunRecord:
     reruns: dict[str, JobRanges] = field(default_factory=dict)  # by old outcome, "out" or "error"
 
     def to_json(self) -> str:
-        """Return the content of ``run.json``."""
         fields = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
         return json.dumps(fields, indent=1, sort_keys=True) + "\n"
 
@@ -119,7 +117,7 @@ def check_format(path: Path, found_format: object) -> None:
             f"{path} was written by a newer PyBOINC (format {found_format}; this one knows "
             f"{FORMAT}); upgrade PyBOINC, or start a new batch with --fresh"
         )
-    if number not in READABLE_FORMATS:
+    if number < 1:
         raise _damaged(path)
 
 

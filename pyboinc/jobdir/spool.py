@@ -147,10 +147,7 @@ class Spool:
         return self._log.read(start, self.start_of(end) - start)
 
     def append_records(self, records: bytes, count: int) -> None:
-        """Append *count* calls returned by :meth:`records` of another spool.
-
-        Raises :class:`DirectoryDamaged` if they are incomplete or out of sequence.
-        """
+        """Append *count* calls from another spool's :meth:`records`; raise if they are damaged."""
         size, first = self._log.size, len(self._starts)
         self._log.append(records)
         try:
@@ -177,10 +174,7 @@ class Spool:
         self._log.sync()
 
     def load(self, count: int) -> None:
-        """Index the first *count* calls, and truncate the rest, which were never committed.
-
-        Raises :class:`DirectoryDamaged` if there are fewer complete calls.
-        """
+        """Index the first *count* calls, and truncate the rest, which were never committed."""
         del self._starts[:]
         position = self._index_calls(0, 0, count)
         if position > self._log.size:
@@ -189,7 +183,6 @@ class Spool:
         self._log.sync()
 
     def _index_calls(self, position: int, first: int, count: int) -> int:
-        """Index *count* calls, starting with call *first* at *position*; return their end."""
         for call in read_calls(self._log, position, first, first + count):
             self._starts.append(position)
             self.archives.setdefault(call.slave, {})[call.bundle] = None
@@ -207,7 +200,6 @@ class Spool:
         return self._starts[sequence] if sequence < len(self._starts) else self._log.size
 
     def call(self, sequence: int) -> SpooledCall:
-        """Return the record of call *sequence*."""
         return _read_call(self._log, self._starts[sequence], sequence)
 
     def calls(self, first: int, end: int) -> Iterator[SpooledCall]:

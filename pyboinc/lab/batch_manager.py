@@ -13,8 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import config
-from pyboinc.app.versions import built_platforms, versions_in
-from pyboinc.app.versions.manifest import bundled_modules
+from pyboinc.app.versions import built_platforms, bundled_modules, versions_in
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.served.attaching import ProjectAccess

@@ -9,7 +9,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from pyboinc.app.partial_import import check_master_may_start
+from pyboinc.app.slave_modules import check_master_may_start
 from pyboinc.backends import Failure
 from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.master.caller import Caller, absolute_path, find_caller

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ast
 
-from pyboinc.app.source_digests import tree_digest
+from pyboinc.app.file_digests import tree_digest
 from pyboinc.app.syntax import last_name, names_used_by
 
 _MAX_CALL_DEPTH = 10  # deeper chains of calls are taken for recursion

@@ -15,8 +15,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pyboinc.app.file_digests import load_digests, save_digests
-from pyboinc.app.source_digests import source_digest
+from pyboinc.app.file_digests import load_digests, save_digests, source_digest
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.calling_code import hash_of_calling_code
 from pyboinc.reuse.handler_log import HandlerLog

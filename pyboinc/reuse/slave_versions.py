@@ -16,9 +16,9 @@ from io import BytesIO
 from typing import NamedTuple
 from zipfile import BadZipFile, ZipFile
 
+from pyboinc.app.file_digests import source_digest
+from pyboinc.app.path_expressions import paths_looked_for
 from pyboinc.app.path_patterns import may_refer_to
-from pyboinc.app.path_questions import paths_looked_for
-from pyboinc.app.source_digests import source_digest
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.slave.files import OUTSIDE_DIRECTORY

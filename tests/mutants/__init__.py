@@ -54,7 +54,6 @@ TARGETS = {
             "pyboinc/jobdir/journal.py",
             "pyboinc/disk.py",
             "pyboinc/jobdir/locks.py",
-            "pyboinc/jobdir/master_lock.py",
             "pyboinc/jobdir/cleaning.py",
         ),
         quick=(

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -46,6 +46,14 @@ WINDOWS = "windows_x86_64"
 _APP_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,39}")
 _VERSION_PATTERN = re.compile(r"(0|[1-9][0-9]{0,3})\.[0-9]{1,2}")
 _VERSION_DIRECTORY_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
+
+# BOINC's version.xml has no room for our own data, so comments carry this label and the statement
+# of the key.  They are in files that were published long ago, and their wording must not change.
+_MODULES_LABEL = "Modules of packages in it: "
+_NO_MODULES = "-"
+
+#: Clients only offer shared memory to apps that declare API version 6.0 or later.
+_API_VERSION = "7.0.0"
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,3 +160,52 @@ def write_version(app_version: AppVersion, output: Path, files: Mapping[str, byt
     os.rename(temporary, directory)
     disk.sync_directory(directory.parent)
     return True
+
+
+def version_xml(
+    app_version: AppVersion,
+    main: str,
+    others: Collection[str] = (),
+    package_files: Iterable[str] = (),
+) -> bytes:
+    """Return the version.xml for the program *main* and the additional files *others*.
+
+    Files that contain an interpreter are marked for gzip transfer, which cuts them to a third of
+    their size.  *package_files* lists the files in site-packages.
+    """
+    importable = (path for path in package_files if path.endswith((".py", ".pyc", ".pyd", ".so")))
+    names = {path.partition("/" if "/" in path else ".")[0] for path in importable}
+    public_names = sorted(name for name in names if name.isidentifier() and name[0] != "_")
+    modules = " ".join(public_names) or _NO_MODULES
+    lines = [
+        "<version>",
+        f"    <!-- {app_version.key_statement} -->",
+        f"    <!-- {_MODULES_LABEL}{modules} -->",
+    ]
+    for name in [main, *others]:
+        lines += ["    <file>", f"        <physical_name>{name}</physical_name>"]
+        if name == main:
+            lines.append("        <main_program/>")
+        if name in others or name.endswith(".exe"):
+            lines.append("        <gzip/>")
+        lines.append("    </file>")
+    lines += [f"    <api_version>{_API_VERSION}</api_version>", "</version>\n"]
+    return "\n".join(lines).encode()
+
+
+def bundled_modules(text: bytes) -> frozenset[str] | None:
+    """Return the third-party modules in an app version, given the *text* of its ``version.xml``.
+
+    Return None if it was built by an earlier PyBOINC that did not record them.
+    """
+    match = re.search(rb"<!-- " + _MODULES_LABEL.encode() + rb"([^<>]*) -->", text)
+    if match is None:
+        uses_system_python = b"_python3</physical_name>" in text  # so it bundles nothing
+        return frozenset() if uses_system_python else None
+    return frozenset(match[1].decode().split()) - {_NO_MODULES}
+
+
+def trusted_key_id(text: bytes) -> str:
+    """Return the id of the key that a ``version.xml`` or main program trusts; empty if none."""
+    match = re.search(rb"the key ([0-9a-f]{16}) has signed", text)
+    return match[1].decode() if match else ""

@@ -65,7 +65,6 @@ OMITTED_FROM_STDLIB = frozenset(
 )
 """What app versions leave out of the standard library: mostly user interfaces and tools."""
 
-CHECKSUMS_FILE = "SHA256SUMS"
 _PINNED = Path(__file__).with_name("pythons.sha256")
 _CHECKSUM_LINE_PATTERN = re.compile(
     r"(?P<digest>[0-9a-f]{64}) [ *]?"
@@ -105,8 +104,8 @@ class Runtimes:
         cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
         self._cache = Path(cache).expanduser() / "pyboinc" / "pythons"
         self._sums = _PINNED
-        if self._local_mirror is not None and (self._local_mirror / CHECKSUMS_FILE).is_file():
-            self._sums = self._local_mirror / CHECKSUMS_FILE
+        if self._local_mirror is not None and (self._local_mirror / "SHA256SUMS").is_file():
+            self._sums = self._local_mirror / "SHA256SUMS"
         lines = self._sums.read_text("utf-8", "replace").splitlines()
         self._archives: dict[tuple[str, str], Archive] = {}
         for line in filter(None, map(_CHECKSUM_LINE_PATTERN.fullmatch, lines)):
@@ -167,10 +166,7 @@ class Runtimes:
         return data
 
     def _local_path(self, archive: Archive) -> Path:
-        """Return the path of *archive* in the cache or in the mirror directory; it need not exist.
-
-        A mirror directory may have a subdirectory for each release.
-        """
+        """Return the path of *archive* in the cache or in the mirror; it need not exist."""
         if self._local_mirror is None:
             return self._cache / archive.name
         in_release = self._local_mirror / archive.release / archive.name

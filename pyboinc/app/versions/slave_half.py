@@ -43,9 +43,6 @@ def source_files() -> dict[str, bytes]:
 
 
 def runnable_files(public_key: str) -> dict[str, bytes]:
-    """Return the slave half plus a ``__main__.py``, so that Python can run a zip of the files.
-
-    The main program embeds *public_key* and takes no arguments.
-    """
+    """Return the slave half plus a ``__main__.py`` that embeds *public_key*, to be run as a zip."""
     main = _MAIN.replace("PUBLIC_KEY", repr(public_key))
     return {"__main__.py": main.encode(), **source_files()}

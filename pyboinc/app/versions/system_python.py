@@ -15,8 +15,7 @@ The archive is uncompressed, so that the build is reproducible on any computer.
 
 from __future__ import annotations
 
-from pyboinc.app.versions import AppVersion, slave_half
-from pyboinc.app.versions.manifest import version_xml
+from pyboinc.app.versions import AppVersion, slave_half, version_xml
 from pyboinc.app.zip_writer import uncompressed_zip
 
 RESET_LIBRARY_PATH = """\

@@ -20,11 +20,10 @@ from __future__ import annotations
 import io
 import re
 import tarfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
-from pyboinc.app.versions import AppVersion, slave_half
+from pyboinc.app.versions import AppVersion, slave_half, version_xml
 from pyboinc.app.versions.bytecode import replace_with_pyc
-from pyboinc.app.versions.manifest import version_xml
 from pyboinc.app.versions.runtimes import OMITTED_FROM_STDLIB, PYTHON_VERSION
 from pyboinc.app.versions.system_python import RESET_LIBRARY_PATH
 from pyboinc.app.zip_writer import uncompressed_zip
@@ -92,7 +91,6 @@ def build(
 def _runtime_files(
     cpython: Mapping[str, bytes], packages: Mapping[str, bytes], public_key: str
 ) -> dict[str, bytes]:
-    """Return the files that are unpacked on a volunteer's computer, by path."""
     interpreter = cpython[f"bin/python{PYTHON_VERSION}"]
     files = {"bin/python3": interpreter}
     files |= {f"{_STDLIB}/site-packages/{path}": data for path, data in packages.items()}
@@ -106,23 +104,18 @@ def _runtime_files(
             files[path] = data
 
     zipped_modules = slave_half.runnable_files(public_key)
-    for path, data in _needed_stdlib_files(cpython):
+    for full_path, data in cpython.items():
+        path = full_path.removeprefix(f"{_STDLIB}/")
+        module = re.split("[/.]", path.removeprefix("lib-dynload/"), maxsplit=1)[0]
+        is_omitted = module in OMITTED_FROM_STDLIB or module.startswith(("config-", "_test"))
+        if is_omitted or not full_path.startswith(f"{_STDLIB}/"):
+            continue
         if path.endswith(".py"):
             zipped_modules[path] = data
         elif path.startswith("lib-dynload/") or path == "LICENSE.txt":
             files[f"{_STDLIB}/{path}"] = data
     files[_STDLIB_ZIP] = uncompressed_zip(replace_with_pyc(zipped_modules))
     return files
-
-
-def _needed_stdlib_files(cpython: Mapping[str, bytes]) -> Iterator[tuple[str, bytes]]:
-    """Yield the standard library's files that a job may need, with paths relative to it."""
-    for full_path, data in cpython.items():
-        if full_path.startswith(f"{_STDLIB}/"):
-            path = full_path.removeprefix(f"{_STDLIB}/")
-            module = re.split("[/.]", path.removeprefix("lib-dynload/"), maxsplit=1)[0]
-            if module not in OMITTED_FROM_STDLIB and not module.startswith(("config-", "_test")):
-                yield path, data
 
 
 def _tar(tree: Mapping[str, bytes]) -> bytes:

@@ -13,8 +13,7 @@ import shutil
 import subprocess
 import sys
 import zipfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
 from importlib.metadata import distributions, packages_distributions
 from pathlib import Path
 from typing import NamedTuple
@@ -85,17 +84,6 @@ class _WheelFile(NamedTuple):
     tags: str
 
 
-@dataclass(frozen=True, slots=True)
-class Packages:
-    """The packages for one platform: the version of each distribution, and all files."""
-
-    versions: Mapping[str, str]
-    #: path in site-packages -> content
-    files: Mapping[str, bytes]
-    #: the oldest system that they all run on, such as "glibc 2.17"; empty for Windows
-    oldest_system: str
-
-
 class _PipFailed(ConfigurationError):
     """pip reached the package index, but found no suitable wheels."""
 
@@ -125,7 +113,7 @@ class Wheels:
                     raise
                 upper_bounds = {}  # the installed versions may predate all suitable wheels
                 self._download(platform, runtimes[platform], upper_bounds)
-            fetched[platform] = self._versions(platform)
+            fetched[platform] = self.versions(platform)
             upper_bounds |= fetched[platform]
             pending = pending or [
                 platform
@@ -133,17 +121,28 @@ class Wheels:
                 if not versions.items() <= upper_bounds.items()
             ]
 
-    def packages(self, platform: str) -> Packages:
-        """Return the unpacked packages that :meth:`fetch` downloaded for *platform*."""
-        wheels = self._downloaded(platform)
-        return Packages(
-            self._versions(platform),
-            {path: data for wheel in wheels for path, data in _unpacked(wheel.path)},
-            _oldest_system(platform, [wheel.tags for wheel in wheels]),
-        )
-
-    def _versions(self, platform: str) -> dict[str, str]:
+    def versions(self, platform: str) -> dict[str, str]:
+        """Return the version of each distribution that was fetched for *platform*."""
         return {wheel.name: wheel.version for wheel in self._downloaded(platform)}
+
+    def files(self, platform: str) -> dict[str, bytes]:
+        """Return the contents of their files, by path in site-packages."""
+        wheels = self._downloaded(platform)
+        return {path: data for wheel in wheels for path, data in _unpacked(wheel.path)}
+
+    def oldest_system(self, platform: str) -> str | None:
+        """Return the oldest system that they all run on, such as "glibc 2.17"; None for Windows."""
+        tags_by_age = _TARGETS[platform].tags
+        required_index = 0
+        for wheel in self._downloaded(platform):
+            tags = [tag for tag in wheel.tags.split(".") if tag in tags_by_age]
+            required_index = max(required_index, min(map(tags_by_age.index, tags), default=0))
+        required_tag = tags_by_age[required_index].replace("manylinux2014", "manylinux_2_17")
+        if required_tag.startswith("win"):
+            return None
+        system, major, minor, *_ = required_tag.split("_")
+        name = "glibc" if system == "manylinux" else "macOS"
+        return f"{name} {major}.{minor}".removesuffix(".0")
 
     def _downloaded(self, platform: str) -> list[_WheelFile]:
         return [
@@ -230,18 +229,3 @@ def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
             is_library = not path.partition("/")[0].endswith(".data")
             if is_library and not path.endswith(("/", *_BUILD_SUFFIXES)):
                 yield path, files.read(member)
-
-
-def _oldest_system(platform: str, wheel_tags: Iterable[str]) -> str:
-    """Return the oldest system that can run all wheels, given the platform tags of each."""
-    tags_by_age = _TARGETS[platform].tags
-    required_index = 0
-    for tags in wheel_tags:
-        indexes = [tags_by_age.index(tag) for tag in tags.split(".") if tag in tags_by_age]
-        required_index = max(required_index, min(indexes, default=0))
-    required_tag = tags_by_age[required_index].replace("manylinux2014", "manylinux_2_17")
-    if required_tag.startswith("win"):
-        return ""
-    system, major, minor, *_ = required_tag.split("_")
-    name = "glibc" if system == "manylinux" else "macOS"
-    return f"{name} {major}.{minor}".removesuffix(".0")

@@ -11,8 +11,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions import Version, versions_in
-from pyboinc.app.versions.manifest import bundled_modules, trusted_key_id
+from pyboinc.app.versions import Version, bundled_modules, trusted_key_id, versions_in
 from pyboinc.backends.boinc.batch_table import find_app_id
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import Project

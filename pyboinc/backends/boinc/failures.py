@@ -17,8 +17,7 @@ from pyboinc.backends.boinc.batch import Workunit
 from pyboinc.backends.boinc.database import as_text
 from pyboinc.backends.boinc.results import ResultRow
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, TaskReport, read_task_report
-from pyboinc.config.limit_message import deadline_message, limit_message
-from pyboinc.config.limits import Limits
+from pyboinc.config.limits import Limits, deadline_message, limit_message
 from pyboinc.jobdir import JobDirectory
 from pyboinc.project.states import (
     OUTCOME_TEXTS,

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from pyboinc.config.limit_message import limit_message
+from pyboinc.config.limits import limit_message
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance

@@ -16,8 +16,7 @@ import shlex
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
-from pyboinc.app.versions import Version, slave_half, versions_in
-from pyboinc.app.versions.manifest import trusted_key_id
+from pyboinc.app.versions import Version, slave_half, trusted_key_id, versions_in
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError

@@ -30,7 +30,7 @@ from pyboinc.backends.local.records import StoredJob
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import IS_UNFINISHED, Store
 from pyboinc.errors import RejectedResult
-from pyboinc.jobdir import output_of
+from pyboinc.jobdir import OUTPUT, read_outcome
 from pyboinc.jobdir.ownership import MAX_RECORD_BYTES
 from pyboinc.printed import printable_line
 
@@ -163,7 +163,7 @@ class JobQueries:
             job_input = all_inputs.read(details.size)
         output = None
         if job.workunit.succeeded:
-            output = output_of(self._directory, job.workunit.name, max_bytes)
+            output = read_outcome(self._directory, f"{job.workunit.name}.{OUTPUT}", max_bytes)
         return texts_of_job(details.slave, job_input, output)
 
 

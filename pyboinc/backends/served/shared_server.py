@@ -39,7 +39,7 @@ from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
 from pyboinc.jobdir import JobDirectory, copies, locks, ownership
-from pyboinc.jobdir.master_lock import directory_moved_error
+from pyboinc.jobdir.locks import directory_moved_error
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.log import log, start_log
 from pyboinc.printed import shell_quote
