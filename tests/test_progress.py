@@ -23,7 +23,6 @@ from pyboinc.backends.pace import (
     span_text,
     time_left,
 )
-from pyboinc.master import progress
 from pyboinc.master.progress import MAX_CAUSES_SHOWN, SECONDS_BETWEEN_LINES, Display
 
 TEST = Path(__file__)
