@@ -20,7 +20,7 @@ from pyboinc import codec
 from pyboinc.app.output_rules import OutputValidator, UserRules
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.app.zip_writer import uncompressed_zip
-from pyboinc.backends.local import recovery, reruns
+from pyboinc.backends.local import reruns
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.local.uploads import Uploads
@@ -75,7 +75,7 @@ class ServedBench:
         store = Store(state / "local/project.sqlite")
         rules = OutputValidator(UserClasses(self.path), MAX_OUTPUT, UserRules())
         self.emulator = Emulator(1, store, uploads, rules, MAX_OUTPUT)
-        recovery.recover(self.emulator)
+        reruns.recover(self.emulator)
         spool = AppendLog(state / "spool")
         self.project = ServedProject(
             self.emulator,

@@ -20,7 +20,7 @@ from pyboinc.app.output_rules import OutputValidator, UserRules
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
-from pyboinc.backends.local import job_maker, recovery, reruns
+from pyboinc.backends.local import job_maker, reruns
 from pyboinc.backends.local import uploads as uploads_module
 from pyboinc.backends.local.attempts import failure_of
 from pyboinc.backends.local.emulator import Emulator
@@ -59,7 +59,7 @@ class Bench:
         """Lose everything that was not committed and start again; return what was running."""
         self.emulator.store.close()
         self.open()
-        recovery.recover(self.emulator)
+        reruns.recover(self.emulator)
         return self.emulator.results_in_progress()
 
     def create(self, number: int = 1, first: int = 0, **limits: Any) -> None:
@@ -229,7 +229,7 @@ def test_an_answer_that_comes_too_late(bench: Bench) -> None:
     bench.do(5)
     bench.answer(bench.emulator.job(rows.workunit.id), instance, 5)
     bench.emulator.commit()
-    recovery.deliver_or_delete_uploads(bench.emulator)
+    reruns.deliver_or_delete_uploads(bench.emulator)
     assert (bench.names("upload"), bench.names("new")) == ([], ["1_0.out"])
     assert bench.tally() == (1, 1, 0, 1)
 

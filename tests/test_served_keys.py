@@ -15,7 +15,6 @@ from pyboinc.backends.served.keys import (
     from_hex_lines,
     generate_key,
     load_or_make_key,
-    load_or_make_transfer_secret,
     to_hex_lines,
 )
 from pyboinc.errors import DirectoryDamaged
@@ -49,24 +48,24 @@ def test_a_signature_is_of_these_bytes_alone(data: bytes, other: bytes) -> None:
 
 
 @pytest.mark.parametrize("text", ["", ".", "zz", "00" * 128, "ff" * 128, "0" * 5000, "\0"])
-def test_what_is_no_signature_is_none(text: str) -> None:
+def test_what_is_no_signature_is_none(tmp_path: Path, text: str) -> None:
     """Strangers: no text that a client may send breaks the check, or passes it."""
     assert not has_signed(KEY, b"a", text)
-    assert not TransferSecret(b"secret").authorises_upload("a", 1, text)
+    assert not TransferSecret(tmp_path / "keys/upload").authorises_upload("a", 1, text)
 
 
 def test_a_certificate_is_for_one_name_and_size(tmp_path: Path) -> None:
     """Strangers: who has a certificate may upload that file, no other and no larger one."""
-    made = load_or_make_transfer_secret(tmp_path / "keys/upload")
+    made = TransferSecret(tmp_path / "keys/upload")
     text = made.upload_certificate("1_0_0_r0", 100)
 
     assert made.authorises_upload("1_0_0_r0", 100, text.strip())
     assert not made.authorises_upload("1_0_1_r0", 100, text) and not made.authorises_upload(
         "1_0_0_r0", 101, text
     )
-    again = load_or_make_transfer_secret(tmp_path / "keys/upload")
+    again = TransferSecret(tmp_path / "keys/upload")
     assert again.authorises_upload("1_0_0_r0", 100, text)
-    assert not TransferSecret(b"another").authorises_upload("1_0_0_r0", 100, text)
+    assert not TransferSecret(tmp_path / "keys/another").authorises_upload("1_0_0_r0", 100, text)
 
 
 def test_another_key_signs_otherwise() -> None:

@@ -20,8 +20,8 @@ from pyboinc.backends.served import (
     accounts_and_hosts,
     client_routes,
     connections,
-    incoming_uploads,
     transfers,
+    upload_handler,
 )
 
 FEW = 8
@@ -201,7 +201,7 @@ def test_uploads_wait_for_room_on_the_disk(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: where there is none, clients hear "transient", and come again."""
-    monkeypatch.setattr(incoming_uploads, "has_room", lambda directory, size: size <= 150)
+    monkeypatch.setattr(upload_handler, "has_room", lambda directory, size: size <= 150)
     bench.create(2)
     client = bench.client(cpus=2)
     client.ask()
@@ -220,7 +220,7 @@ def test_uploads_that_nobody_needs_make_room(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: what was uploaded and never reported is removed when its job is over."""
-    monkeypatch.setattr(incoming_uploads, "has_room", lambda directory, size: size <= 150)
+    monkeypatch.setattr(upload_handler, "has_room", lambda directory, size: size <= 150)
     bench.create(2)
     gone, other = bench.client(cpid="gone", cpus=2), bench.client(cpid="other", cpus=2)
     gone.ask()
@@ -240,5 +240,5 @@ def test_half_of_the_free_disk_is_for_uploads(tmp_path: Path) -> None:
     """Strangers: the project keeps room for what it writes itself."""
     status = os.statvfs(tmp_path)
     free = status.f_bavail * status.f_frsize
-    assert incoming_uploads.has_room(str(tmp_path), free // 4)
-    assert not incoming_uploads.has_room(str(tmp_path), free)
+    assert upload_handler.has_room(str(tmp_path), free // 4)
+    assert not upload_handler.has_room(str(tmp_path), free)

@@ -15,7 +15,6 @@ from pyboinc.backends.served.scheduler_reply import (
     AppVersion,
     Assignment,
     DownloadFile,
-    OutputFile,
     Reply,
     write_reply,
 )
@@ -245,8 +244,9 @@ def test_a_file_is_told_once_and_before_what_needs_it() -> None:
     version = AppVersion("pyboinc", 100, "x86_64-pc-linux-gnu", (DownloadFile("m", "u", 1),), "")
     reply = Reply("http://127.0.0.1:1/p/", "P", app_version=version)
     for name in ("w_0", "w_1"):
-        out = OutputFile(f"{name}_r0", "http://h/file_upload_handler", max_size=5)
-        reply.assignments.append(Assignment(name, 9.0, (shared,), out, Limits()))
+        reply.assignments.append(
+            Assignment(name, 9.0, (shared,), f"{name}_r0", 5, "ab\n.", Limits())
+        )
     text = write_reply(reply).decode()
 
     assert text.count("<name>slave.zip</name>") == 1

@@ -30,7 +30,7 @@ from served_masters import (
 from starter import Process
 
 from pyboinc.backends.served.addresses import listen_for_clients
-from pyboinc.backends.served.keys import load_or_make_transfer_secret
+from pyboinc.backends.served.keys import TransferSecret
 
 pytestmark = pytest.mark.unmeasured
 
@@ -229,7 +229,7 @@ def test_accounts_are_made_and_looked_up(served: tuple[Place, Address]) -> None:
 def test_downloads_whole_and_in_part(served: tuple[Place, Address]) -> None:
     """Protocol: a download that broke goes on where it was; one that is complete is told so."""
     place, address = served
-    secret = load_or_make_transfer_secret(place / ".pyboinc/local/keys/upload")
+    secret = TransferSecret(place / ".pyboinc/local/keys/upload")
     name = f"download/{secret.input_token('1_0.in')}/1_0.in"
     status, data = address.get(name)
     assert status == 200

@@ -45,6 +45,7 @@ class LocalBackend(Backend):
     """The emulated project of one job directory; :class:`Backend` documents the public methods."""
 
     judged = True  # the server validates outputs, so the master need not
+    server_module = "pyboinc.backends.local.server"
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
@@ -92,7 +93,7 @@ class LocalBackend(Backend):
         )
 
     def _start_process(self, server_end: socket) -> ServerProcess:
-        return start_server_process("pyboinc.backends.local.server", self.options(), server_end)
+        return start_server_process(self.server_module, self.options(), server_end)
 
     def _handle_message(self, message: Message) -> None:
         if "counts" in message:

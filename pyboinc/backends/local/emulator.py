@@ -7,7 +7,7 @@ outputs, queues retries and, once the job is finished, schedules the delivery of
 output or a failure report) to the user's program.
 
 Nothing is durable or delivered before :meth:`Emulator.commit`.  If the server is killed during a
-commit, :mod:`.recovery` cleans up at the next start.
+commit, :func:`.reruns.recover` cleans up at the next start.
 """
 
 from __future__ import annotations
@@ -171,11 +171,6 @@ class Emulator:
         job = self.job(job_id)
         self.apply(job, *rules.expire(job.workunit, job.results, [instance], self.now()))
 
-    def detach(self, job_id: int, host: str) -> None:
-        """Give up the instances of a job that *host* has lost."""
-        job = self.job(job_id)
-        self.apply(job, *rules.detach(job.workunit, job.results, host, self.now()))
-
     def withdraw(self, job_id: int, instance: int) -> None:
         """Take an instance back from its host, without counting it as an error."""
         job = self.job(job_id)
@@ -241,7 +236,6 @@ class Emulator:
                     self.uploads.due_deletions.append(result.name)
 
     def _record_disagreement(self, job: StoredJob) -> None:
-        """Record an error for the progress display if the job's outputs disagree."""
         workunit = job.workunit
         if workunit.succeeded or workunit.min_quorum < 2:
             return

@@ -39,9 +39,6 @@ _POLL_SECONDS = 0.02
 _MAX_CHECKPOINT_POLLS = 100
 """How many polls an injected reboot waits for a checkpoint before it goes ahead without one."""
 
-_NO_SLOT = "no slot: "
-"""The prefix of ``EndedInstance.reason`` if the worker could not prepare the slot."""
-
 
 class InstanceRunner:
     """Assigns instances to the *workers*, and tracks them until they end; *spool* holds inputs."""
@@ -200,7 +197,6 @@ class InstanceRunner:
                 self._workers.restart(request.name)
 
     def kill(self, job_ids: Collection[int]) -> None:
-        """Kill all instances of these cancelled jobs."""
         for name, started in self._started.items():
             if started.job_id in job_ids:
                 self._workers.kill(name)
@@ -222,10 +218,11 @@ class InstanceRunner:
     def _check_disk(self, failed: EndedInstance) -> None:
         """Raise if a disk problem may have caused the failure, so that the job is not blamed."""
         disk.check_space(self._slots_directory)
-        if failed.reason and failed.reason.startswith(_NO_SLOT):
+        kind, _, cause = (failed.reason or "").partition(": ")
+        if kind == "no slot":  # the worker could not prepare it
             raise BackendError(
-                "cannot create a working directory for a job: "
-                f"{failed.reason.removeprefix(_NO_SLOT)}; fix that and run the same command"
+                f"cannot create a working directory for a job: {cause}; fix that and run the same "
+                "command"
             )
 
     def close(self) -> None:

@@ -53,7 +53,6 @@ class OutputChecker:
         return data is not None and other_data is not None and self._rules.same(data, other_data)
 
     def forget(self, job: StoredJob) -> None:
-        """Drop the cached verdicts on the outputs of *job*."""
         for result in job.results:
             self._validation_errors.pop(result.output, None)
 

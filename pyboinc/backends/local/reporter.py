@@ -58,7 +58,6 @@ class Reporter:
 
     @property
     def is_server_down(self) -> bool:
-        """Whether an injected server outage is in progress."""
         return time.monotonic() < self._outage_until
 
     def report_end(self, started: StartedInstance, ended: EndedInstance) -> None:
@@ -80,7 +79,6 @@ class Reporter:
             self._upload_and_report(started, ended, delay=plan.latency)
 
     def _store_execution(self, started: StartedInstance, ended: EndedInstance) -> None:
-        """Store an instance's duration, signal, stderr and last trickle (progress message)."""
         emulator = self._emulator
         job = emulator.job(started.job_id)
         execution = job.executions[started.instance]
@@ -98,7 +96,6 @@ class Reporter:
             trickles.stage(emulator.store, started.job_id, trickle)
 
     def _record_error(self, started: StartedInstance, cause: str) -> None:
-        """Record an error for the progress display, unless it was injected."""
         if started.plan.slave_fault is None:
             message = cause or "failed without a message"
             self._emulator.first_errors.note(started.request.name, message)

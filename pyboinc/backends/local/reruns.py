@@ -3,10 +3,15 @@
 A rerun keeps the job's earlier instances (attempts), but they must not use up its retries.  So they
 are *disregarded*: the job's stored maxima are the user's limits plus the disregarded counts.  A job
 that allows 8 errors and is rerun after 9 has ``max_error_results`` 17.
+
+A finished job's *outcome* is its output or a failure report.  It is written to ``upload/``, then
+recorded in the database, and last delivered to the user's program.  A kill between those steps
+leaves files such as ``1_17_0`` or ``1_17.error`` behind, and a power cut may undo a delivery.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 
 from pyboinc import project as rules
@@ -18,6 +23,39 @@ from pyboinc.backends.local.uploads import outcome_name
 from pyboinc.project import ErrorMask, ServerState, Workunit
 
 
+def recover(emulator: Emulator) -> None:
+    """Deliver the outcomes that a killed server left, and rerun jobs whose outcome is lost."""
+    deliver_or_delete_uploads(emulator)
+    present = emulator.uploads.outcome_names()
+    lost_sequences = [
+        sequence
+        for sequence, has_succeeded in emulator.store.delivered_jobs(emulator.batch)
+        if outcome_name(f"{emulator.batch}_{sequence}", has_succeeded) not in present
+    ]
+    reissue(emulator, lost_sequences)
+
+
+def deliver_or_delete_uploads(emulator: Emulator) -> None:
+    """Deliver the uploads that are outcomes, keep those still needed, and delete the rest."""
+    uploads = emulator.uploads
+    for name in uploads.upload_names():
+        is_failure_report = name.endswith(".error")
+        job_name, _, instance = name.rpartition("." if is_failure_report else "_")
+        is_of_batch = re.fullmatch(f"{emulator.batch}_[0-9]{{1,12}}", job_name)
+        job = emulator.store.find_job(job_name) if is_of_batch else None
+        if job is None:  # from an abandoned batch, or a stray file
+            uploads.delete(name)
+        elif not job.workunit.delivered:
+            continue
+        elif is_failure_report and not job.workunit.succeeded:
+            uploads.due_deliveries[name] = name
+        elif instance == str(job.workunit.canonical_instance):
+            uploads.due_deliveries[name] = f"{job_name}.out"
+        else:
+            uploads.delete(name)
+    uploads.deliver_and_delete()
+
+
 def reissue(emulator: Emulator, sequences: Iterable[int], only_if_lost: bool = False) -> None:
     """Run the finished jobs among *sequences* again.
 
@@ -26,23 +64,20 @@ def reissue(emulator: Emulator, sequences: Iterable[int], only_if_lost: bool = F
     for sequence in sequences:
         job = emulator.job(workunit_id(emulator.batch, sequence))
         outcome = outcome_name(job.workunit.name, job.workunit.succeeded)
-        if job.workunit.finished and not (only_if_lost and emulator.uploads.has_outcome(outcome)):
-            _reissue_job(emulator, job)
-
-
-def _reissue_job(emulator: Emulator, job: StoredJob) -> None:
-    was_cancelled = job.workunit.error_mask & ErrorMask.CANCELLED
-    if job.workunit.succeeded:
-        emulator.tally.done -= 1
-    else:
-        emulator.tally.failed -= 1
-    workunit, results = rules.reissue(job.workunit, job.results, emulator.now())
-    _disregard_results(emulator.store, job, workunit)
-    emulator.apply(job, workunit, results)
-    if was_cancelled:  # BOINC clients that still hold an instance will abort it, or are gone
-        for result in job.results:
-            if result.server_state == ServerState.IN_PROGRESS and not is_emulated(result.host):
-                emulator.expire(workunit.id, result.instance)
+        if not job.workunit.finished or (only_if_lost and emulator.uploads.has_outcome(outcome)):
+            continue
+        was_cancelled = job.workunit.error_mask & ErrorMask.CANCELLED
+        if job.workunit.succeeded:
+            emulator.tally.done -= 1
+        else:
+            emulator.tally.failed -= 1
+        workunit, results = rules.reissue(job.workunit, job.results, emulator.now())
+        _disregard_results(emulator.store, job, workunit)
+        emulator.apply(job, workunit, results)
+        if was_cancelled:  # BOINC clients that still hold an instance will abort it, or are gone
+            for result in job.results:
+                if result.server_state == ServerState.IN_PROGRESS and not is_emulated(result.host):
+                    emulator.expire(workunit.id, result.instance)
 
 
 def replace_archives(emulator: Emulator, replacements: Mapping[str, str]) -> None:

@@ -59,7 +59,6 @@ class ServerDiscovery:
         return locks.lock_holder(self.lock_path) is not None
 
     def describe_shared_server(self) -> str:
-        """Name the running shared server in a message."""
         return f"pyboinc serve, process {locks.lock_holder(self.lock_path) or 'unknown'}"
 
     def refuse_if_served(self, next_step: str) -> None:

@@ -148,7 +148,6 @@ class ServerLink:
         self._use_channel(channel)
 
     def _join_shared_server(self, announce: bool = True) -> bool:
-        """Connect to the shared server; return False if there is none."""
         settings = self._settings
         explicit = [name for name in SERVER_SETTINGS if settings.origin(name) != "default"]
         introduction = Introduction(

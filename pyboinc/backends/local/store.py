@@ -46,6 +46,8 @@ _SELECT_RESULTS = f"select {', '.join(_RESULT_ROW)} from result"
 _TYPED_COLUMNS = {"id": "id integer primary key", "name": "name text"}
 
 _SCHEMA = f"""
+pragma journal_mode = wal;
+pragma synchronous = full;
 create table if not exists project (version integer, clock real);
 create table if not exists batch (id integer primary key autoincrement, token text unique);
 create table if not exists workunit (
@@ -86,7 +88,9 @@ class Store:
                 self._database = _connect(path, read_only)
                 on_error.callback(self.close)
                 if not read_only:
-                    self._create_tables()
+                    self._database.executescript(_SCHEMA)
+                    if not self.execute("select * from project"):
+                        self.execute("insert into project values (?, 0)", (SCHEMA_VERSION,))
                 (version,) = self._database.execute("select version from project").fetchone()
             except sqlite3.Error as error:
                 raise self._wrap_error(error) from error
@@ -96,14 +100,6 @@ class Store:
                     f"{SCHEMA_VERSION}); use that version, or remove the batch with pyboinc clean"
                 )
             on_error.pop_all()
-
-    def _create_tables(self) -> None:
-        database = self._database
-        database.execute("pragma journal_mode = wal")
-        database.execute("pragma synchronous = full")
-        database.executescript(_SCHEMA)
-        if database.execute("select count(*) from project").fetchone() == (0,):
-            database.execute("insert into project values (?, 0)", (SCHEMA_VERSION,))
 
     def close(self) -> None:
         self._database.close()
@@ -250,7 +246,6 @@ class Store:
         return {job_id: WorkunitDetails(*details) for job_id, *details in rows}
 
     def unfinished_job_ids(self, batch: int) -> list[int]:
-        """Return the jobs that have neither succeeded nor failed."""
         query = f"select id from workunit w where batch = ? and {IS_UNFINISHED} order by id"
         return [job_id for (job_id,) in self.execute(query, (batch,))]
 

@@ -129,7 +129,6 @@ class Uploads:
         return {*disk.listing(Path(self._new_directory)), *disk.listing(Path(self._old_directory))}
 
     def delete(self, name: str) -> None:
-        """Remove the upload *name*, if it still exists."""
         self._unsynced_paths.discard(self.path(name))
         disk.remove_tree(Path(self.path(name)))
 

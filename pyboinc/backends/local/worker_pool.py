@@ -182,22 +182,18 @@ class WorkerPool:
         log.warning("worker %d died while it had %s", lane.number, assignment.request.name)
         assignment.worker_deaths += 1
         self._worker_deaths += 1
-        self._raise_if_system_is_at_fault(assignment)
-        self._replace_worker_if_dead(lane)  # now, because its queued instances are reassigned next
-        died_on_startup = not dead_worker.is_ready  # which can't be the instance's fault
-        return died_on_startup or assignment.worker_deaths < _MAX_DEATHS_WITH_INSTANCE
-
-    def _raise_if_system_is_at_fault(self, assignment: _Assignment) -> None:
-        """Raise :class:`BackendError` if workers die because of this system, not of one job."""
         stderr = read_stderr(assignment.request.slot)
         if assignment.worker_deaths >= _MAX_DEATHS_WITH_INSTANCE:
-            assignment.lane.worker.check_system(stderr)  # raises if it died of an OS error
+            dead_worker.check_system(stderr)  # raises if it died of an OS error
         if not self._has_run_an_instance and self._worker_deaths > _MAX_EARLY_DEATHS:
             details = f"They printed:\n{stderr.rstrip()}" if stderr else "See their output above"
             raise BackendError(
                 "slaves cannot be started here: the worker processes end at once; run pyboinc "
                 f"doctor to find the cause, or try --isolation spawn. {details}"
             )
+        self._replace_worker_if_dead(lane)  # now, because its queued instances are reassigned next
+        died_on_startup = not dead_worker.is_ready  # which can't be the instance's fault
+        return died_on_startup or assignment.worker_deaths < _MAX_DEATHS_WITH_INSTANCE
 
     def _replace_worker_if_dead(self, lane: Lane) -> None:
         if not lane.worker.alive():

@@ -9,21 +9,16 @@ from __future__ import annotations
 
 from dataclasses import asdict, dataclass
 from importlib.util import find_spec
-from socket import socket
 
 from pyboinc.backends.local import LocalBackend
 from pyboinc.backends.local.server_link import Message
-from pyboinc.backends.local.server_process import ServerOptions, ServerProcess, start_server_process
+from pyboinc.backends.local.server_process import ServerOptions
 from pyboinc.backends.served.addresses import split_address
 from pyboinc.backends.served.attaching import Announcer, ManagedClients, ProjectAccess
 from pyboinc.backends.served.certificate import certificate_files
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
-
-SERVER_MODULE = "pyboinc.backends.served.server"
-
-_NEEDED_PACKAGES = ("aiohttp", "cryptography")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +47,8 @@ class ServedOptions(ServerOptions):
 class ServedBackend(LocalBackend):
     """The emulated project of one job directory, for real BOINC clients."""
 
+    server_module = "pyboinc.backends.served.server"
+
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         super().__init__(directory, settings)
         check_installed()
@@ -61,7 +58,6 @@ class ServedBackend(LocalBackend):
         """The project's URLs and account keys, once the server has sent them."""
 
     def options(self) -> ServedOptions:
-        """Return the options that the server is started with."""
         settings = self._settings
         host, port = split_address(settings.serve or "127.0.0.1:0")
         if settings.public_url and not port:
@@ -84,9 +80,6 @@ class ServedBackend(LocalBackend):
             public_url=settings.public_url or "",
             tls_files=tuple(map(str, tls_files)),
         )
-
-    def _start_process(self, server_end: socket) -> ServerProcess:
-        return start_server_process(SERVER_MODULE, self.options(), server_end)
 
     def start(self) -> None:
         """Let the emulated hosts start working, and get BOINC clients attached."""
@@ -115,7 +108,7 @@ class ServedBackend(LocalBackend):
 
 def check_installed() -> None:
     """Raise :class:`ConfigurationError` if a package needed for serving is missing."""
-    missing = [name for name in _NEEDED_PACKAGES if find_spec(name) is None]
+    missing = [name for name in ("aiohttp", "cryptography") if find_spec(name) is None]
     if missing:
         raise ConfigurationError(
             f"serving needs {' and '.join(missing)}: python -m pip install {' '.join(missing)}"

@@ -47,7 +47,6 @@ class Route:
 
 
 def add_routes(app: web.Application, project: ServedProject, routes: Iterable[Route]) -> None:
-    """Add *routes* to *app*, each restricted to its audience."""
     for route in routes:
         for method in route.methods:
             app.router.add_route(method, route.path, _guard_handler(project, route))

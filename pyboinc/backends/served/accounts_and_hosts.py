@@ -63,7 +63,6 @@ class Host:
 
     @property
     def name(self) -> str:
-        """The host's name in results and reports."""
         return f"{HOST_PREFIX}{self.id}"
 
     @property
@@ -114,14 +113,12 @@ class Registry:
         return None
 
     def volunteer_account(self) -> Account:
-        """Return the account that volunteers share, creating it if necessary."""
         for account in self.accounts.values():
             if not account.is_managed and not account.is_personal:
                 return account
         return self._add_account("volunteer")
 
     def client_account(self, client: int) -> Account:
-        """Return the account of the managed client with this number, creating it if necessary."""
         for account in self.accounts.values():
             if account.client == client:
                 return account
@@ -203,7 +200,6 @@ class Registry:
         return True
 
     def hosts_of_account(self, account: Account) -> list[Host]:
-        """Return the hosts of *account*, the oldest first."""
         return [host for host in self.hosts.values() if host.account == account.id]
 
     def host_named(self, name: str | None) -> Host | None:

@@ -54,7 +54,6 @@ class Address:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Return the host and the port of ``HOST:PORT``."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 

@@ -102,7 +102,6 @@ def _read_file_element(directory: Path, element: ElementTree.Element) -> Downloa
 
 
 def _find_trusted_key(directory: Path, program: str) -> str:
-    """Return the ID of the trusted key named in ``version.xml`` or *program*; raise if absent."""
     for name in ("version.xml", program):
         with open(directory / name, "rb") as file:
             if key := trusted_key_id(file.read(_MAX_KEY_OFFSET)):

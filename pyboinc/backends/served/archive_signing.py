@@ -10,7 +10,7 @@ that clients start, runs only archives signed by one key.  That may be
 
 from __future__ import annotations
 
-import os
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -50,8 +50,11 @@ class ArchiveSigner:
         archive = path.read_bytes()
         if private_key := self._find_private_key(trusted_key_id):
             return signing.sign_archive(archive, program, private_key)
-        if signed := _signed_earlier(path, signed_part(archive, program), trusted_key_id):
-            return signed
+        with suppress(FileNotFoundError, RejectedResult):  # missing, too large, or irregular
+            signed = read_signed(path)  # by pyboinc sign; volunteers verify the signature itself
+            header = f"{FORMAT}\nkey {trusted_key_id}\n".encode()
+            if signed.startswith(header) and signed.endswith(signed_part(archive, program)):
+                return signed
         job_directory = self._archives_directory.parent.parent
         command = shell_quote("pyboinc", "sign", "--key", "FILE", job_directory)
         raise RejectedArchive(
@@ -70,24 +73,10 @@ class ArchiveSigner:
         return None
 
 
-def _signed_earlier(archive_path: Path, content: bytes, wanted_id: str) -> bytes | None:
-    """Return what ``pyboinc sign`` has saved for an archive, if it has this key and *content*.
-
-    The signature between those two is not verified here, because volunteers verify it.
-    """
-    try:
-        signed = read_signed(archive_path)
-    except (FileNotFoundError, RejectedResult):  # missing, too large, or not a regular file
-        return None
-    header = f"{FORMAT}\nkey {wanted_id}\n".encode()
-    return signed if signed.startswith(header) and signed.endswith(content) else None
-
-
 def _generate_key_pair(private_path: Path, public_path: Path) -> None:
     """Save a new key pair; the public key comes last, and so marks the pair as complete."""
     disk.make_private_directory(private_path.parent)
     key = signing.generate()
-    temporary = private_path.with_name(f".{private_path.name}.{os.getpid()}.tmp")
-    signing.save(key, temporary)  # which would refuse to overwrite half of an earlier pair
-    os.rename(temporary, private_path)
+    disk.remove(private_path)  # half of an earlier pair, which save() would not overwrite
+    signing.save(key, private_path)
     disk.publish(public_path, signing.public_key(key).encode())

@@ -49,7 +49,12 @@ class ManagedClients:
 
     def __init__(self, directory: Path, count: int) -> None:
         self._directory = directory / ".pyboinc" / "local" / "clients"
-        self._program = _find_client_program() if count else None
+        self._program = (which("boinc") or which("boinc_client")) if count else None
+        if count and self._program is None:
+            raise ConfigurationError(
+                "--boinc-clients needs BOINC's client, and there is no program boinc on PATH; "
+                "on Debian or Ubuntu: apt-get install boinc-client"
+            )
         self._keeper: subprocess.Popen[bytes] | None = None
         self._access: ProjectAccess | None = None
 
@@ -119,17 +124,6 @@ class Announcer:
         """Print the path of the saved web page, if the live page's URL was printed earlier."""
         if self._has_announced and self._snapshot.exists():
             say(f"pyboinc: the last state of the project's page is in {self._snapshot}")
-
-
-def _find_client_program() -> str:
-    """Return the path of BOINC's client; raises :class:`ConfigurationError` if there is none."""
-    program = which("boinc") or which("boinc_client")
-    if program is None:
-        raise ConfigurationError(
-            "--boinc-clients needs BOINC's client, and there is no program boinc on PATH; "
-            "on Debian or Ubuntu: apt-get install boinc-client"
-        )
-    return program
 
 
 def other_users_can_start(program: str) -> bool:

@@ -70,10 +70,8 @@ class Catalogue:
         for directory, version in built_versions(self._job_directory, app):
             files = tuple(self._add_built_file(directory, file) for file in version.files)
             self._built_versions[version.platform] = replace(version, files=files)
-        if not self._built_versions:
-            self._add_script(python, store)
-
-    def _add_script(self, python: str | None, store: Store) -> None:
+        if self._built_versions:
+            return
         public_key = self._archive_signer.public_key
         script = make_script(public_key, python)
         file = self._store_file(f"pyboinc_{_short_digest(script)}", script)

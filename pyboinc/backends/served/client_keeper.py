@@ -36,10 +36,9 @@ from pyboinc.worker.processes import become_subreaper, die_with, kill_children
 _SHUTDOWN_SECONDS = 15.0  # a client with running tasks needs seven seconds to exit
 _POLL_SECONDS = 0.5  # between checks for dead clients
 _MAX_DEATHS = 5  # a client that dies more often is not started again
+_PATH = "/usr/local/bin:/usr/bin:/bin"
 
 ClientVersion = tuple[int, int, int]
-
-_PATH = "/usr/local/bin:/usr/bin:/bin"
 
 _BACKOFF_OPTIONS = (
     *("--sched_retry_delay_min", "1", "--sched_retry_delay_max", "2"),
@@ -140,9 +139,11 @@ class Client:
     def _make_directory(self, url: str, key: str, version: ClientVersion | None) -> None:
         shutil.rmtree(self.directory, ignore_errors=True)
         self.directory.mkdir(parents=True)
+        # Escaped the way a BOINC client does for its file names.
+        escaped_url = re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
         files = {
             "global_prefs_override.xml": _PREFERENCES_FILE,
-            f"account_{_url_to_file_name(url)}.xml": _ACCOUNT_FILE.format(url=url, key=key),
+            f"account_{escaped_url}.xml": _ACCOUNT_FILE.format(url=url, key=key),
         }
         if version is not None:
             files["client_state.xml"] = _STATE_FILE.format(*version, url=url)
@@ -184,13 +185,7 @@ class Client:
         self.start()
 
 
-def _url_to_file_name(url: str) -> str:
-    """Escape *url* the way a BOINC client does for its file names."""
-    return re.sub(r"[^A-Za-z0-9.\-_]", "_", url.partition("://")[2]).rstrip("_")
-
-
 def _version_of(program: str) -> ClientVersion | None:
-    """Return the client's version, or None if it does not print one."""
     output = subprocess.run(
         [program, "--version"], capture_output=True, text=True, check=False, timeout=30
     ).stdout
@@ -214,7 +209,6 @@ def keep_running(clients: Sequence[Client], pipe: int) -> None:
 
 
 def _stop_clients(running: Sequence[subprocess.Popen[bytes]]) -> None:
-    """Stop the clients, wait until they have ended, and leave no process behind."""
     for process in running:
         process.terminate()
     deadline = time.monotonic() + _SHUTDOWN_SECONDS

@@ -67,7 +67,6 @@ class ClientRoutes:
         self._scheduler = Scheduler(project, self._uploads.incoming, dispatcher)
 
     def routes(self, path: str) -> list[Route]:
-        """Return the routes, with *path* as their URL prefix."""
         get, post, clients = ("GET",), ("POST",), Audience.CLIENTS
         return [
             Route(post, f"{path}cgi", self._answer_scheduler_request, clients),

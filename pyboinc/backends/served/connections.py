@@ -122,7 +122,6 @@ class Connections:
     # Opening connections.
 
     async def _accept(self, listener: socket, server: web.Server) -> None:
-        """Accept connections on *listener* and hand them to *server*, until cancelled."""
         while True:
             await _wait_until_readable(listener)
             # Shielded, so that an accepted client is still served if this task is cancelled.
@@ -245,21 +244,16 @@ class Connections:
             response = web.Response(status=408)
             response.force_close()
             return response
-        self._log_once(error)
+        place = traceback.extract_tb(error.__traceback__)[-1]
+        if (place.filename, place.lineno) not in self._logged_error_lines:  # or clients could flood
+            self._logged_error_lines.add((place.filename, place.lineno))
+            log.error("a client's request failed", exc_info=error)
         if request.writer.output_size:
             request.protocol.force_close()
         return web.Response(status=500)
 
-    def _log_once(self, error: Exception) -> None:
-        """Log an internal error once per source line, so that clients can't flood the log."""
-        place = traceback.extract_tb(error.__traceback__)[-1]
-        if (place.filename, place.lineno) not in self._logged_error_lines:
-            self._logged_error_lines.add((place.filename, place.lineno))
-            log.error("a client's request failed", exc_info=error)
-
 
 async def _wait_until_readable(sock: socket) -> None:
-    """Wait until *sock* has something to read, or to accept."""
     loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(sock, is_readable.set)
     try:
@@ -269,5 +263,4 @@ async def _wait_until_readable(sock: socket) -> None:
 
 
 def service_unavailable() -> web.HTTPServiceUnavailable:
-    """Return the 503 exception that tells a client to retry later."""
     return web.HTTPServiceUnavailable(headers={"Retry-After": str(_RETRY_AFTER_SECONDS)})

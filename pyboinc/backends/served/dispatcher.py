@@ -129,23 +129,21 @@ class Dispatcher:
 
     def check_sendable(self, job_result: JobResult, version: AppVersion) -> bool:
         """Return whether any host with *version* could run a result; if not, tell the user why."""
-        obstacle = self._find_obstacle(job_result.job, version)
-        if obstacle:
-            self._emulator.first_errors.note(job_result.result.name, f"cannot be sent: {obstacle}")
-        return not obstacle
-
-    def _find_obstacle(self, job: StoredJob, version: AppVersion) -> str | None:
+        job, result = job_result
         seconds, delay_bound = estimated_fpops(job) / FLOPS, job.workunit.delay_bound
         if seconds > delay_bound:
-            return (
+            obstacle = (
                 f"it is estimated to take {seconds:.0f} s, longer than its delay_bound of "
                 f"{delay_bound:.0f} s; raise that, or lower fpops"
             )
-        try:
-            self._project.archive_file(job, version.trusted_key)
-        except RejectedArchive as error:
-            return str(error)
-        return None
+        else:
+            try:
+                self._project.archive_file(job, version.trusted_key)
+                return True
+            except RejectedArchive as error:
+                obstacle = str(error)
+        self._emulator.first_errors.note(result.name, f"cannot be sent: {obstacle}")
+        return False
 
     def _suits(self, host: Host, version: AppVersion, job: StoredJob) -> bool:
         """Whether *host*, which uses the app *version*, may get a result of *job*."""

@@ -42,7 +42,6 @@ class Key:
 
     @property
     def public(self) -> str:
-        """The text form of the public key."""
         return _key_text(self.modulus, _EXPONENT)
 
     def sign(self, data: bytes) -> str:
@@ -95,10 +94,10 @@ def from_hex_lines(text: str) -> bytes:
 
 
 class TransferSecret:
-    """The secret from which the project derives the permission for each upload and download."""
+    """The secret in the file *path*, from which each upload's and download's permit is derived."""
 
-    def __init__(self, secret: bytes) -> None:
-        self._secret = secret
+    def __init__(self, path: Path) -> None:
+        self._secret = _read_or_create(path, lambda: secrets.token_bytes(32))
 
     def input_token(self, name: str) -> str:
         """Return the secret part of the URL of the input file *name*."""
@@ -143,12 +142,7 @@ def load_or_make_key(path: Path) -> Key:
     return Key(*numbers)
 
 
-def load_or_make_transfer_secret(path: Path) -> TransferSecret:
-    return TransferSecret(_read_or_create(path, lambda: secrets.token_bytes(32)))
-
-
 def _read_or_create(path: Path, generate: Callable[[], bytes]) -> bytes:
-    """Return the content of the secret file *path*, which only its owner can read."""
     if not path.exists():
         disk.make_private_directory(path.parent)
         disk.publish(path, generate(), private=True)

@@ -91,7 +91,6 @@ class JobQueries:
         return {"jobs": [self.list_entry(job) for job in jobs], "next": next_sequence}
 
     def _sql_condition(self, store: Store, state: JobState | None) -> str:
-        """Return the SQL condition for a workunit ``w`` in *state*, or in any state."""
         if state is None:
             return "true"
         if state is JobState.DONE:
@@ -142,7 +141,11 @@ class JobQueries:
     # What both have in common.
 
     def _summary(self, job: StoredJob, instances: Sequence[Attempt]) -> Json:
-        state = _state_of(job, instances)
+        if job.workunit.finished:
+            state = JobState.DONE if job.workunit.succeeded else JobState.FAILED
+        else:
+            is_running = any(instance.outcome == "in progress" for instance in instances)
+            state = JobState.RUNNING if is_running else JobState.QUEUED
         return {
             "index": job.details.sequence,
             "name": job.workunit.name,
@@ -172,13 +175,6 @@ def _shorten(text: str) -> str:
     return line if len(line) <= _MAX_LISTED_LENGTH else f"{line[:_MAX_LISTED_LENGTH]}..."
 
 
-def _state_of(job: StoredJob, instances: Sequence[Attempt]) -> JobState:
-    if job.workunit.finished:
-        return JobState.DONE if job.workunit.succeeded else JobState.FAILED
-    is_running = any(instance.outcome == "in progress" for instance in instances)
-    return JobState.RUNNING if is_running else JobState.QUEUED
-
-
 def _main_host(instances: Sequence[Attempt]) -> str:
     """Return the first host that succeeded, or else the last one that got the job."""
     last_host = instances[-1].host if instances else ""
@@ -187,7 +183,6 @@ def _main_host(instances: Sequence[Attempt]) -> str:
 
 
 def _describe_instance(instance: Attempt, job_trickles: Sequence[trickles.Trickle]) -> Json:
-    """Return an instance's fields, with the trickles (progress messages) that it sent."""
     own_trickles = [
         {"time": trickle.time, "variety": trickle.variety, "text": trickle.text}
         for trickle in job_trickles

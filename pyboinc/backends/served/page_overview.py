@@ -49,7 +49,6 @@ class Overview:
         self._cache_expiry = 0.0
 
     def cached(self) -> Json:
-        """Return the result of :meth:`compute`, from the cache if it is recent enough."""
         start = time.monotonic()
         if start >= self._cache_expiry:
             self._cached = self.compute()
@@ -148,27 +147,16 @@ def _busiest_hosts(store: Store, batch: int) -> list[Json]:
     )
     columns = ("name", "instances", "successes", "errors", "running", "last_report")
     hosts = [dict(zip(columns, row, strict=True)) for row in rows]
-    registered = _registered_hosts(store)
+    descriptions = store.execute("select ? || id, cpus, system, version from host", (HOST_PREFIX,))
+    registered = {
+        name: {"kind": "client", "cpus": cpus, "system": system, "client": version}
+        for name, cpus, system, version in descriptions
+    }
     for host in hosts:
         # A real host is "forgotten" once it was evicted from a full table.
         fallback = {"kind": "emulated" if is_emulated(host["name"]) else "forgotten"}
         host.update(registered.get(host["name"], fallback))
     return hosts
-
-
-def _registered_hosts(store: Store) -> dict[str, Json]:
-    """Return the self-descriptions of the BOINC clients' computers, keyed by host name."""
-    return {
-        f"{HOST_PREFIX}{host_id}": {
-            "kind": "client",
-            "cpus": cpus,
-            "system": system,
-            "client": client_version,
-        }
-        for host_id, cpus, system, client_version in store.execute(
-            "select id, cpus, system, version from host"
-        )
-    }
 
 
 def _errors_by_cause(store: Store, batch: int) -> list[Json]:
@@ -188,7 +176,6 @@ def _errors_by_cause(store: Store, batch: int) -> list[Json]:
 
 
 def _cause(outcome: int, status: int, by_signal: bool, stderr: str) -> str:
-    """Return a one-line cause for a failed instance, preferably the last line of its stderr."""
     if line := cause_of_end(stderr, status, by_signal):
         return line[:_MAX_CAUSE_LENGTH]
     if outcome == Outcome.NO_REPLY:

@@ -59,7 +59,6 @@ class Pages:
         self._template = (static / "index.html").read_text("utf-8")
 
     def routes(self, path: str) -> list[Route]:
-        """Return the routes, with *path* as their URL prefix."""
         methods, anybody, readers = ("GET", "HEAD"), Audience.ANYBODY, Audience.READERS
         sequence = "{sequence:[0-9]{1,12}}"
         return [
@@ -149,7 +148,6 @@ class Pages:
 
 
 def _integer_parameter(request: web.Request, name: str, default: int) -> int:
-    """Parse the query parameter *name* as a non-negative integer; *default* if it is absent."""
     text = request.query.get(name, "")
     if not text:
         return default

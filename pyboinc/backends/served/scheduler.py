@@ -17,10 +17,10 @@ from pyboinc.backends.local.records import JobResult, StoredJob
 from pyboinc.backends.local.uploads import has_md5
 from pyboinc.backends.served.accounts_and_hosts import Account, Host
 from pyboinc.backends.served.dispatcher import Dispatcher
-from pyboinc.backends.served.incoming_uploads import IncomingUploads
 from pyboinc.backends.served.scheduler_reply import AppVersion, Reply
 from pyboinc.backends.served.scheduler_request import FinishedTask, Request
 from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
+from pyboinc.backends.served.upload_handler import IncomingUploads
 from pyboinc.project import AbortRequest, ClientState, Outcome, Report, ServerState, abort_request
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
@@ -44,7 +44,6 @@ class Scheduler:
         self._incoming = incoming
 
     def answer(self, request: Request) -> Reply:
-        """Carry out one request, and return the reply."""
         project = self._project
         account = self._registry.account_with_key(request.authenticator)
         url = project.local_url if account and account.is_managed else project.url
@@ -77,7 +76,6 @@ class Scheduler:
     # Reports.  Clients are untrusted, so each may report only the results of its own account.
 
     def _record_reports(self, host: Host, request: Request, reply: Reply) -> None:
-        """Record and acknowledge the finished tasks and progress messages in *request*."""
         for task in request.finished_tasks:
             self._record_end(host, task)
             reply.received_results.append(task.name)
@@ -109,7 +107,6 @@ class Scheduler:
     def _store_execution(
         self, host: Host, job: StoredJob, instance: int, task: FinishedTask
     ) -> None:
-        """Store how a task ran on *host*, and record the cause of a failure for the display."""
         execution = job.executions[instance]
         execution.elapsed = task.elapsed
         execution.stderr = task.stderr

@@ -43,15 +43,6 @@ class DownloadFile:
 
 
 @dataclass(frozen=True, slots=True)
-class OutputFile:
-    """A file that a task writes, and that the client may upload with this *certificate*."""
-
-    name: str
-    max_size: int
-    certificate: str
-
-
-@dataclass(frozen=True, slots=True)
 class AppVersion:
     """One version of the application, for one platform; the first of its *files* is the program.
 
@@ -77,7 +68,9 @@ class Assignment:
     result_name: str
     deadline: float
     inputs: tuple[DownloadFile, ...]
-    output: OutputFile
+    output_name: str
+    max_output_size: int
+    upload_certificate: str
     limits: Limits
 
 
@@ -176,7 +169,7 @@ def _work_lines(assignments: list[Assignment], version: AppVersion, url: str) ->
         yield _download_file(file, url)
     yield _app_version(version)
     for assignment in assignments:
-        yield _output_file(assignment.output, url)
+        yield _output_file(assignment, url)
         yield _workunit(assignment, version.app)
         yield _result(assignment, version)
 
@@ -194,15 +187,15 @@ def _download_file(file: DownloadFile, project_url: str) -> str:
     )
 
 
-def _output_file(file: OutputFile, project_url: str) -> str:
+def _output_file(assignment: Assignment, project_url: str) -> str:
     return block(
         "file_info",
-        tag("name", file.name),
+        tag("name", assignment.output_name),
         tag("url", f"{project_url}file_upload_handler"),
         "<generated_locally/>",
         "<upload_when_present/>",
-        tag("max_nbytes", file.max_size),
-        block("xml_signature", file.certificate.rstrip()),
+        tag("max_nbytes", assignment.max_output_size),
+        block("xml_signature", assignment.upload_certificate.rstrip()),
     )
 
 
@@ -242,7 +235,7 @@ def _result(assignment: Assignment, version: AppVersion) -> str:
         tag("version_num", version.number),
         tag("plan_class", ""),
         tag("report_deadline", round(assignment.deadline)),
-        _file_reference(assignment.output.name, "out", "<optional/>"),  # a failed task has none
+        _file_reference(assignment.output_name, "out", "<optional/>"),  # a failed task has none
         "<report_immediately/>",
     )
 

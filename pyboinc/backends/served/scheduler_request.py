@@ -125,7 +125,7 @@ def parse_request(body: bytes) -> Request:
 
 
 def _make_request(
-    fields: dict[str, str], lists: dict[str, list[str]], stderr_texts: list[str]
+    fields: dict[str, str], lists: dict[str, list[str]], stderr_texts: dict[str, str]
 ) -> Request:
     """Build a request from its single elements (*fields*) and repeatable ones (*lists*)."""
     host = first_contents(fields.get("host_info", ""), ("host_cpid", "p_ncpus", "os_name"))
@@ -153,15 +153,14 @@ def _make_request(
     )
 
 
-def _extract_stderr(text: str) -> tuple[str, list[str]]:
+def _extract_stderr(text: str) -> tuple[str, dict[str, str]]:
     """Cut out each task's stderr, whose content must not be mistaken for elements.
 
-    Return the remaining text, in which the nth stderr is replaced by n between two NUL characters,
-    and the list of stderrs.  A task may write ``]]>`` itself, so its stderr ends only where the
-    client also closes ``<stderr_out>``.
+    Return the remaining text with placeholders, and the stderrs by placeholder.  A task may write
+    ``]]>`` itself, so its stderr ends only where the client also closes ``<stderr_out>``.
     """
     remaining_parts: list[str] = []
-    stderr_texts: list[str] = []
+    stderr_texts: dict[str, str] = {}
     position = 0
     may_find_end = True  # after one failed search, later ones would fail too, in quadratic time
     while (start := text.find(_STDERR_START, position)) >= 0:
@@ -170,8 +169,9 @@ def _extract_stderr(text: str) -> tuple[str, list[str]]:
         end = end_match.start() if end_match else text.find("]]>", start)
         if end < 0:
             end = len(text)
-        remaining_parts += [text[position:start], f"\0{len(stderr_texts)}\0"]
-        stderr_texts.append(text[start + len(_STDERR_START) : end])
+        placeholder = f"\0{len(stderr_texts)}\0"
+        remaining_parts += [text[position:start], placeholder]
+        stderr_texts[placeholder] = text[start + len(_STDERR_START) : end]
         position = end + len("]]>")
         if len(stderr_texts) > MAX_ELEMENTS:
             raise RejectedRequest(f"more than {MAX_ELEMENTS:,} stderr texts")
@@ -185,7 +185,7 @@ def _task_names(text: str) -> Iterator[str]:
         yield clean_line(content)
 
 
-def _parse_task(text: str, stderr_texts: list[str]) -> FinishedTask:
+def _parse_task(text: str, stderr_texts: dict[str, str]) -> FinishedTask:
     fields: dict[str, str] = {}
     files: dict[str, str] = {}
     for name, content in elements(text, _TASK_ELEMENTS):
@@ -193,7 +193,9 @@ def _parse_task(text: str, stderr_texts: list[str]) -> FinishedTask:
             file = first_contents(content, ("name", "md5_cksum"))
             files.setdefault(clean_line(file.get("name")), clean_line(file.get("md5_cksum")))
         fields.setdefault(name, content)
-    stderr = client_stderr.read_task_report(_find_stderr(fields, stderr_texts))
+    placeholder = re.search("\0[0-9]{1,6}\0", fields.get("stderr_out", ""))
+    stderr_text = stderr_texts.get(placeholder[0], "") if placeholder else ""
+    stderr = client_stderr.read_task_report(stderr_text)
     status = _clamp_to_int32(to_integer(fields.get("exit_status")))
     state = _clamp_to_int32(to_integer(fields.get("state")))
     if state == ClientState.FILES_UPLOADED and not files:
@@ -209,15 +211,6 @@ def _parse_task(text: str, stderr_texts: list[str]) -> FinishedTask:
         stderr=_readable_stderr(stderr),
         files=files,
     )
-
-
-def _find_stderr(fields: Mapping[str, str], stderr_texts: list[str]) -> str:
-    """Return the stderr that the placeholder from :func:`_extract_stderr` refers to."""
-    placeholder = re.search("\0([0-9]{1,6})\0", fields.get("stderr_out", ""))
-    if placeholder is None:
-        return ""
-    index = int(placeholder[1])
-    return stderr_texts[index] if index < len(stderr_texts) else ""
 
 
 def _readable_stderr(report: client_stderr.TaskReport) -> str:

@@ -11,23 +11,24 @@ from __future__ import annotations
 import re
 import secrets
 import sys
+from collections import defaultdict
 from hashlib import md5
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
 from pyboinc import disk
 from pyboinc.backends.local.emulator import Emulator
+from pyboinc.backends.local.hosts import is_emulated
 from pyboinc.backends.local.records import StoredJob, workunit_id
 from pyboinc.backends.served import keys
 from pyboinc.backends.served.accounts_and_hosts import Host, Registry
 from pyboinc.backends.served.addresses import Address
 from pyboinc.backends.served.catalogue import Catalogue
-from pyboinc.backends.served.held_results import HeldResults
-from pyboinc.backends.served.scheduler_reply import FLOPS, Assignment, DownloadFile, OutputFile
+from pyboinc.backends.served.scheduler_reply import FLOPS, Assignment, DownloadFile
 from pyboinc.backends.served.transfers import FilePart
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
-from pyboinc.project import Outcome, Result, ServerState
+from pyboinc.project import Outcome, Result, ServerState, detach
 
 OUTPUT_SUFFIX = "_r0"
 """Appended to a result's name to form the name of its output file."""
@@ -35,6 +36,55 @@ OUTPUT_SUFFIX = "_r0"
 _JOB_NAME = "(?P<batch>[0-9]{1,9})_(?P<sequence>[0-9]{1,12})"
 _RESULT_NAME_PATTERN = re.compile(_JOB_NAME + "_(?P<instance>[0-9]{1,9})")
 _INPUT_NAME_PATTERN = re.compile(_JOB_NAME + "[.]in")
+
+
+class HeldResults:
+    """Snapshots of the results that each host holds, kept in memory because every request asks.
+
+    A host holds a result until it reports or loses it, which may be after the result's deadline.
+    """
+
+    def __init__(self, emulator: Emulator) -> None:
+        self._emulator = emulator
+        self._by_host: defaultdict[str | None, dict[str, Result]] = defaultdict(dict)
+        for _, result in emulator.results_in_progress():
+            if not is_emulated(result.host):
+                self.add(result)
+
+    def add(self, result: Result) -> None:
+        self._by_host[result.host][result.name] = result
+
+    def remove(self, result: Result) -> None:
+        self._by_host[result.host].pop(result.name, None)
+
+    def at(self, host: Host) -> list[Result]:
+        return list(self._by_host[host.name].values())
+
+    def count_in_progress(self) -> int:
+        return sum(
+            result.server_state == ServerState.IN_PROGRESS
+            for results in self._by_host.values()
+            for result in results.values()
+        )
+
+    def detach(self, host: Host) -> None:
+        """Give up all results of *host*, which has lost them or will not return."""
+        now = self._emulator.now()
+        for result in self._by_host.pop(host.name, {}).values():
+            job = self._emulator.job(result.workunit)
+            self._emulator.apply(job, *detach(job.workunit, job.results, host.name, now))
+
+    def expire_overdue(self) -> None:
+        """Let BOINC's rules deal with the results whose deadlines have passed; refresh all."""
+        now = self._emulator.now()
+        for results in self._by_host.values():
+            for name, result in results.items():
+                if result.server_state != ServerState.IN_PROGRESS:
+                    continue
+                job = self._emulator.job(result.workunit)
+                if job.results[result.instance].report_deadline <= now:
+                    self._emulator.settle(job)
+                results[name] = job.results[result.instance]
 
 
 class ServedProject:
@@ -57,7 +107,7 @@ class ServedProject:
             disk.remove_temporaries(local / subdirectory)  # left behind by killed servers
         self.registry = Registry(emulator.store, emulator.now)
         self.held_results = HeldResults(emulator)
-        self.transfer_secret = keys.load_or_make_transfer_secret(local / "keys" / "upload")
+        self.transfer_secret = keys.TransferSecret(local / "keys" / "upload")
 
         # A random name keeps clients from confusing this project with an earlier one on its port.
         url_name = emulator.store.served_value("word", f"pyboinc_{secrets.token_hex(4)}")
@@ -124,11 +174,14 @@ class ServedProject:
 
     def make_assignment(self, job: StoredJob, result: Result, key_id: str) -> Assignment:
         """Describe *result* for a client whose app version trusts the signing key *key_id*."""
+        output_name, max_size = f"{result.name}{OUTPUT_SUFFIX}", self.emulator.max_output
         return Assignment(
             result_name=result.name,
             deadline=result.report_deadline,
             inputs=(self.archive_file(job, key_id), self._input_file(job)),
-            output=self._output_file(result),
+            output_name=output_name,
+            max_output_size=max_size,
+            upload_certificate=self.transfer_secret.upload_certificate(output_name, max_size),
             limits=Limits(
                 delay_bound=job.workunit.delay_bound,
                 memory=job.details.memory,
@@ -152,11 +205,6 @@ class ServedProject:
             md5=md5(data, usedforsecurity=False).hexdigest(),
             open_name="in",
         )
-
-    def _output_file(self, result: Result) -> OutputFile:
-        name, max_size = f"{result.name}{OUTPUT_SUFFIX}", self.emulator.max_output
-        certificate = self.transfer_secret.upload_certificate(name, max_size)
-        return OutputFile(name, max_size, certificate)
 
 
 def may_be_reported(result: Result) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 
 from pyboinc import disk
@@ -143,14 +144,10 @@ class SupervisedServer(ServedServer):
     def __init__(self, options: ServedOptions, master: Channel) -> None:
         super().__init__(options, master)
         assert options.lifeline is not None
-        self._readers[options.lifeline] = self._handle_closed_lifeline
-        self._is_lifeline_open = True
-
-    def _handle_closed_lifeline(self) -> None:
-        self._is_lifeline_open = False
+        self._readers[options.lifeline] = partial(self._readers.pop, options.lifeline)
 
     def _should_run(self) -> bool:
-        return self._is_lifeline_open
+        return self._options.lifeline in self._readers  # which it leaves once it is closed
 
     def _drop_master(self) -> None:
         super()._drop_master()

@@ -31,7 +31,7 @@ from pyboinc.backends.local.server import wait_for_lock
 from pyboinc.backends.local.server_discovery import ServerDiscovery
 from pyboinc.backends.local.server_link import Introduction
 from pyboinc.backends.local.server_process import RestartLimit, start_server_process
-from pyboinc.backends.served import SERVER_MODULE, ServedBackend, ServedOptions
+from pyboinc.backends.served import ServedBackend, ServedOptions
 from pyboinc.backends.served.addresses import listen_for_clients
 from pyboinc.backends.served.attaching import Announcer, ManagedClients, ProjectAccess
 from pyboinc.config import Settings
@@ -129,7 +129,6 @@ class SharedServer:
             self._is_stopping = True
 
     def _wait_and_handle_events(self, wakeup: int) -> None:
-        """Wait for a signal, a new master or a message from the project process, and handle it."""
         channel = self._project.channel if self._project else None
         sources: list[Any] = [wakeup, self._master_listener, *([channel] if channel else [])]
         timeout = None if self._project else max(0.0, self._restart_time - time.monotonic())
@@ -165,7 +164,6 @@ class SharedServer:
             self._start_project(replace(self._options, **master_options), connection)
 
     def _check_master(self, master: Introduction) -> None:
-        """Raise if *master* works in another directory, or asks for different server settings."""
         if master.directory_id != copies.inode_of(self._path / ".pyboinc"):
             raise DirectoryBusy(
                 f"this directory's socket leads to the server of another one, {self._path}; "
@@ -197,7 +195,6 @@ class SharedServer:
             self._restart_time = time.monotonic() + (0 if project.channel else _RECONNECT_SECONDS)
 
     def _start_project_without_master(self) -> None:
-        """Start a project process that continues the batch on disk, if there is one."""
         options = self._options
         record = _load_batch(self._path, self._settings)
         if record and record.batch:
@@ -225,7 +222,10 @@ class SharedServer:
             listener_fd, lifeline_fd = self._http_listener.fileno(), lifeline_end.fileno()
             options = replace(options, listener=listener_fd, lifeline=lifeline_fd)
             process = start_server_process(
-                SERVER_MODULE, options, channel_end, pass_fds=(listener_fd, lifeline_fd)
+                ServedBackend.server_module,
+                options,
+                channel_end,
+                pass_fds=(listener_fd, lifeline_fd),
             )
         self._project = _ProjectProcess(process, lifeline, channel)
 
@@ -241,7 +241,6 @@ class SharedServer:
                 raise getattr(errors, message["kind"])(message["refused"])
 
     def _stop_project(self) -> None:
-        """Stop the project process, if any, and handle its last messages."""
         project, self._project = self._project, None
         if project is None:
             return
@@ -280,9 +279,8 @@ def _load_batch(path: Path, settings: Settings) -> RunRecord | None:
         )
     if not settings.accept_copy:
         program = os.path.normpath(path / record.program)
-        is_script = os.path.isfile(program)  # and not a notebook
         fresh_command = "your program, with --fresh"
-        if is_script:
+        if os.path.isfile(program):  # and not a notebook
             fresh_command = shell_quote("python", program, "--fresh")
         accept_command = shell_quote("pyboinc", "serve", "--accept-copy", path)
         copies.refuse_copy(directory, accept_command, fresh_command)

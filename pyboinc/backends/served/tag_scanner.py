@@ -10,8 +10,6 @@ import math
 import re
 from collections.abc import Iterator, Sequence
 
-_MAX_LINE_LENGTH = 256
-
 
 def elements(text: str, names: Sequence[str], start: int = 0) -> Iterator[tuple[str, str]]:
     """Yield the name and the content of each element that has one of the *names*.
@@ -42,7 +40,7 @@ def first_contents(text: str, names: Sequence[str]) -> dict[str, str]:
     return contents
 
 
-def clean_line(text: str | None, max_length: int = _MAX_LINE_LENGTH) -> str:
+def clean_line(text: str | None, max_length: int = 256) -> str:
     """Return *text* as one printable line of at most *max_length* characters."""
     short = (text or "").strip()[:max_length]
     return short if short.isprintable() else "".join(filter(str.isprintable, short))

@@ -14,13 +14,18 @@ authorises this file name and size limit.
 
 from __future__ import annotations
 
+import os
 import re
+import stat
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
+from threading import Lock
 
-from pyboinc.backends.local.uploads import has_md5
-from pyboinc.backends.served.incoming_uploads import IncomingUploads
+from pyboinc import disk
+from pyboinc.backends.local.uploads import Uploads, has_md5
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.scheduler_reply import block, tag
 from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
@@ -60,6 +65,81 @@ class _Upload:
             md5=clean_line(fields.get("md5_cksum"), 32),
             offset=to_integer(fields.get("offset"), -1),
         )
+
+
+class IncomingUploads:
+    """The directory in which uploads wait, complete or partial, until their task is reported.
+
+    Room for a file is reserved first, so that clients can't fill the disk.  A lock keeps the web
+    server's and the project's thread apart.  Callers must guard against path traversal in names.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        disk.make_directory(directory)
+        self._directory = os.fspath(directory)
+        self._lock = Lock()
+        self._reserved_sizes = {name: self.size(name) for name in disk.listing(directory)}
+
+    def names(self) -> list[str]:
+        return list(self._reserved_sizes)
+
+    def path(self, name: str) -> str:
+        return f"{self._directory}/{name}"
+
+    def size(self, name: str) -> int:
+        """Return how many bytes of *name* have been received."""
+        try:
+            status = os.lstat(self.path(name))
+        except FileNotFoundError:
+            return 0
+        return status.st_size if stat.S_ISREG(status.st_mode) else 0
+
+    def reserve(self, name: str, size: int) -> bool:
+        """Reserve room for *name*, which will have *size* bytes; return False if there is none."""
+        with self._lock:
+            size_of_others = sum(self._reserved_sizes.values()) - self._reserved_sizes.get(name, 0)
+            if not has_room(self._directory, size_of_others + size):
+                return False
+            self._reserved_sizes[name] = size
+        return True
+
+    def write(self, name: str, offset: int, chunk: bytes) -> bool:
+        """Write *chunk* at *offset*, and truncate the file there: the client resends the rest.
+
+        Return False if bytes before *offset* are missing, or the file was removed meanwhile.  It is
+        reopened for each chunk, so that nothing is written into a file that was handed over.
+        """
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
+        with self._lock:
+            if name not in self._reserved_sizes:
+                return False
+            with open(os.open(self.path(name), flags, 0o666), "wb") as file:
+                if os.fstat(file.fileno()).st_size < offset:
+                    return False
+                file.truncate(offset)
+                file.seek(offset)
+                file.write(chunk)
+        return True
+
+    def hand_over(self, name: str, uploads: Uploads, new_name: str) -> None:
+        """Move a file into *uploads*, unless a server that was then killed has already done so."""
+        with self._lock, suppress(FileNotFoundError):
+            uploads.take_file(self.path(name), new_name)
+
+    def remove(self, name: str) -> None:
+        """Remove the file *name*, if it exists, and release its reservation."""
+        with self._lock:
+            disk.remove_tree(Path(self.path(name)))
+            self._reserved_sizes.pop(name, None)
+
+
+def has_room(directory: str, total_size: int) -> bool:
+    """Whether *total_size* bytes are at most half of the free space; the project needs the rest.
+
+    This errs on the safe side: bytes that are already written count both as reserved and as used.
+    """
+    status = os.statvfs(directory)
+    return 2 * total_size <= status.f_bavail * status.f_frsize
 
 
 class UploadHandler:
@@ -164,7 +244,6 @@ class UploadHandler:
         return _reply(_TRANSIENT_ERROR, "there is no room for it now")
 
     def _remove_unneeded(self, is_short_of_room: bool) -> None:
-        """Remove files that can't be reported; if room is short, also finished jobs' files."""
         for name in self.incoming.names():
             result = self._project.find_result(name.removesuffix(OUTPUT_SUFFIX))
             if (
