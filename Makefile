@@ -31,14 +31,14 @@ demo: .venv/installed                  ## sum of squares on emulated volunteers,
 
 # Root installs what is missing; the tests themselves run as an ordinary user.
 ifeq ($(shell id -u),0)
-test: needed                           ## lint, types, all tests with coverage, a part of them on each Python
+test: needed                           ## lint, types, all tests, a part of them on each Python.  COVERAGE=1 measures
 	tests/as_a_user.sh make test
 else
 test: .venv/bin/tox needed
 	@# tox stumbles over what it has left of an environment whose Python was missing.
 	@for each in .tox/*; do test -e $$each/bin/python || rm -rf $$each; done
 	PATH="$$PATH$(PYTHONS)" UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") \
-		.venv/bin/python -m tox run-parallel --parallel-live
+		.venv/bin/python -m tox run-parallel --parallel-live --skip-env $(if $(COVERAGE),suite,coverage)
 endif
 
 quick: .venv/bin/tox                   ## lint, types, and a minute of the tests that belong to what has changed
