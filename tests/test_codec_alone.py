@@ -65,9 +65,12 @@ ALLOWED = {
     ("pyboinc/worker/framing.py", "marshal.loads"): (
         "messages between our own processes, over sockets and pipes that no slave has"
     ),
-    ("simulator/pyboinc_simulator/fork_pool.py", "multiprocessing.*"): (
-        "what a fork of this very process says of a run, over a pipe that nobody else has"
-    ),
+    **{
+        ("simulator/pyboinc_simulator/fork_pool.py", f"multiprocessing.{name}"): (
+            "what a fork of this very process says of a run, over a pipe that nobody else has"
+        )
+        for name in ("*", "BaseProcess", "Connection", "Synchronized", "wait")
+    },
 }
 """Every exception, with its reason.  None reads what another computer may have written."""
 

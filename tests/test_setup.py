@@ -45,7 +45,9 @@ VERSIONS = tuple(f"1.0/{platform}" for platform in PLATFORMS)
 
 
 @pytest.fixture
-def project(tmp_path: Path) -> Path:
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    # PyMySQL would load the system's certificates for each attempt to reach the database.
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
     return make_project(tmp_path / "project")
 
 
